@@ -19,7 +19,7 @@ import time
 from tests.interop.pair import Pair
 
 from bench.failover import ping_gap
-from bench.measure import cpu_s, pids_of, show
+from bench.measure import cpu_s, print_table, process_tree
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.wire.checksum import internet_checksum
@@ -33,10 +33,10 @@ SECONDS = 8.0
 
 def frames(kind: str) -> list[bytes]:
     """Return Ethernet frames with adverts of the given kind, from random source addresses."""
-    made = []
-    chosen = random.Random(7)  # fixed seed: both programs get the same source addresses
+    result = []
+    rng = random.Random(7)  # fixed seed: both programs get the same source addresses
     for _ in range(FRAMES):
-        source = f"192.168.6.{chosen.randrange(2, 240)}"
+        source = f"192.168.6.{rng.randrange(2, 240)}"
         vrid, priority = (77, 200) if kind == "unknown" else (51, 1)
         payload = encode(Advert(3, vrid, priority, 0.01, ("192.168.6.240",)), source, GROUP)
         if kind == "invalid":
@@ -45,8 +45,8 @@ def frames(kind: str) -> list[bytes]:
             "!BBHHHBBH4s4s", 0x45, 0xC0, 20 + len(payload), 1, 0, 255, 112, 0, *map(socket.inet_aton, (source, GROUP))
         )
         head = head[:10] + struct.pack("!H", internet_checksum(head)) + head[12:]
-        made.append(bytes.fromhex("01005e000012") + bytes.fromhex("02aabbccddee0800") + head + payload)
-    return made
+        result.append(bytes.fromhex("01005e000012") + bytes.fromhex("02aabbccddee0800") + head + payload)
+    return result
 
 
 class Flood:
@@ -60,14 +60,14 @@ class Flood:
             os.close(writer)
             return
         packets = frames(kind)
-        with pair.cluster.stage.inside(pair.client):
+        with pair.cluster.backend.inside(pair.client):
             sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
             sock.bind(("eth0", 0))
         self._pid = os.fork()
         if self._pid == 0:
             count = 0
-            ended: list[int] = []
-            signal.signal(signal.SIGTERM, lambda number, frame: ended.append(number))
+            signals: list[int] = []
+            signal.signal(signal.SIGTERM, lambda number, frame: signals.append(number))
             for packet in itertools.cycle(packets):
                 try:
                     sock.send(packet)
@@ -75,13 +75,13 @@ class Flood:
                 except OSError:
                     continue
                 finally:
-                    if ended:
+                    if signals:
                         os.write(writer, struct.pack("Q", count))
                         os._exit(0)
         sock.close()
         os.close(writer)
 
-    def end(self) -> int:
+    def stop(self) -> int:
         """Stop the flood and return the number of packets sent."""
         if self._pid:
             os.kill(self._pid, signal.SIGTERM)
@@ -93,7 +93,7 @@ class Flood:
 
 def director_cpu_s(cluster: Cluster, host: Host) -> float:
     """Return the total CPU time of all processes of a director, in seconds."""
-    return sum(map(cpu_s, pids_of(cluster._processes[host.name])))
+    return sum(map(cpu_s, process_tree(cluster._processes[host.name])))
 
 
 def measure(program: str, kind: str, keepalived: str) -> list[str]:
@@ -107,26 +107,26 @@ def measure(program: str, kind: str, keepalived: str) -> list[str]:
         before = [
             (director_cpu_s(pair.cluster, node.host), pair.cluster.log_file(node.host).stat().st_size) for node in pair.nodes
         ]
-        entered = pair.logs().count("Entering")
+        transitions_before = pair.logs().count("Entering")
         flood = Flood(pair, kind)
         time.sleep(SECONDS)
         after = [
             (director_cpu_s(pair.cluster, node.host), pair.cluster.log_file(node.host).stat().st_size) for node in pair.nodes
         ]
-        false = pair.logs().count("Entering") - entered
+        false_transitions = pair.logs().count("Entering") - transitions_before
         gap = ping_gap(pair, lambda: pair.crash(high), 2.0)
-        sent = flood.end()
-        busy = [100 * (later[0] - former[0]) / SECONDS for former, later in zip(before, after, strict=True)]
-        logged = max((later[1] - former[1]) / SECONDS for former, later in zip(before, after, strict=True))
+        sent = flood.stop()
+        cpu_percent = [100 * (later[0] - previous[0]) / SECONDS for previous, later in zip(before, after, strict=True)]
+        log_rate = max((later[1] - previous[1]) / SECONDS for previous, later in zip(before, after, strict=True))
         rate = sent / (SECONDS + 2.2)
         return [
             program,
             kind,
             f"{rate:,.0f}/s",
-            str(false),
+            str(false_transitions),
             f"{gap * 1000:.1f} ms",
-            f"{busy[0]:.0f} %, {busy[1]:.0f} %",
-            f"{logged:,.0f} B/s",
+            f"{cpu_percent[0]:.0f} %, {cpu_percent[1]:.0f} %",
+            f"{log_rate:,.0f} B/s",
         ]
     finally:
         pair.close()
@@ -140,7 +140,7 @@ def main(rounds: int = 1) -> None:
             for program in ("relevo", *(["keepalived"] if keepalived else [])):
                 print(f"  {kind}, {program}", file=sys.stderr)
                 rows.append(measure(program, kind, keepalived))
-    show(
+    print_table(
         "Advert floods",
         rows,
         ["program", "flood", "sent", "false transitions", "failover time", "CPU of master, backup", "log rate"],

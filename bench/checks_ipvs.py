@@ -19,7 +19,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench import checks
-from bench.measure import HEADER, Comparison, cpu_s, show
+from bench.measure import HEADER, Comparison, cpu_s, print_table
 from bench.rig import program
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 
@@ -44,10 +44,10 @@ CHECKERS = {"relevo": "balancer", "keepalived": "keepalived"}
 """Substring of the name of the health-check process. keepalived's has the same name as its parent."""
 
 
-def checker_of(parent: int, name: str) -> int:
+def wait_for_checker(parent: int, name: str) -> int:
     """Wait for the health-check process and return its PID."""
-    ends = time.monotonic() + 120
-    while time.monotonic() < ends:
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
         for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
             if name in Path(f"/proc/{child}/comm").read_text():
                 return int(child)
@@ -55,36 +55,36 @@ def checker_of(parent: int, name: str) -> int:
     raise SystemExit("the health-check process did not start")
 
 
-def measure(name: str, text: str, every_s: float) -> float:
+def measure(name: str, text: str, interval_s: float) -> float:
     """Return the CPU time in ms per second."""
-    spaces = NetworkNamespaces()
-    with tempfile.TemporaryDirectory(prefix="r-") as made:
-        folder = Path(made)
-        (folder / "conf").write_text(text)
-        spaces.make("here")
+    namespaces = NetworkNamespaces()
+    with tempfile.TemporaryDirectory(prefix="r-") as temporary:
+        directory = Path(temporary)
+        (directory / "conf").write_text(text)
+        namespaces.create("here")
         try:
-            with spaces.inside("here"), netlink() as ip:
+            with namespaces.inside("here"), netlink() as ip:
                 bring_up(ip, "lo")
                 ip.route("add", dst=f"{checks.BASE}.0.0/16", oif=1, table=255, type="local", scope=254)
                 server = os.fork()
                 if server == 0:
                     checks.serve(False)
-                argv = [part.format(file=folder / "conf", folder=folder) for part in COMMANDS[name]]
+                argv = [part.format(file=directory / "conf", folder=directory) for part in COMMANDS[name]]
                 argv[0] = program(argv[0]) if name == "keepalived" else argv[0]
                 daemon = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             try:
-                checker = checker_of(daemon.pid, CHECKERS[name])
-                time.sleep(10 + 2 * every_s)
-                before, begun = cpu_s(checker), time.monotonic()
+                checker = wait_for_checker(daemon.pid, CHECKERS[name])
+                time.sleep(10 + 2 * interval_s)
+                before, started = cpu_s(checker), time.monotonic()
                 time.sleep(MEASURED_S)
-                return 1000 * (cpu_s(checker) - before) / (time.monotonic() - begun)
+                return 1000 * (cpu_s(checker) - before) / (time.monotonic() - started)
             finally:
                 daemon.terminate()
                 daemon.wait(120)
                 os.kill(server, signal.SIGKILL)
                 os.waitpid(server, 0)
         finally:
-            spaces.close()
+            namespaces.close()
 
 
 def main() -> None:
@@ -94,13 +94,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     text = checks.configuration("TCP_CHECK", options.servers, "").replace("data_plane memory", "")
-    text = text.replace(f"delay_loop {checks.EVERY_S}", f"delay_loop {options.every:g}")
+    text = text.replace(f"delay_loop {checks.INTERVAL_S}", f"delay_loop {options.every:g}")
     comparison = Comparison(f"{options.servers} TCP_CHECKs every {options.every:g} s", "ms/s", "keepalived", "≤ 2.0")
     for _ in range(options.rounds):
         for name, series in (("relevo", comparison.ours), ("keepalived", comparison.theirs)):
             series.values.append(measure(name, text, options.every))
             print(f"    {name}: {series.values[-1]:.0f} ms/s", file=sys.stderr)
-    show("Health checks on a kernel with IPVS", [comparison.row()], HEADER)
+    print_table("Health checks on a kernel with IPVS", [comparison.row()], HEADER)
 
 
 if __name__ == "__main__":

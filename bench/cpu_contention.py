@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.interop.pair import Pair
 
-from bench.measure import show
+from bench.measure import print_table
 from relevo.host import libc
 
 INTERVAL_S = 0.01
@@ -30,7 +30,7 @@ def spin() -> int:
     return pid
 
 
-def stolen_s() -> float:
+def steal_time_s() -> float:
     """Return the steal time (proc(5)): the CPU time that the hypervisor gave to other guests."""
     return int(Path("/proc/stat").read_text().split(maxsplit=9)[8]) / os.sysconf("SC_CLK_TCK")
 
@@ -48,11 +48,11 @@ def main(seconds: float = SECONDS) -> None:
         time.sleep(1.0)
         before = {program: pair.logs().count("Entering") for program, pair in pairs.items()}
         busy = [spin() for _ in range(2 * (os.cpu_count() or 1))]
-        begun, stolen = time.monotonic(), stolen_s()
-        while (left := seconds - (time.monotonic() - begun)) > 0:
-            print(f"  {left:.0f} s left", file=sys.stderr)
-            time.sleep(min(60.0, left))
-        stolen = stolen_s() - stolen
+        started, stolen = time.monotonic(), steal_time_s()
+        while (remaining := seconds - (time.monotonic() - started)) > 0:
+            print(f"  {remaining:.0f} s left", file=sys.stderr)
+            time.sleep(min(60.0, remaining))
+        stolen = steal_time_s() - stolen
         for pid in busy:
             os.kill(pid, 9)
             os.waitpid(pid, 0)
@@ -63,7 +63,7 @@ def main(seconds: float = SECONDS) -> None:
     finally:
         for pair in pairs.values():
             pair.close()
-    show(
+    print_table(
         f"Adverts every 10 ms with all CPUs busy ({stolen:.1f} s of steal time)",
         rows,
         ["program", "time", "false transitions", "target"],

@@ -17,69 +17,69 @@ import sys
 import threading
 import time
 
-from bench.forwarding import CONF, allow_forwarding, start_relevo
-from bench.measure import pids_of, save
-from bench.rig import BIG, VIP, Rig
-from bench.syns import FLOODED, Flood
+from bench.forwarding import CONF, enable_ip_forwarding, start_relevo
+from bench.measure import process_tree, save
+from bench.rig import BIG_FILE_SIZE, VIP, Rig
+from bench.syns import FLOOD_SOURCES, Flood
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import netlink
 from relevo.model import Endpoint
 from relevo.planes.ebpf.pins import remove_pins
-from relevo.planes.registry import pin_folder
+from relevo.planes.registry import pin_directory
 
-HELD = 1000
+ESTABLISHED = 1000
 FLOOD_S = 6.0
 
 
-def connections_of(rig: Rig) -> int:
-    return sum(service.connections for service in ask(rig.folder / "run", schema.Status(), 5.0).balancer.services)
+def connection_count(rig: Rig) -> int:
+    return sum(service.connections for service in send_request(rig.directory / "run", schema.Status(), 5.0).balancer.services)
 
 
 def kill(rig: Rig, relevo: object) -> dict[str, object]:
     """Kill all processes of the daemon under load, then restart it."""
     pid: int = relevo.pid  # type: ignore[attr-defined]
-    original = hashlib.sha256((rig.folder / "big").read_bytes()).hexdigest()
-    before = connections_of(rig)
-    printed: list[str] = []
+    original = hashlib.sha256((rig.directory / "big").read_bytes()).hexdigest()
+    before = connection_count(rig)
+    output: list[str] = []
     fetched: list[tuple[int, str]] = []
     load = threading.Thread(
-        target=lambda: printed.append(
-            rig.ask("client", ["wrk", "-t1", "-c32", "-d12", "-H", "Connection: close", f"http://{VIP}/"])
+        target=lambda: output.append(
+            rig.run("client", ["wrk", "-t1", "-c32", "-d12", "-H", "Connection: close", f"http://{VIP}/"])
         )
     )
     fetch = threading.Thread(target=lambda: fetched.append(slow_digest(rig)))
     load.start()
     fetch.start()
     time.sleep(3)
-    for process in pids_of(pid):
+    for process in process_tree(pid):
         os.kill(process, signal.SIGKILL)
     killed = time.monotonic()
     time.sleep(3)
-    again = start_relevo(rig)
-    back = time.monotonic() - killed
+    restarted = start_relevo(rig)
+    downtime_s = time.monotonic() - killed
     load.join()
     fetch.join()
-    errors = re.findall(r"Socket errors:.*|Non-2xx.*", printed[0])
-    total = int(re.search(r"(\d+) requests in", printed[0]).group(1))  # type: ignore[union-attr]
-    after = connections_of(rig)
+    errors = re.findall(r"Socket errors:.*|Non-2xx.*", output[0])
+    total = int(re.search(r"(\d+) requests in", output[0]).group(1))  # type: ignore[union-attr]
+    after = connection_count(rig)
     length, digest = fetched[0]
     result = {
         "requests": total,
         "errors": errors,
         "transfer": length,
-        "identical": length == BIG and digest == original,
+        "identical": length == BIG_FILE_SIZE and digest == original,
         "connections before": before,
         "connections after": after,
         "counters go on": after - before >= total,
-        "back after s": round(back, 2),
+        "back after s": round(downtime_s, 2),
     }
-    print(f"\nkill -9 of all processes, restarted after {back:.1f} s")
+    print(f"\nkill -9 of all processes, restarted after {downtime_s:.1f} s")
     print(f"  {total} requests, each on its own connection; errors: {errors or 'none'}")
     print(f"  concurrent 1 GB transfer: {length} bytes, {'byte-identical' if result['identical'] else 'DIFFERENT'}")
     print(f"  connections counted: {before} before, {after} after ({after - before} for {total} requests)")
-    rig.end(again)
+    rig.terminate(restarted)
     return result
 
 
@@ -91,34 +91,34 @@ def slow_digest(rig: Rig) -> tuple[int, str]:
     sock.settimeout(30)
     sock.connect((VIP, 80))
     sock.sendall(b"GET /big HTTP/1.0\r\n\r\n")
-    sha, length, head, begun = hashlib.sha256(), 0, b"", time.monotonic()
+    sha, length, head, started = hashlib.sha256(), 0, b"", time.monotonic()
     while b"\r\n\r\n" not in head:
         head += sock.recv(65536)
     body = head.partition(b"\r\n\r\n")[2]
     while body:
         sha.update(body)
         length += len(body)
-        ahead = length / (BIG / 9) - (time.monotonic() - begun)  # pace the transfer to nine seconds
+        ahead = length / (BIG_FILE_SIZE / 9) - (time.monotonic() - started)  # pace the transfer to nine seconds
         if ahead > 0:
             time.sleep(ahead)
         body = sock.recv(1 << 20)
     return length, sha.hexdigest()
 
 
-def latencies(held: list[socket.socket], seconds: float) -> tuple[list[float], int]:
+def latencies(connections: list[socket.socket], seconds: float) -> tuple[list[float], int]:
     """Send requests on each connection in turn; return the latencies in milliseconds and the number of lost responses."""
-    times, lost, ends = [], 0, time.monotonic() + seconds
-    while time.monotonic() < ends:
-        for sock in held:
-            if time.monotonic() > ends:
+    times, lost, deadline = [], 0, time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        for sock in connections:
+            if time.monotonic() > deadline:
                 break
-            begun = time.perf_counter()
+            started = time.perf_counter()
             try:
                 sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
                 lost += b"200 OK" not in sock.recv(4096)
             except OSError:
                 lost += 1
-            times.append((time.perf_counter() - begun) * 1000)
+            times.append((time.perf_counter() - started) * 1000)
     return times, lost
 
 
@@ -126,36 +126,36 @@ def flood(rig: Rig) -> dict[str, object]:
     """Send SYNs from one CPU core and measure the latency of established connections."""
     for server in ("server-1", "server-2"):  # drop the servers' replies to the spoofed source addresses
         with rig.inside(server), netlink() as ip:
-            ip.route("add", dst=FLOODED, type="blackhole")
-    held = []
-    for _ in range(HELD):
+            ip.route("add", dst=FLOOD_SOURCES, type="blackhole")
+    connections = []
+    for _ in range(ESTABLISHED):
         with rig.inside("client"):
             sock = socket.socket()
         sock.settimeout(10)
         sock.connect((VIP, 80))
-        held.append(sock)
-    unloaded, lost_before = latencies(held, 3)
-    sending = Flood(rig.inside, ("client", "c0"), ("director", "c0d"), Endpoint(VIP, 80))
+        connections.append(sock)
+    unloaded, lost_before = latencies(connections, 3)
+    syn_flood = Flood(rig.inside, ("client", "c0"), ("director", "c0d"), Endpoint(VIP, 80))
     os.sched_setaffinity(0, {0})
-    with sending.on():
-        loaded, lost = latencies(held, FLOOD_S)
-    rate = sending.sent / sending.seconds
-    alive = latencies(held, 0.0)[1] == 0 and sum(answers(sock) for sock in held)
+    with syn_flood.running():
+        loaded, lost = latencies(connections, FLOOD_S)
+    rate = syn_flood.sent / syn_flood.seconds
+    alive = latencies(connections, 0.0)[1] == 0 and sum(responds(sock) for sock in connections)
     os.sched_setaffinity(0, {0, 1})
     before, during = statistics.median(unloaded), statistics.median(loaded)
-    balancer = ask(rig.folder / "run", schema.Status(), 10.0).balancer
+    balancer = send_request(rig.directory / "run", schema.Status(), 10.0).balancer
     opened = sum(service.connections for service in balancer.services)
     print(f"\nSYN flood from one core: {rate:,.0f} SYN/s")
     print(f"  connections opened: {opened:,}; packet counters: {balancer.packets}")
     print(
-        f"  {alive} of {HELD} established connections respond afterwards; responses lost during the flood: {lost}, "
+        f"  {alive} of {ESTABLISHED} established connections respond afterwards; responses lost during the flood: {lost}, "
         f"before: {lost_before}"
     )
     print(f"  median latency {before:.3f} ms unloaded, {during:.3f} ms under the flood: ratio {during / before:.2f}")
     return {"rate": rate, "alive": alive, "lost": lost, "unloaded ms": before, "loaded ms": during, "ratio": during / before}
 
 
-def answers(sock: socket.socket) -> bool:
+def responds(sock: socket.socket) -> bool:
     try:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         return b"200 OK" in sock.recv(4096)
@@ -167,7 +167,7 @@ def main() -> None:
     raise_descriptor_limit()
     rig = Rig()
     try:
-        allow_forwarding(rig)
+        enable_ip_forwarding(rig)
         rig.start_nginx()
         killed = kill(rig, start_relevo(rig))
         start_relevo(rig, CONF)
@@ -175,7 +175,7 @@ def main() -> None:
         save("survival", [], kill=killed, flood=flooded)
     finally:
         rig.close()
-        remove_pins(pin_folder(rig.folder / "run"))
+        remove_pins(pin_directory(rig.directory / "run"))
 
 
 if __name__ == "__main__":

@@ -7,16 +7,16 @@ import socket
 import sys
 import time
 
-from bench.forwarding_paths import WAYS, Service, counting, taking_frames, through_relevo
-from bench.measure import in_turn
+from bench.forwarding_paths import PATHS, Service, accepting_xdp_frames, counting_sinks, through_relevo
+from bench.measure import round_order
 from bench.rig import SERVERS, VIP, Rig
 from bench.xdp_live_frames import Generator
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Protocol
 
-DOMAIN = Service(Protocol.UDP, 53, SERVERS, 5353)
+DNS_SERVICE = Service(Protocol.UDP, 53, SERVERS, 5353)
 FLOWS = 1000
-EVERY_FLOW = (1 << 32) - 1
+UNLIMITED_FLOWS = (1 << 32) - 1
 """A flow count so large that no flow number is reused."""
 
 
@@ -26,14 +26,14 @@ def frame(rig: Rig) -> bytes:
     from scapy.layers.l2 import Ether
 
     macs = {}
-    for space, name in (("client", "c0"), ("director", "c0d")):
-        with rig.inside(space), netlink() as ip:
-            macs[space] = ip.get_links(index_of(ip, name))[0].get_attr("IFLA_ADDRESS")
+    for namespace, name in (("client", "c0"), ("director", "c0d")):
+        with rig.inside(namespace), netlink() as ip:
+            macs[namespace] = ip.get_links(index_of(ip, name))[0].get_attr("IFLA_ADDRESS")
     ether = Ether(src=macs["client"], dst=macs["director"])
-    return bytes(ether / IP(src="10.1.0.2", dst=VIP) / UDP(sport=1024, dport=DOMAIN.port, chksum=0) / (b"x" * 22))
+    return bytes(ether / IP(src="10.1.0.2", dst=VIP) / UDP(sport=1024, dport=DNS_SERVICE.port, chksum=0) / (b"x" * 22))
 
 
-def know_servers(rig: Rig) -> None:
+def add_server_neighbours(rig: Rig) -> None:
     """Add permanent neighbour entries for the servers on the director, because the sinks do not answer ARP."""
     for number, address in enumerate(SERVERS, 1):
         with rig.inside(f"server-{number}"), netlink() as ip:
@@ -42,26 +42,30 @@ def know_servers(rig: Rig) -> None:
             ip.neigh("replace", dst=address, lladdr=mac, ifindex=index_of(ip, f"s{number}d"), state=128)
 
 
-def rates(rig: Rig, peers: list[str], rounds: int, count: int, *, fresh: bool) -> dict[str, list[float]]:
-    """Return the datagrams received per second for each path. With ``fresh``, every datagram starts a new flow."""
-    know_servers(rig)
+def rates(rig: Rig, peers: list[str], rounds: int, count: int, *, new_flows: bool) -> dict[str, list[float]]:
+    """Return the datagrams received per second for each path. With ``new_flows``, every datagram starts a new flow."""
+    add_server_neighbours(rig)
     packet = frame(rig)
-    arrived: dict[str, list[float]] = {way: [] for way in ("Relevo", *peers)}
+    arrived: dict[str, list[float]] = {path: [] for path in ("Relevo", *peers)}
     with rig.inside("client"):
         generator = Generator()
         generator.plan.interface = socket.if_nametoindex("c0")
-    generator.plan.flows = EVERY_FLOW if fresh else FLOWS
+    generator.plan.flows = UNLIMITED_FLOWS if new_flows else FLOWS
     for number in range(rounds):
-        for way in in_turn(arrived, number):
-            with contextlib.ExitStack() as there:
-                sinks = there.enter_context(counting(rig, early=way == "Relevo"))
-                if way == "Relevo":
-                    there.enter_context(through_relevo(rig, [DOMAIN], "xdp"))
+        for path in round_order(arrived, number):
+            with contextlib.ExitStack() as stack:
+                sinks = stack.enter_context(counting_sinks(rig, at_xdp=path == "Relevo"))
+                if path == "Relevo":
+                    stack.enter_context(through_relevo(rig, [DNS_SERVICE], "xdp"))
                 else:
-                    there.enter_context(taking_frames(rig, "c0d"))
-                    there.enter_context(WAYS[way](rig, [DOMAIN]))
-                arrived[way].append(_send(rig, sinks, generator, packet, count))
-            print(f"  datagrams{' of new flows' if fresh else ''}, {way}: {arrived[way][-1]:.0f}/s", file=sys.stderr, flush=True)
+                    stack.enter_context(accepting_xdp_frames(rig, "c0d"))
+                    stack.enter_context(PATHS[path](rig, [DNS_SERVICE]))
+                arrived[path].append(_send(rig, sinks, generator, packet, count))
+            print(
+                f"  datagrams{' of new flows' if new_flows else ''}, {path}: {arrived[path][-1]:.0f}/s",
+                file=sys.stderr,
+                flush=True,
+            )
     generator.close()
     return arrived
 
@@ -70,8 +74,8 @@ def _send(rig: Rig, sinks: list[Generator], generator: Generator, packet: bytes,
     with rig.inside("client"):
         generator.send("traffic_send", packet, FLOWS * 2)  # warm-up: resolves the routes to the servers and creates the flows
         time.sleep(0.2)
-        before, begun = sum(sink.plan.received for sink in sinks), time.monotonic()
+        before, started = sum(sink.plan.received for sink in sinks), time.monotonic()
         generator.send("traffic_send", packet, count)
-        taken = time.monotonic() - begun
+        elapsed = time.monotonic() - started
         time.sleep(0.2)
-    return (sum(sink.plan.received for sink in sinks) - before) / taken
+    return (sum(sink.plan.received for sink in sinks) - before) / elapsed

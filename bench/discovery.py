@@ -12,9 +12,9 @@ from pathlib import Path
 
 from tests.netns.test_discovery import KNOT
 
-from bench.measure import cpu_s, show
+from bench.measure import cpu_s, print_table
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.lab.namespaces import bring_up, netlink
 
@@ -32,7 +32,7 @@ virtual_server 10.{high}.{low}.1 80 {{
 """
 
 
-def datagrams() -> int:
+def sent_datagrams() -> int:
     """Return the number of UDP datagrams sent in this network namespace. Half of them are queries."""
     names, values = (line.split() for line in Path("/proc/self/net/snmp").read_text().splitlines() if line.startswith("Udp:"))
     return int(values[names.index("OutDatagrams")])
@@ -41,7 +41,7 @@ def datagrams() -> int:
 def processes(run_dir: Path) -> dict[str, int]:
     """Return the PID of each role once every service has its real server, and an empty dict until then."""
     try:
-        snapshot = ask(run_dir, schema.Status(), 10.0)
+        snapshot = send_request(run_dir, schema.Status(), 10.0)
     except ControlError:
         return {}
     if sum(bool(service.servers) for service in snapshot.balancer.services) < COUNT:
@@ -49,41 +49,43 @@ def processes(run_dir: Path) -> dict[str, int]:
     return {"supervisor": snapshot.pid, **{worker.role: worker.pid for worker in snapshot.workers}}
 
 
-def measure(folder: Path) -> None:
+def measure(directory: Path) -> None:
     knotd = shutil.which("knotd", path=f"{os.environ['PATH']}:/usr/sbin")
     if knotd is None:
         print("discovery: knot is not installed", file=sys.stderr)
         return
     names = "".join(f"web-{number} {TTL_S} A 10.200.{number // 250}.{number % 250 + 1}\n" for number in range(COUNT))
-    (folder / "zone").write_text(f"$ORIGIN example.\n@ {TTL_S} SOA ns host 1 1 1 1 {TTL_S}\n@ 1 NS ns\nns 1 A 127.0.0.1\n{names}")
-    (folder / "knot.conf").write_text(KNOT.format(port=PORT, folder=folder))
+    (directory / "zone").write_text(
+        f"$ORIGIN example.\n@ {TTL_S} SOA ns host 1 1 1 1 {TTL_S}\n@ 1 NS ns\nns 1 A 127.0.0.1\n{names}"
+    )
+    (directory / "knot.conf").write_text(KNOT.format(port=PORT, folder=directory))
     services = (SERVICE.format(high=100 + n // 250, low=n % 250, number=n, port=PORT) for n in range(COUNT))
-    (folder / "conf").write_text("global_defs {\n    data_plane memory\n}\n" + "".join(services))
-    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(folder / "conf")]
-    argv += ["--run-dir", str(folder / "run"), "--state-dir", str(folder / "state")]
-    with (folder / "log").open("w") as log:
-        server = subprocess.Popen([knotd, "-c", str(folder / "knot.conf")], stdout=log)
-        begun = time.monotonic()
+    (directory / "conf").write_text("global_defs {\n    data_plane memory\n}\n" + "".join(services))
+    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]
+    argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
+    with (directory / "log").open("w") as log:
+        server = subprocess.Popen([knotd, "-c", str(directory / "knot.conf")], stdout=log)
+        started = time.monotonic()
         daemon = subprocess.Popen(argv, stdout=log, stderr=log)
         try:
-            while not (pids := processes(folder / "run")):
+            while not (pids := processes(directory / "run")):
                 time.sleep(0.2)
-                if time.monotonic() > begun + 120 or daemon.poll() is not None:
-                    raise SystemExit((folder / "log").read_text()[-2000:])
-            ready_s = time.monotonic() - begun
+                if time.monotonic() > started + 120 or daemon.poll() is not None:
+                    raise SystemExit((directory / "log").read_text()[-2000:])
+            ready_s = time.monotonic() - started
             time.sleep(5)  # skip the initial burst of queries
-            sent, before = datagrams(), {role: cpu_s(pid) for role, pid in pids.items()}
+            sent, before = sent_datagrams(), {role: cpu_s(pid) for role, pid in pids.items()}
             time.sleep(SECONDS)
-            questions = (datagrams() - sent) / 2 / SECONDS
+            query_rate = (sent_datagrams() - sent) / 2 / SECONDS
             used = {role: 1000 * (cpu_s(pid) - before[role]) / SECONDS for role, pid in pids.items()}
         finally:
             daemon.terminate()
             daemon.wait(60)
             server.terminate()
             server.wait(10)
-    rows = [["time until all servers are discovered", f"{ready_s:.1f} s"], ["DNS queries", f"{questions:.0f}/s"]]
+    rows = [["time until all servers are discovered", f"{ready_s:.1f} s"], ["DNS queries", f"{query_rate:.0f}/s"]]
     rows += [[f"CPU time, {role}", f"{value:.1f} ms/s"] for role, value in used.items()]
-    show(f"{COUNT} services with DNS discovery, TTL {TTL_S} s", rows, ["metric", "Relevo"])
+    print_table(f"{COUNT} services with DNS discovery, TTL {TTL_S} s", rows, ["metric", "Relevo"])
 
 
 def main() -> None:
@@ -93,8 +95,8 @@ def main() -> None:
         return
     with netlink() as ip:
         bring_up(ip, "lo")
-    with tempfile.TemporaryDirectory(prefix="relevo-bench-") as made:
-        measure(Path(made))
+    with tempfile.TemporaryDirectory(prefix="relevo-bench-") as temporary:
+        measure(Path(temporary))
 
 
 if __name__ == "__main__":

@@ -9,84 +9,94 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
-from bench.measure import show
+from bench.measure import print_table
 from relevo.schedulers import maglev
-from relevo.sim.ecmp_flows import Event, Fabric, Outcome, run
+from relevo.sim.ecmp_flows import Event, Fabric, FlowCounts, run
 
 DIRECTORS, SERVERS, FLOWS = 64, 10_000, 10_000_000
 SIZE = 655_373
 """Slots of the table (``mh_table_size``): 65 for each server."""
-EVERY_S, DURATION_S = 60.0, 90.0
+EVENT_INTERVAL_S, DURATION_S = 60.0, 90.0
 
 
-def story() -> list[Event]:
+def scenario() -> list[Event]:
     """Return a scenario in which directors and servers fail and recover, with one event per minute."""
-    everybody = tuple(range(DIRECTORS))
-    without = tuple(number for number in everybody if number != 17)
-    few = frozenset(range(100))
+    all_directors = tuple(range(DIRECTORS))
+    all_but_one = tuple(number for number in all_directors if number != 17)
+    rack = frozenset(range(100))
     return [
-        Event(at * EVERY_S, what, directors, down)
-        for at, (what, directors, down) in enumerate(
+        Event(at * EVENT_INTERVAL_S, description, directors, down)
+        for at, (description, directors, down) in enumerate(
             (
-                ("start", everybody, frozenset()),
-                ("a director fails", without, frozenset()),
-                ("the director recovers", everybody, frozenset()),
-                ("a server fails", everybody, frozenset((5000,))),
-                ("a director fails as well", without, frozenset((5000,))),
-                ("both recover", everybody, frozenset()),
-                ("a rack of 100 servers fails", everybody, few),
-                ("8 directors are drained", everybody[8:], few),
-                ("all recover", everybody, frozenset()),
+                ("start", all_directors, frozenset()),
+                ("a director fails", all_but_one, frozenset()),
+                ("the director recovers", all_directors, frozenset()),
+                ("a server fails", all_directors, frozenset((5000,))),
+                ("a director fails as well", all_but_one, frozenset((5000,))),
+                ("both recover", all_directors, frozenset()),
+                ("a rack of 100 servers fails", all_directors, rack),
+                ("8 directors are drained", all_directors[8:], rack),
+                ("all recover", all_directors, frozenset()),
             )
         )
     ]
 
 
-def _part(flows: int, seed: int) -> Outcome:
-    return run(Fabric(SERVERS, SIZE), story(), flows, DURATION_S, seed)
+def _simulate_share(flows: int, seed: int) -> FlowCounts:
+    return run(Fabric(SERVERS, SIZE), scenario(), flows, DURATION_S, seed)
 
 
 def simulate(flows: int = FLOWS) -> None:
-    parts = os.cpu_count() or 1
-    begun = time.monotonic()
-    with ProcessPoolExecutor(parts) as pool:
-        outcomes = list(pool.map(partial(_part, flows // parts), range(parts)))
+    workers = os.cpu_count() or 1
+    started = time.monotonic()
+    with ProcessPoolExecutor(workers) as pool:
+        outcomes = list(pool.map(partial(_simulate_share, flows // workers), range(workers)))
     total = {
         name: sum((getattr(outcome, name) for outcome in outcomes), Counter())
-        for name in ("crossings", "moved", "broken", "broken_synced")
+        for name in ("open_at_event", "moved", "broken", "broken_synced")
     }
     rows = []
-    for event in story()[1:]:
-        open_then = total["crossings"][event.what]
-        shares = (f"{100 * total[name][event.what] / open_then:.4f} %" for name in ("moved", "broken", "broken_synced"))
-        rows.append([event.what, str(open_then), *shares])
+    for event in scenario()[1:]:
+        open_connections = total["open_at_event"][event.name]
+        shares = (f"{100 * total[name][event.name] / open_connections:.4f} %" for name in ("moved", "broken", "broken_synced"))
+        rows.append([event.name, str(open_connections), *shares])
     title = (
-        f"{flows} connections through {DIRECTORS} directors to {SERVERS} servers, simulated in {time.monotonic() - begun:.0f} s"
+        f"{flows} connections through {DIRECTORS} directors to {SERVERS} servers, simulated in {time.monotonic() - started:.0f} s"
     )
     header = ["event", "open connections", "moved to another director", "broken without sync", "broken with sync"]
-    show(title, rows, header)
+    print_table(title, rows, header)
 
 
 def table() -> None:
     """Measure the hash table: its build time, how even it is, and how many slots move when one server is removed."""
     rows = []
     for servers, size in ((100, maglev.DEFAULT_SIZE), (10_000, maglev.DEFAULT_SIZE), (10_000, SIZE)):
-        places = [((10 << 24) + number + 1, 80) for number in range(servers)]
-        begun = time.perf_counter()
-        full = maglev.fill(places, [1] * servers, size)
-        took_s = time.perf_counter() - begun
-        rest = [place for number, place in enumerate(places) if number != servers // 2]
-        again = [rest[index] for index in maglev.fill(rest, [1] * (servers - 1), size)]
-        anew = sum(places[before] not in (after, places[servers // 2]) for before, after in zip(full, again, strict=True)) / size
+        endpoints = [((10 << 24) + number + 1, 80) for number in range(servers)]
+        started = time.perf_counter()
+        full = maglev.fill(endpoints, [1] * servers, size)
+        elapsed_s = time.perf_counter() - started
+        rest = [endpoint for number, endpoint in enumerate(endpoints) if number != servers // 2]
+        rebuilt = [rest[index] for index in maglev.fill(rest, [1] * (servers - 1), size)]
+        moved_rebuilt = (
+            sum(endpoints[before] not in (after, endpoints[servers // 2]) for before, after in zip(full, rebuilt, strict=True))
+            / size
+        )
         fabric, down = Fabric(servers, size), frozenset((servers // 2,))
         clients = range(20_000)
-        kept = sum(fabric.server_of(c, frozenset()) not in (fabric.server_of(c, down), servers // 2) for c in clients) / len(
-            clients
-        )
+        moved_announced = sum(
+            fabric.server_of(c, frozenset()) not in (fabric.server_of(c, down), servers // 2) for c in clients
+        ) / len(clients)
         slots = Counter(full).values()
-        uneven = max(slots) * servers / size - 1  # excess of the largest share over an equal share
+        imbalance = max(slots) * servers / size - 1  # excess of the largest share over an equal share
         rows.append(
-            [str(servers), str(size), f"{took_s:.2f} s", f"{100 * uneven:.2f} %", f"{100 * anew:.3f} %", f"{100 * kept:.3f} %"]
+            [
+                str(servers),
+                str(size),
+                f"{elapsed_s:.2f} s",
+                f"{100 * imbalance:.2f} %",
+                f"{100 * moved_rebuilt:.3f} %",
+                f"{100 * moved_announced:.3f} %",
+            ]
         )
     header = [
         "servers",
@@ -96,7 +106,7 @@ def table() -> None:
         "needless moves, rebuilt table (Maglev, Katran)",
         "needless moves, announced services",
     ]
-    show("Hash table (mh), one server removed", rows, header)
+    print_table("Hash table (mh), one server removed", rows, header)
 
 
 def main(flows: int = FLOWS) -> None:

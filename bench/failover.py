@@ -16,13 +16,13 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.interop.pair import OWN6, Node, Pair
+from tests.interop.pair import HOST_ADDRESS6, Node, Pair
 
-from bench.measure import HEADER, Comparison, save, show
+from bench.measure import HEADER, Comparison, print_table, save
 from relevo.lab.topology import Service
 from relevo.wire.checksum import internet_checksum
 
-PROBE_S = 0.0005
+PING_INTERVAL_S = 0.0005
 INTERVALS = (1.0, 0.1, 0.01)
 """Advert intervals in seconds."""
 ETH_P_ALL = 3
@@ -34,7 +34,7 @@ def ping_gap(pair: Pair, event, seconds: float) -> float:
     """Run ``event`` and return the longest gap between echo replies, in seconds."""
     target = pair.addresses[-1]
     kind = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ":" in target else (socket.AF_INET, socket.IPPROTO_ICMP)
-    with pair.cluster.stage.inside(pair.client):
+    with pair.cluster.backend.inside(pair.client):
         sock = socket.socket(kind[0], socket.SOCK_RAW, kind[1])
     reader, writer = os.pipe()
     pid = os.fork()  # a thread would compete for the GIL while `event` runs
@@ -60,9 +60,9 @@ def _ping(sock: socket.socket, target: str, seconds: float) -> float:
     """Ping and return the longest gap. For ICMPv6, the kernel sets the checksum and strips the IPv6 header from replies."""
     request, reply, type_at = (128, 129, 0) if ":" in target else (8, 0, 20)  # RFC 4443, RFC 792
     sock.setblocking(False)
-    until = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds
     last, gap, number = None, 0.0, 0
-    while (now := time.monotonic()) < until:
+    while (now := time.monotonic()) < deadline:
         number = (number + 1) & 0xFFFF
         body = struct.pack("!BBHHH", request, 0, 0, os.getpid() & 0xFFFF, number)
         packet = body[:2] + struct.pack("!H", internet_checksum(body)) + body[4:]
@@ -70,9 +70,9 @@ def _ping(sock: socket.socket, target: str, seconds: float) -> float:
             sock.sendto(packet, (target, 0))
         except OSError:  # no node answers ARP for the VIP during the gap
             pass
-        due = now + PROBE_S
-        while (left := due - time.monotonic()) > 0:
-            if select.select([sock], [], [], left)[0]:
+        due = now + PING_INTERVAL_S
+        while (remaining := due - time.monotonic()) > 0:
+            if select.select([sock], [], [], remaining)[0]:
                 data = sock.recv(256)
                 if data[type_at] == reply:
                     at = time.monotonic()
@@ -105,7 +105,7 @@ def measure(rounds: int, intervals: tuple[float, ...], loaded: bool = False, ipv
 def _round(program: str, interval: float, keepalived: str, loaded: bool, ipv6: bool) -> tuple[float, float]:
     pair = Pair((program, program), version=3, interval=interval, keepalived=keepalived, ipv6=ipv6)
     if ipv6:
-        pair.give_ipv6(pair.client, OWN6.format(250))
+        pair.add_ipv6_address(pair.client, HOST_ADDRESS6.format(250))
     high, low = pair.nodes
     try:
         if loaded:
@@ -117,19 +117,19 @@ def _round(program: str, interval: float, keepalived: str, loaded: bool, ipv6: b
         if loaded:
             _drive_load(pair)
         wait = 4.7 * interval + 1.0  # master down interval (RFC 9568 §6.1: three intervals plus skew time) and a margin
-        crash = ping_gap(pair, lambda: _after_an_advert(pair, pair.crash, high), wait)
+        crash = ping_gap(pair, lambda: _after_next_advert(pair, pair.crash, high), wait)
         pair.revive(high)
         pair.wait_for_master(high, 15, low)
         time.sleep(0.5)
-        graceful = ping_gap(pair, lambda: _after_an_advert(pair, pair.stop, high), wait)
+        graceful = ping_gap(pair, lambda: _after_next_advert(pair, pair.stop, high), wait)
         return crash, graceful
     finally:
         pair.close()
 
 
-def _after_an_advert(pair: Pair, event: Callable[[Node], None], node: Node) -> None:
+def _after_next_advert(pair: Pair, event: Callable[[Node], None], node: Node) -> None:
     """Trigger the event as soon as the client's interface receives the next advert."""
-    with pair.cluster.stage.inside(pair.client):
+    with pair.cluster.backend.inside(pair.client):
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
     with sock:
         sock.settimeout(10)
@@ -140,7 +140,7 @@ def _after_an_advert(pair: Pair, event: Callable[[Node], None], node: Node) -> N
 
 
 LOAD_PORT = 8080
-CHECKED = 100
+CHECKED_SERVERS = 100
 SERVICE = """
 virtual_server {address} {port} {{
     delay_loop 0.1
@@ -157,7 +157,7 @@ SERVER = """    real_server {server} {port} {{
 """
 
 
-def _add_load(pair: Pair, taker: Node) -> None:
+def _add_load(pair: Pair, backup: Node) -> None:
     """Put load on the backup: proxied traffic, and 100 servers that are checked ten times per second.
 
     With Relevo, the balancer and the proxy of the same daemon carry the load. keepalived has no proxy, so a separate Relevo
@@ -165,20 +165,20 @@ def _add_load(pair: Pair, taker: Node) -> None:
     """
     pair.cluster.start_service(pair.client, Service("http", LOAD_PORT))
     web = pair.client.address
-    checked = "".join(SERVER.format(server=web, port=LOAD_PORT + n, checked=LOAD_PORT) for n in range(CHECKED))
+    checked = "".join(SERVER.format(server=web, port=LOAD_PORT + n, checked=LOAD_PORT) for n in range(CHECKED_SERVERS))
     text = SERVICE.format(
-        address=taker.host.address, port=80, servers=SERVER.format(server=web, port=LOAD_PORT, checked=LOAD_PORT)
+        address=backup.host.address, port=80, servers=SERVER.format(server=web, port=LOAD_PORT, checked=LOAD_PORT)
     )
-    text += SERVICE.format(address=taker.host.address, port=81, servers=checked)
-    if taker.program == "relevo":
-        file = Path(taker.conf)
+    text += SERVICE.format(address=backup.host.address, port=81, servers=checked)
+    if backup.program == "relevo":
+        file = Path(backup.conf)
         file.write_text(file.read_text() + text)
         return
-    file = pair.cluster.folder / "load.conf"
+    file = pair.cluster.directory / "load.conf"
     file.write_text(text)
     argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(file)]
-    argv += ["--run-dir", str(pair.cluster.folder / "lr"), "--state-dir", str(pair.cluster.folder / "ls")]
-    pair.cluster.run_in(taker.host, "load", argv, pair.cluster.folder / "load.log")
+    argv += ["--run-dir", str(pair.cluster.directory / "lr"), "--state-dir", str(pair.cluster.directory / "ls")]
+    pair.cluster.run_in(backup.host, "load", argv, pair.cluster.directory / "load.log")
 
 
 def _drive_load(pair: Pair) -> None:
@@ -186,14 +186,14 @@ def _drive_load(pair: Pair) -> None:
     wrk = shutil.which("wrk")
     assert wrk is not None, "wrk is not installed"
     argv = [wrk, "-t1", "-c32", "-d30", f"http://{pair.nodes[1].host.address}:80/"]
-    pair.cluster.run_in(pair.client, "wrk", argv, pair.cluster.folder / "wrk.log")
+    pair.cluster.run_in(pair.client, "wrk", argv, pair.cluster.directory / "wrk.log")
     time.sleep(1.0)
 
 
 def main(rounds: int = 5, intervals: tuple[float, ...] = INTERVALS, loaded: bool = False, ipv6: bool = False) -> None:
     comparisons = measure(rounds, intervals, loaded, ipv6)
     if comparisons:
-        show("Failover time, VRRPv3, priorities 150 and 100", [c.row() for c in comparisons], HEADER)
+        print_table("Failover time, VRRPv3, priorities 150 and 100", [c.row() for c in comparisons], HEADER)
         save("failover" + "-loaded" * loaded + "-ipv6" * ipv6, comparisons)
 
 

@@ -32,16 +32,16 @@ from tests.netns.test_forged_sync import SYNC_ID, forged_entry
 
 from bench.advert_flood import SECONDS, director_cpu_s, frames
 from bench.failover import ping_gap
-from bench.measure import pids_of, show
+from bench.measure import print_table, process_tree
 from relevo.api import schema
 from relevo.api.client import SOCKET_NAME
 from relevo.daemon.config.configuration import compile_file
 from relevo.host import libc
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import bring_up, index_of, netlink
-from relevo.lab.topology import plan
+from relevo.lab.topology import plan_topology
 from relevo.model import Endpoint
 from relevo.wire import ipvs_sync
 from relevo.wire.arp import ETHERTYPE
@@ -100,32 +100,32 @@ def ethernet(source: str, destination: str, mac: bytes, protocol: int, payload: 
 
 
 def syns(mac: bytes) -> Iterator[bytes]:
-    chosen = random.Random(7)
+    rng = random.Random(7)
     while True:
-        source = f"10.77.{chosen.randrange(128, 256)}.{chosen.randrange(1, 255)}"
-        port, number = chosen.randrange(1024, 65536), chosen.randrange(1 << 32)
+        source = f"10.77.{rng.randrange(128, 256)}.{rng.randrange(1, 255)}"
+        port, number = rng.randrange(1024, 65536), rng.randrange(1 << 32)
         body = struct.pack("!HHIIBBHHH", port, 80, number, 0, 0x50, 2, 64240, 0, 0)
         pseudo = socket.inet_aton(source) + socket.inet_aton(VIP) + struct.pack("!BBH", 0, 6, len(body))
         body = body[:16] + struct.pack("!H", internet_checksum(pseudo + body)) + body[18:]
         yield ethernet(source, VIP, mac, 6, body)
 
 
-def claims(mac: bytes) -> Iterator[bytes]:
+def arp_claims(mac: bytes) -> Iterator[bytes]:
     """Yield unicast ARP replies to the director. Broadcast replies would redirect the clients' traffic for the VIP."""
-    chosen = random.Random(7)
+    rng = random.Random(7)
     while True:
-        hardware = b"\x02" + chosen.randbytes(5)
+        sender_mac = b"\x02" + rng.randbytes(5)
         address = socket.inet_aton(VIP)
-        yield mac + hardware + struct.pack("!HHHBBH", ETHERTYPE, 1, 0x0800, 6, 4, 2) + hardware + address + mac + address
+        yield mac + sender_mac + struct.pack("!HHHBBH", ETHERTYPE, 1, 0x0800, 6, 4, 2) + sender_mac + address + mac + address
 
 
 def sync_messages(_mac: bytes) -> Iterator[bytes]:
-    chosen = random.Random(7)
+    rng = random.Random(7)
     while True:
-        entries = [forged_entry(b"\x0a\x63" + chosen.randbytes(2), chosen.randrange(1024, 65536)) for _ in range(30)]
+        entries = [forged_entry(b"\x0a\x63" + rng.randbytes(2), rng.randrange(1024, 65536)) for _ in range(30)]
         for message in ipvs_sync.assemble(SYNC_ID, entries):
             udp = struct.pack("!HHHH", 40000, SYNC_PORT, 8 + len(message), 0) + message
-            yield ethernet(f"192.168.6.{chosen.randrange(100, 200)}", SYNC_GROUP, GROUP_MAC, 17, udp)
+            yield ethernet(f"192.168.6.{rng.randrange(100, 200)}", SYNC_GROUP, GROUP_MAC, 17, udp)
 
 
 def adverts(_mac: bytes) -> Iterator[bytes]:
@@ -136,7 +136,7 @@ NOTHING, CONTROL = "nothing", "control requests"
 KINDS: dict[str, tuple[Callable[[bytes], Iterator[bytes]] | None, bool]] = {
     NOTHING: (None, False),
     "adverts of lower priority": (adverts, False),
-    "ARP claims": (claims, False),
+    "ARP claims": (arp_claims, False),
     "synchronisation": (sync_messages, False),
     "synchronisation, key": (sync_messages, True),
     CONTROL: (None, False),
@@ -149,16 +149,16 @@ class Rig:
     """Two directors, two web servers and a client. The floods are sent from the sorry server's host."""
 
     def __init__(self, with_key: bool) -> None:
-        self.folder = Path(tempfile.mkdtemp(prefix="relevo-bench-"))
-        key = self.folder / "key"
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-bench-"))
+        key = self.directory / "key"
         key.write_text("a key of thirty-two bytes or so.")
         key.chmod(0o600)
         files = []
         for name, priority in (("director-1", 150), ("director-2", 100)):
             line = f"lvs_sync_key file:{key}" if with_key else ""
-            (self.folder / f"{name}.conf").write_text(CONF.format(name=name, priority=priority, key=line))
-            files.append(str(self.folder / f"{name}.conf"))
-        self.cluster = Cluster(plan([(file, compile_file(file).configuration) for file in files]), Namespaces())
+            (self.directory / f"{name}.conf").write_text(CONF.format(name=name, priority=priority, key=line))
+            files.append(str(self.directory / f"{name}.conf"))
+        self.cluster = Cluster(plan_topology([(file, compile_file(file).configuration) for file in files]), NamespaceBackend())
         self.client = self.cluster.topology.client
         self.attacker = self.cluster.topology.server_at("192.168.6.2")
         self.master, self.backup = self.cluster.topology.directors
@@ -167,44 +167,44 @@ class Rig:
             self.cluster.start_director(director)
         wait_for_state(self.cluster, self.master, "MASTER")
         wait_for_state(self.cluster, self.backup, "BACKUP")
-        client = Client(self.cluster.stage, self.client)
-        wait_until(lambda: bool(client.who(WEB)), 10, "the service responds")
-        self._place()
-        with self.cluster.stage.inside(self.attacker), netlink() as ip:
+        client = Client(self.cluster.backend, self.client)
+        wait_until(lambda: bool(client.identify_server(WEB)), 10, "the service responds")
+        self._pin_to_cores()
+        with self.cluster.backend.inside(self.attacker), netlink() as ip:
             ip.link("add", ifname="nowhere", kind="bridge")  # a bridge without ports drops all frames
             bring_up(ip, "nowhere")
-        with self.cluster.stage.inside(self.client), netlink() as ip:  # replies to wrk must return through the director
-            source = self.cluster.stage.client_address(0)
+        with self.cluster.backend.inside(self.client), netlink() as ip:  # replies to wrk must return through the director
+            source = self.cluster.backend.client_address(0)
             ip.route("add", dst=f"{VIP}/32", oif=index_of(ip, "eth0"), prefsrc=source)
-        with self.cluster.stage.inside(self.master), netlink() as ip:
+        with self.cluster.backend.inside(self.master), netlink() as ip:
             link = ip.get_links(index_of(ip, "eth0"))[0]
             self.mac = bytes.fromhex(str(link.get_attr("IFLA_ADDRESS")).replace(":", ""))
 
-    def _place(self) -> None:
+    def _pin_to_cores(self) -> None:
         """Pin the backup to the sender's core, and all other processes to the remaining cores."""
         others = os.sched_getaffinity(0) - {SENDER_CORE}
         if not others:
             return
-        backup = pids_of(self.cluster.snapshot(self.backup).pid)
-        for pid in pids_of(os.getpid()):
+        backup = process_tree(self.cluster.snapshot(self.backup).pid)
+        for pid in process_tree(os.getpid()):
             os.sched_setaffinity(pid, {SENDER_CORE} if pid in backup else others)
 
     def close(self) -> None:
         self.cluster.close()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     def requests_per_s(self, seconds: float) -> float:
         """Return the request rate that wrk achieves through the data plane."""
         wrk = shutil.which("wrk")
         assert wrk is not None, "wrk is not installed"
-        with self.cluster.stage.inside(self.client):
+        with self.cluster.backend.inside(self.client):
             done = subprocess.run(
                 [wrk, "-t1", "-c16", f"-d{seconds:.0f}", f"http://{VIP}:80/"], check=True, capture_output=True, text=True
             )
         rate = re.search(r"Requests/sec:\s*([\d.]+)", done.stdout)
         return float(rate.group(1)) if rate else 0.0
 
-    def logged(self) -> int:
+    def log_size(self) -> int:
         return max(self.cluster.log_file(host).stat().st_size for host in (self.master, self.backup))
 
     def transitions(self) -> int:
@@ -212,29 +212,29 @@ class Rig:
 
 
 class Flood:
-    """A process that sends as fast as one CPU core can: to the LAN or, with ``nowhere``, to an interface that drops frames."""
+    """A process that sends as fast as one CPU core can: to the LAN or, with ``baseline``, to an interface that drops frames."""
 
-    def __init__(self, rig: Rig, kind: str, nowhere: bool) -> None:
+    def __init__(self, rig: Rig, kind: str, baseline: bool) -> None:
         make, _ = KINDS[kind]
         self._reader, writer = os.pipe()
         if kind == NOTHING:
             send = lambda count: time.sleep(0.01)  # noqa: E731
         elif make is None:
-            send = _asks(rig, nowhere)
+            send = _control_request_sender(rig, baseline)
         else:
             packets = list(itertools.islice(make(rig.mac), FRAMES))
-            with rig.cluster.stage.inside(rig.attacker):
+            with rig.cluster.backend.inside(rig.attacker):
                 sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
-                sock.bind(("nowhere" if nowhere else "eth0", 0))
+                sock.bind(("nowhere" if baseline else "eth0", 0))
             send = lambda count: sock.send(packets[count % FRAMES])  # noqa: E731
         self._pid = os.fork()
         if self._pid == 0:
             libc.die_with_parent()
             os.sched_setaffinity(0, {SENDER_CORE})
-            ended: list[int] = []
-            signal.signal(signal.SIGTERM, lambda number, frame: ended.append(number))
+            signals: list[int] = []
+            signal.signal(signal.SIGTERM, lambda number, frame: signals.append(number))
             count = 0
-            while not ended:
+            while not signals:
                 try:
                     send(count)
                     count += 1
@@ -244,7 +244,7 @@ class Flood:
             os._exit(0)
         os.close(writer)
 
-    def end(self) -> int:
+    def stop(self) -> int:
         """Stop the flood and return the number of messages sent."""
         os.kill(self._pid, signal.SIGTERM)
         os.waitpid(self._pid, 0)
@@ -253,19 +253,19 @@ class Flood:
         return int(count)
 
 
-def _asks(rig: Rig, nowhere: bool) -> Callable[[int], object]:
+def _control_request_sender(rig: Rig, baseline: bool) -> Callable[[int], object]:
     """Return a function that sends one request to the master's control socket and closes without reading the reply."""
     path = str(rig.cluster.run_dir(rig.master) / SOCKET_NAME)
     request = msgspec.json.encode(schema.Status()) + b"\n"
 
-    def ask(_count: int) -> None:
+    def send_request(_count: int) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
             sock.settimeout(0.2)
-            if not nowhere:
+            if not baseline:
                 sock.connect(path)
                 sock.send(request)
 
-    return ask
+    return send_request
 
 
 def measure(kind: str) -> list[str]:
@@ -274,34 +274,35 @@ def measure(kind: str) -> list[str]:
         rates: dict[bool, list[float]] = {True: [], False: []}
         seconds = SECONDS / 2
         sent, busy, logged = [], [], []
-        entered = rig.transitions()
+        transitions_before = rig.transitions()
         for number in range(ROUNDS):
-            for nowhere in (True, False) if number % 2 else (False, True):
-                before = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.logged()
-                flood = Flood(rig, kind, nowhere)
-                rates[nowhere].append(rig.requests_per_s(seconds))
-                count = flood.end()
+            for baseline in (True, False) if number % 2 else (False, True):
+                before = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.log_size()
+                flood = Flood(rig, kind, baseline)
+                rates[baseline].append(rig.requests_per_s(seconds))
+                count = flood.stop()
                 print(
-                    f"    {rates[nowhere][-1]:,.0f} requests/s, {count:,} sent{' (baseline)' if nowhere else ''}", file=sys.stderr
+                    f"    {rates[baseline][-1]:,.0f} requests/s, {count:,} sent{' (baseline)' if baseline else ''}",
+                    file=sys.stderr,
                 )
-                if not nowhere:
+                if not baseline:
                     sent.append(count / seconds)
-                    after = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.logged()
+                    after = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.log_size()
                     busy.append([100 * (b - a) / seconds for a, b in zip(before[0], after[0], strict=True)])
                     logged.append((after[1] - before[1]) / seconds)
-        false = rig.transitions() - entered
+        false_transitions = rig.transitions() - transitions_before
         assert state_of(rig.cluster, rig.master) == "MASTER"
         flood = Flood(rig, kind, False)
         time.sleep(0.5)
         pinged = SimpleNamespace(cluster=rig.cluster, client=rig.client, addresses=(VIP,))
         gap = ping_gap(pinged, lambda: rig.cluster.crash_director(rig.master), 2.0)
-        flood.end()
+        flood.stop()
         ratio = statistics.median(rates[False]) / statistics.median(rates[True])
         cpu = [statistics.median(shares) for shares in zip(*busy, strict=True)]
         return [
             kind,
             f"{statistics.median(sent):,.0f}/s",
-            str(false),
+            str(false_transitions),
             f"{gap * 1000:.1f} ms",
             f"{cpu[0]:.0f} %, {cpu[1]:.0f} %",
             f"{statistics.median(logged):,.0f} B/s",
@@ -312,13 +313,13 @@ def measure(kind: str) -> list[str]:
         rig.close()
 
 
-def main(chosen: list[str] | None = None) -> None:
+def main(kinds: list[str] | None = None) -> None:
     rows = []
-    for kind in chosen or KINDS:
+    for kind in kinds or KINDS:
         print(f"  {kind}", file=sys.stderr)
         rows.append(measure(kind))
     header = ["flood", "sent", "false transitions", "failover", "CPU of master, backup", "log rate", "requests", "÷ baseline"]
-    show("Floods during traffic through the eBPF data plane", rows, header)
+    print_table("Floods during traffic through the eBPF data plane", rows, header)
 
 
 if __name__ == "__main__":

@@ -8,17 +8,17 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.measure import Comparison, pids_of, processor_time, pss, save, show
+from bench.measure import Comparison, command_cpu_time, print_table, process_tree, pss, save
 from bench.rig import program
 from relevo.daemon.config.configuration import compile_file
-from relevo.lab.backends import choose_stage
+from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host, plan
+from relevo.lab.topology import Host, plan_topology
 from relevo.observe.snapshot import Snapshot
 
-LIMIT_S = 60
+TIMEOUT_S = 60
 RELEVO = str(Path(sys.executable).with_name("relevo"))
-ARTICLE = Path(__file__).parents[1] / "examples" / "two-node-nat" / "master.conf"
+EXAMPLE = Path(__file__).parents[1] / "examples" / "two-node-nat" / "master.conf"
 
 
 def rss(pid: int) -> int:
@@ -29,14 +29,14 @@ def rss(pid: int) -> int:
 
 
 def main(rounds: int = 11) -> None:
-    topology = plan([(str(ARTICLE), compile_file(str(ARTICLE)).configuration)])
+    topology = plan_topology([(str(EXAMPLE), compile_file(str(EXAMPLE)).configuration)])
     rows = []
     comparisons = []
-    with Cluster(topology, choose_stage("auto")) as cluster:
+    with Cluster(topology, choose_backend("auto")) as cluster:
         director = cluster.topology.directors[0]
         cluster.start_servers()
         cluster.start_director(director)
-        snapshot, pids = _settled(cluster, director)
+        snapshot, pids = _wait_for_steady_state(cluster, director)
         ours = sum(map(pss, pids))
         parts = ", ".join(f"{w.role} {pss(w.pid) / 1e6:.1f}" for w in snapshot.workers)
         rows.append(["Relevo, proportional (PSS)", f"{ours / 1e6:.1f} MB", f"supervisor {pss(snapshot.pid) / 1e6:.1f}, {parts}"])
@@ -48,46 +48,46 @@ def main(rounds: int = 11) -> None:
             ]
         )
         keepalived = program("keepalived")
-        if keepalived is not None and cluster.stage.name == "namespaces":
-            theirs = _keepalived(cluster, keepalived)
+        if keepalived is not None and cluster.backend.name == "namespaces":
+            theirs = _keepalived_pss(cluster, keepalived)
             rows.append(["keepalived, proportional (PSS)", f"{theirs / 1e6:.1f} MB", f"ratio {ours / theirs:.1f}"])
-        folder = str(cluster.run_dir(director))
-        for words in (["status", "--run-dir", folder], ["events", "--run-dir", folder], ["check", str(ARTICLE)]):
-            comparison = Comparison(f"relevo {words[0]}", "ms", "python -c pass", "160 ms")
+        directory = str(cluster.run_dir(director))
+        for arguments in (["status", "--run-dir", directory], ["events", "--run-dir", directory], ["check", str(EXAMPLE)]):
+            comparison = Comparison(f"relevo {arguments[0]}", "ms", "python -c pass", "160 ms")
             for _ in range(rounds):
-                seconds, status = processor_time([RELEVO, *words])
-                assert status != 1, f"relevo {words[0]}: the daemon does not respond"
+                seconds, status = command_cpu_time([RELEVO, *arguments])
+                assert status != 1, f"relevo {arguments[0]}: the daemon does not respond"
                 comparison.ours.values.append(seconds * 1000)
-                comparison.theirs.values.append(processor_time([sys.executable, "-c", "pass"])[0] * 1000)
-            more = comparison.ours.median - comparison.theirs.median
-            note = f"{more:.0f} ms more than {comparison.peer}; target: {comparison.bar}"
+                comparison.theirs.values.append(command_cpu_time([sys.executable, "-c", "pass"])[0] * 1000)
+            overhead = comparison.ours.median - comparison.theirs.median
+            note = f"{overhead:.0f} ms more than {comparison.peer}; target: {comparison.target}"
             rows.append([f"{comparison.name}, CPU time", comparison.ours.text("ms"), note])
             comparisons.append(comparison)
-    show("Footprint of one director of the two-node NAT example", rows, ["metric", "measured", "note"])
+    print_table("Footprint of one director of the two-node NAT example", rows, ["metric", "measured", "note"])
     save("footprint", comparisons)
 
 
-def _settled(cluster: Cluster, director: Host) -> tuple[Snapshot, list[int]]:
+def _wait_for_steady_state(cluster: Cluster, director: Host) -> tuple[Snapshot, list[int]]:
     """Wait until the director is master and its mail process has exited; return its snapshot and PIDs."""
-    deadline = time.monotonic() + LIMIT_S
+    deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         time.sleep(1)
         snapshot = cluster.snapshot(director)
-        pids = pids_of(snapshot.pid)
+        pids = process_tree(snapshot.pid)
         if len(pids) == 1 + len(snapshot.workers) and all(instance.state == "MASTER" for instance in snapshot.director.instances):
             return snapshot, pids
-    raise SystemExit(f"the director did not reach a steady state within {LIMIT_S} s")
+    raise SystemExit(f"the director did not reach a steady state within {TIMEOUT_S} s")
 
 
-def _keepalived(cluster: Cluster, binary: str) -> int:
+def _keepalived_pss(cluster: Cluster, binary: str) -> int:
     """Return keepalived's PSS with the same file, in another namespace: parent and VRRP only, as the checker needs ip_vs."""
     host = cluster.topology.client
-    with tempfile.TemporaryDirectory() as folder:
-        argv = [binary, "-n", "-l", "-P", "-f", str(ARTICLE), "-p", f"{folder}/p", "-r", f"{folder}/r"]
-        cluster.run_in(host, "keepalived", argv, Path(folder) / "log")
+    with tempfile.TemporaryDirectory() as directory:
+        argv = [binary, "-n", "-l", "-P", "-f", str(EXAMPLE), "-p", f"{directory}/p", "-r", f"{directory}/r"]
+        cluster.run_in(host, "keepalived", argv, Path(directory) / "log")
         time.sleep(2)
-        memory = sum(map(pss, pids_of(cluster._processes["keepalived"])))
-        cluster.end("keepalived")
+        memory = sum(map(pss, process_tree(cluster._processes["keepalived"])))
+        cluster.terminate("keepalived")
     return memory
 
 

@@ -11,11 +11,11 @@ import subprocess
 import sys
 import time
 
-from bench.measure import HEADER, Comparison, in_turn, save, show
+from bench.measure import HEADER, Comparison, print_table, round_order, save
 from bench.proxy import start_haproxy, wait_for
-from bench.rig import DIRECT, SERVERS, VIP, Rig, program
+from bench.rig import DIRECT_PORT, SERVERS, VIP, Rig, program
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.host.processes.privileges import raise_descriptor_limit
 
@@ -44,17 +44,17 @@ NFT = f"""
 table ip relevo_bench {{
   chain in {{
     type nat hook prerouting priority dstnat;
-    ip daddr {VIP} tcp dport {NFT_PORT} dnat to numgen inc mod 2 map {{ 0 : {SERVERS[0]}, 1 : {SERVERS[1]} }} : {DIRECT}
+    ip daddr {VIP} tcp dport {NFT_PORT} dnat to numgen inc mod 2 map {{ 0 : {SERVERS[0]}, 1 : {SERVERS[1]} }} : {DIRECT_PORT}
   }}
 }}
 """
 URLS = {
     "Relevo": f"http://{VIP}:80",
     "nftables DNAT": f"http://{VIP}:{NFT_PORT}",
-    "plain routing": f"http://{SERVERS[0]}:{DIRECT}",
+    "plain routing": f"http://{SERVERS[0]}:{DIRECT_PORT}",
     "HAProxy": f"http://{VIP}:81",
 }
-BARS = {
+TARGETS = {
     ("nftables DNAT", "keep"): "≥ 1.10",
     ("nftables DNAT", "close"): "≥ 1.10",
     ("plain routing", "keep"): "≥ 0.95",
@@ -67,9 +67,9 @@ KINDS = {"keep": ("keep-alive requests", "/s"), "close": ("one connection per re
 
 
 def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
-    (rig.folder / "relevo.conf").write_text(conf)
-    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(rig.folder / "relevo.conf")]
-    process = rig.start("director", [*argv, "--run-dir", str(rig.folder / "run"), "--state-dir", str(rig.folder / "state")])
+    (rig.directory / "relevo.conf").write_text(conf)
+    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(rig.directory / "relevo.conf")]
+    process = rig.start("director", [*argv, "--run-dir", str(rig.directory / "run"), "--state-dir", str(rig.directory / "state")])
     wait_for_plane(rig)
     wait_for(rig, 80)
     return process
@@ -77,17 +77,17 @@ def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
 
 def wait_for_plane(rig: Rig) -> None:
     """Wait until this daemon's data plane has the servers. A stopped daemon's programs keep forwarding for a moment."""
-    ends = time.monotonic() + 10
-    while time.monotonic() < ends:
+    deadline = time.monotonic() + 10
+    while time.monotonic() < deadline:
         with contextlib.suppress(ControlError):
-            status = ask(rig.folder / "run", schema.Status())
+            status = send_request(rig.directory / "run", schema.Status())
             if any(server.in_plane for service in status.balancer.services for server in service.servers):
                 return
         time.sleep(0.02)
     raise SystemExit("the data plane did not start")
 
 
-def allow_forwarding(rig: Rig) -> None:
+def enable_ip_forwarding(rig: Rig) -> None:
     with rig.inside("director"), open("/proc/sys/net/ipv4/ip_forward", "w") as file:
         file.write("1")
 
@@ -123,27 +123,27 @@ def main(rounds: int = 7) -> None:
     rig = Rig()
     relevo = None
     try:
-        allow_forwarding(rig)
+        enable_ip_forwarding(rig)
         rig.start_nginx()
         relevo = start_relevo(rig)
         start_haproxy(rig)
         values: dict[str, list[dict[str, float]]] = {path: [] for path in URLS}
         for number in range(rounds):
             print(f"  round {number + 1} of {rounds}", file=sys.stderr)
-            for path in in_turn(URLS, number):
+            for path in round_order(URLS, number):
                 values[path].append(measure(rig, path))
         comparisons = []
         for path in [*URLS][1:]:
             for kind, (name, unit) in KINDS.items():
-                comparison = Comparison(name, unit, path, BARS.get((path, kind), "none"))
+                comparison = Comparison(name, unit, path, TARGETS.get((path, kind), "none"))
                 comparison.ours.values = [value[kind] for value in values["Relevo"]]
                 comparison.theirs.values = [value[kind] for value in values[path]]
                 comparisons.append(comparison)
-        show("eBPF data plane at TC compared with other paths, native namespaces", [c.row() for c in comparisons], HEADER)
+        print_table("eBPF data plane at TC compared with other paths, native namespaces", [c.row() for c in comparisons], HEADER)
         save("forwarding", comparisons)
     finally:
         if relevo is not None:
-            rig.end(relevo)
+            rig.terminate(relevo)
         rig.close()
 
 

@@ -41,7 +41,7 @@ def through_relevo(rig: Rig, services: Sequence[Service], hooks: str = "auto") -
         operations.append(AddService(ServiceEntry(key=key, scheduler="rr")))
         operations += [AddServer(key, ServerEntry(endpoint=Endpoint(address, service.target))) for address in service.servers]
     with rig.inside("director"):
-        asyncio.run(_observed(plane))
+        asyncio.run(_attach(plane))
         asyncio.run(plane.apply(operations))
     try:
         yield plane
@@ -50,14 +50,17 @@ def through_relevo(rig: Rig, services: Sequence[Service], hooks: str = "auto") -
             asyncio.run(plane.remove())
 
 
-async def _observed(plane: EbpfPlane) -> None:
+async def _attach(plane: EbpfPlane) -> None:
     await plane.observe()  # the first call attaches the programs
 
 
 def has_ipvs() -> bool:
     """Load IPVS with a connection table as large as Relevo's, and return whether it is available."""
     bits = f"conn_tab_bits={min(20, (2 * CONNECTIONS).bit_length())}"
-    loaded = [subprocess.run(["modprobe", *words], capture_output=True, check=False) for words in (["ip_vs", bits], ["ip_vs_rr"])]
+    loaded = [
+        subprocess.run(["modprobe", *arguments], capture_output=True, check=False)
+        for arguments in (["ip_vs", bits], ["ip_vs_rr"])
+    ]
     return all(module.returncode == 0 for module in loaded) and program("ipvsadm") is not None
 
 
@@ -82,8 +85,10 @@ def through_nftables(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
     rules = []
     for service in services:
         to = ", ".join(f"{number} : {address}" for number, address in enumerate(service.servers))
-        turn = f"numgen inc mod {len(service.servers)} map {{ {to} }}"
-        rules.append(f"ip daddr {VIP} {service.protocol.value.lower()} dport {service.port} dnat to {turn} : {service.target}")
+        round_robin = f"numgen inc mod {len(service.servers)} map {{ {to} }}"
+        rules.append(
+            f"ip daddr {VIP} {service.protocol.value.lower()} dport {service.port} dnat to {round_robin} : {service.target}"
+        )
     head = ("table ip relevo_bench {", "chain in {", "type nat hook prerouting priority dstnat;")
     with rig.inside("director"):
         subprocess.run(["nft", "-f", "-"], input="\n".join((*head, *rules, "}", "}", "")), text=True, check=True)
@@ -94,11 +99,11 @@ def through_nftables(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
             subprocess.run(["nft", "delete", "table", "ip", "relevo_bench"], check=True)
 
 
-WAYS = {"Relevo": through_relevo, "nftables": through_nftables, "IPVS": through_ipvs}
+PATHS = {"Relevo": through_relevo, "nftables": through_nftables, "IPVS": through_ipvs}
 
 
 @contextlib.contextmanager
-def taking_frames(rig: Rig, interface: str) -> Iterator[None]:
+def accepting_xdp_frames(rig: Rig, interface: str) -> Iterator[None]:
     """Let a director interface receive frames sent from XDP. A veth does so only if it has an XDP program itself."""
     with rig.inside("director"):
         helper = Generator()
@@ -108,13 +113,13 @@ def taking_frames(rig: Rig, interface: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def counting(rig: Rig, *, early: bool) -> Iterator[list[Generator]]:
-    """Count and drop the datagrams that arrive at the servers. Set ``early`` if they are sent from XDP."""
+def counting_sinks(rig: Rig, *, at_xdp: bool) -> Iterator[list[Generator]]:
+    """Count and drop the datagrams that arrive at the servers. Set ``at_xdp`` if they are sent from XDP."""
     sinks = []
     for number in (1, 2):
         with rig.inside(f"server-{number}"):
             sink, index = Generator(), socket.if_nametoindex(f"s{number}")
-            if early:
+            if at_xdp:
                 sink.attach("traffic_receive", index)
             else:
                 sink.attach_tc("traffic_receive_tc", index)

@@ -13,16 +13,16 @@ from pathlib import Path
 from tests.interop.pair import Node, Pair
 
 from bench.advert_flood import director_cpu_s
-from bench.measure import HEADER, Comparison, save, show
+from bench.measure import HEADER, Comparison, print_table, save
 from bench.rig import program
 from relevo.config import compile_text
 
 COUNT = 1000
-NUMBERS = 250
+VRIDS_PER_GROUP = 250
 """Instances per multicast group, because a ``virtual_router_id`` is one byte."""
 SECONDS = 10.0
-LIMIT_S = 120.0
-ROUTER = """
+TIMEOUT_S = 120.0
+INSTANCE = """
 vrrp_instance VI_{number} {{
     state BACKUP
     interface eth0
@@ -40,10 +40,10 @@ vrrp_instance VI_{number} {{
 
 def configuration(priority: int, count: int) -> str:
     return "".join(
-        ROUTER.format(
+        INSTANCE.format(
             number=number,
-            vrid=number % NUMBERS + 1,
-            group=100 + number // NUMBERS,
+            vrid=number % VRIDS_PER_GROUP + 1,
+            group=100 + number // VRIDS_PER_GROUP,
             priority=priority,
             high=100 + number // 250,
             low=number % 250,
@@ -52,23 +52,23 @@ def configuration(priority: int, count: int) -> str:
     )
 
 
-def addresses(pair: Pair, node: Node) -> int:
+def vip_count(pair: Pair, node: Node) -> int:
     """Return the number of VIPs that a node holds."""
-    with pair.cluster.stage.inside(node.host):
+    with pair.cluster.backend.inside(node.host):
         listed = subprocess.run(["ip", "-4", "-o", "address", "show", "dev", "eth0"], capture_output=True, text=True, check=True)
     return listed.stdout.count(" 10.1")
 
 
 def wait_for_all(pair: Pair, node: Node, count: int) -> float:
-    begun = time.monotonic()
-    while (present := addresses(pair, node)) < count:
-        if time.monotonic() - begun > LIMIT_S:
-            raise SystemExit(f"{node.program} has {present} of {count} addresses after {LIMIT_S:.0f} s:\n{pair.logs()[-2000:]}")
+    started = time.monotonic()
+    while (present := vip_count(pair, node)) < count:
+        if time.monotonic() - started > TIMEOUT_S:
+            raise SystemExit(f"{node.program} has {present} of {count} addresses after {TIMEOUT_S:.0f} s:\n{pair.logs()[-2000:]}")
         time.sleep(0.02)
-    return time.monotonic() - begun
+    return time.monotonic() - started
 
 
-def busy(pair: Pair, node: Node) -> float:
+def cpu_ms_per_s(pair: Pair, node: Node) -> float:
     """Return the CPU time in ms per second."""
     before = director_cpu_s(pair.cluster, node.host)
     time.sleep(SECONDS)
@@ -87,8 +87,8 @@ def measure(name: str, keepalived: str, count: int) -> tuple[float, float, float
         wait_for_all(pair, high, count)
         pair.start(low)
         time.sleep(8.0)  # wait for the second burst of gratuitous ARP
-        master, backup = busy(pair, high), busy(pair, low)
-        assert addresses(pair, low) == 0, f"{name}: the backup holds VIPs"
+        master, backup = cpu_ms_per_s(pair, high), cpu_ms_per_s(pair, low)
+        assert vip_count(pair, low) == 0, f"{name}: the backup holds VIPs"
         pair.crash(high)
         return master, backup, wait_for_all(pair, low, count)
     finally:
@@ -101,12 +101,12 @@ def main(rounds: int = 3, count: int = COUNT) -> None:
         print("instances: keepalived is not installed; nothing to compare with", file=sys.stderr)
         return
     cases = (("master", "ms/s", "≤ 2.0"), ("backup", "ms/s", "≤ 2.0"), ("takeover time", "s", "≤ 1.5"))
-    comparisons = [Comparison(f"{count} instances: {what}", unit, "keepalived", bar) for what, unit, bar in cases]
+    comparisons = [Comparison(f"{count} instances: {metric}", unit, "keepalived", target) for metric, unit, target in cases]
     for _ in range(rounds):
         for name in ("relevo", "keepalived"):
             for comparison, value in zip(comparisons, measure(name, keepalived, count), strict=True):
                 (comparison.ours if name == "relevo" else comparison.theirs).values.append(value)
-    show("Many instances on one interface", [comparison.row() for comparison in comparisons], HEADER)
+    print_table("Many instances on one interface", [comparison.row() for comparison in comparisons], HEADER)
     save("instances", comparisons)
 
 

@@ -33,12 +33,12 @@ class Series:
 
 @dataclass
 class Comparison:
-    """The values of Relevo and of another program, measured alternately in one run. ``bar`` is the expected ratio."""
+    """The values of Relevo and of another program, measured alternately in one run. ``target`` is the expected ratio."""
 
     name: str
     unit: str
     peer: str
-    bar: str
+    target: str
     ours: Series = field(default_factory=Series)
     theirs: Series = field(default_factory=Series)
 
@@ -52,12 +52,12 @@ class Comparison:
             self.ours.text(self.unit),
             f"{self.peer}: {self.theirs.text(self.unit)}",
             f"{self.ratio:.3f}",
-            self.bar,
+            self.target,
             str(len(self.ours.values)),
         ]
 
 
-def in_turn(names: Iterable[str], number: int) -> list[str]:
+def round_order(names: Iterable[str], number: int) -> list[str]:
     """Return the measurement order for a round. Every second round is reversed, so that the order favours no program."""
     return [*names][:: 1 if number % 2 == 0 else -1]
 
@@ -65,7 +65,7 @@ def in_turn(names: Iterable[str], number: int) -> list[str]:
 # -- processes --------------------------------------------------------------------------------------------------------
 
 
-def processor_time(argv: Sequence[str]) -> tuple[float, int]:
+def command_cpu_time(argv: Sequence[str]) -> tuple[float, int]:
     """Run a command and return its CPU time in seconds and its exit status. Other load has little effect on CPU time."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     status = subprocess.run(argv, capture_output=True, check=False).returncode
@@ -79,10 +79,10 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime of proc(5)
 
 
-def pids_of(parent: int) -> list[int]:
+def process_tree(parent: int) -> list[int]:
     """Return a process and all of its descendants."""
     children = map(int, Path(f"/proc/{parent}/task/{parent}/children").read_text().split())
-    return [parent, *(pid for child in children for pid in pids_of(child))]
+    return [parent, *(pid for child in children for pid in process_tree(child))]
 
 
 def pss(pid: int) -> int:
@@ -96,7 +96,7 @@ def pss(pid: int) -> int:
 # -- results ----------------------------------------------------------------------------------------------------------
 
 
-def show(title: str, rows: list[list[str]], header: list[str]) -> None:
+def print_table(title: str, rows: list[list[str]], header: list[str]) -> None:
     """Print a table on standard output."""
     widths = [max(len(row[column]) for row in [header, *rows]) for column in range(len(header))]
     print(f"\n{title}")
@@ -107,7 +107,7 @@ def show(title: str, rows: list[list[str]], header: list[str]) -> None:
 HEADER = ["metric", "Relevo: median [min..max]", "compared with", "ratio", "target", "n"]
 
 
-def save(name: str, comparisons: list[Comparison], **more: object) -> None:
+def save(name: str, comparisons: list[Comparison], **extra: object) -> None:
     """Write the raw values to ``results/NAME.json``."""
     RESULTS.mkdir(exist_ok=True)
     data = {
@@ -118,6 +118,6 @@ def save(name: str, comparisons: list[Comparison], **more: object) -> None:
             {"name": c.name, "unit": c.unit, "peer": c.peer, "ratio": c.ratio, "ours": c.ours.values, "theirs": c.theirs.values}
             for c in comparisons
         ],
-        **more,
+        **extra,
     }
     (RESULTS / f"{name}.json").write_text(json.dumps(data, indent=1) + "\n")

@@ -17,8 +17,8 @@ import sys
 import time
 from functools import partial
 
-from bench.measure import HEADER, Comparison, in_turn, pids_of, pss, save, show
-from bench.rig import BIG, SERVERS, VIP, Rig, program
+from bench.measure import HEADER, Comparison, print_table, process_tree, pss, round_order, save
+from bench.rig import BIG_FILE_SIZE, SERVERS, VIP, Rig, program
 from relevo.host.processes.privileges import raise_descriptor_limit
 
 SECONDS = 4
@@ -62,9 +62,9 @@ listen web
 
 
 def start_relevo(rig: Rig) -> subprocess.Popen[bytes]:
-    (rig.folder / "relevo.conf").write_text(CONF)
-    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(rig.folder / "relevo.conf")]
-    process = rig.start("director", [*argv, "--run-dir", str(rig.folder / "run"), "--state-dir", str(rig.folder / "state")])
+    (rig.directory / "relevo.conf").write_text(CONF)
+    argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(rig.directory / "relevo.conf")]
+    process = rig.start("director", [*argv, "--run-dir", str(rig.directory / "run"), "--state-dir", str(rig.directory / "state")])
     wait_for(rig, RELEVO_PORT)
     return process
 
@@ -73,20 +73,20 @@ def start_haproxy(rig: Rig) -> subprocess.Popen[bytes]:
     binary = program("haproxy")
     assert binary is not None
     # HAProxy refuses to start if the file descriptor limit is too low for maxconn.
-    (rig.folder / "haproxy.cfg").write_text(HAPROXY.replace("@MAXCONN@", str(min(15_000, room()))))
-    process = rig.start("director", [binary, "-db", "-f", str(rig.folder / "haproxy.cfg")])
+    (rig.directory / "haproxy.cfg").write_text(HAPROXY.replace("@MAXCONN@", str(min(15_000, max_connections()))))
+    process = rig.start("director", [binary, "-db", "-f", str(rig.directory / "haproxy.cfg")])
     wait_for(rig, HAPROXY_PORT)
     return process
 
 
-def room() -> int:
+def max_connections() -> int:
     """Return how many connections a proxy can hold on this host, at two file descriptors each."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 500
 
 
 def wait_for(rig: Rig, port: int) -> None:
-    until = time.monotonic() + 10
-    while time.monotonic() < until:
+    deadline = time.monotonic() + 10
+    while time.monotonic() < deadline:
         with rig.inside("client"):
             sock = socket.socket()
         with sock:
@@ -125,10 +125,10 @@ def hold_idle(rig: Rig, count: int) -> tuple[int, float, float]:
     time.sleep(3)
     alive, times = 0, []
     for sock in held:
-        begun = time.perf_counter()
+        started = time.perf_counter()
         sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         alive += b"200 OK" in sock.recv(4096)
-        times.append(time.perf_counter() - begun)
+        times.append(time.perf_counter() - started)
     for sock in held:
         sock.close()
     times.sort()
@@ -147,13 +147,13 @@ def compare(rig: Rig, rounds: int, seconds: int, *, bulk: bool) -> list[Comparis
         *([(big, rig.download_gb_per_s)] if bulk else []),
     ]
     for number in range(rounds):
-        for name in in_turn(PORTS, number):
+        for name in round_order(PORTS, number):
             print(f"  round {number + 1} of {rounds}, {name}", file=sys.stderr)
             for comparison, load in loads:
                 series = comparison.ours if name == "Relevo" else comparison.theirs
                 series.values.append(load(f"http://{VIP}:{PORTS[name]}"))
-    rig.end(haproxy)
-    show("Proxy data plane compared with HAProxy, mode tcp", [comparison.row() for comparison, _ in loads], HEADER)
+    rig.terminate(haproxy)
+    print_table("Proxy data plane compared with HAProxy, mode tcp", [comparison.row() for comparison, _ in loads], HEADER)
     return [comparison for comparison, _ in loads]
 
 
@@ -170,14 +170,14 @@ def main(rounds: int = 7, *, instructions: bool = False) -> None:
         comparisons = compare(rig, rounds, 1 if instructions else SECONDS, bulk=not instructions)
         if instructions:
             return
-        original = hashlib.sha256((rig.folder / "big").read_bytes()).hexdigest()
+        original = hashlib.sha256((rig.directory / "big").read_bytes()).hexdigest()
         length, digest = digest_through(rig, RELEVO_PORT)
-        identical = length == BIG and digest == original
-        verdict = "byte-identical" if identical else "DIFFERENT"
-        print(f"\n  1 GB through the proxy: {length} bytes, {verdict} (sha256 {digest[:16]}…)")
-        held = min(IDLE, room())
+        identical = length == BIG_FILE_SIZE and digest == original
+        outcome = "byte-identical" if identical else "DIFFERENT"
+        print(f"\n  1 GB through the proxy: {length} bytes, {outcome} (sha256 {digest[:16]}…)")
+        held = min(IDLE, max_connections())
         alive, median, worst = hold_idle(rig, held)
-        memory = sum(pss(pid) for pid in pids_of(relevo.pid)) / 1e6
+        memory = sum(pss(pid) for pid in process_tree(relevo.pid)) / 1e6
         print(f"  {held} idle connections: {alive} responded afterwards, median {median:.2f} ms, worst {worst:.1f} ms")
         print(f"  PSS of all processes afterwards: {memory:.0f} MB")
         save("proxy", comparisons, identical=identical, idle=alive)

@@ -32,7 +32,7 @@ from bench import (
 )
 from bench import compile as compile_bench
 
-BENCHES = {
+BENCHMARKS = {
     "compile": lambda quick: compile_bench.main(3 if quick else 7),
     "forwarding": lambda quick: forwarding.main(3 if quick else 7),
     "connections": lambda quick: connections.main(3 if quick else 7),
@@ -61,15 +61,15 @@ BENCHES = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=BENCHES, action="append", help="run only this benchmark; may be repeated")
+    parser.add_argument("--only", choices=BENCHMARKS, action="append", help="run only this benchmark; may be repeated")
     parser.add_argument("--quick", action="store_true", help="run fewer rounds")
-    chosen = parser.parse_args()
+    options = parser.parse_args()
     if os.geteuid() != 0:
         print("bench: creating network namespaces requires root; only 'compile' will run", file=sys.stderr)
-    for name, run in BENCHES.items():
-        if (not chosen.only or name in chosen.only) and (os.geteuid() == 0 or name == "compile"):
+    for name, run in BENCHMARKS.items():
+        if (not options.only or name in options.only) and (os.geteuid() == 0 or name == "compile"):
             print(f"{name} …", file=sys.stderr)
-            run(chosen.quick)
+            run(options.quick)
 
 
 if __name__ == "__main__":

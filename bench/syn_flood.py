@@ -22,9 +22,9 @@ from contextlib import contextmanager
 from msgspec.structs import replace
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, Servers, running
 
-from bench.measure import save, show
-from bench.syns import FLOODED, Flood
-from bench.xdp_live_frames import compiled, native
+from bench.measure import print_table, save
+from bench.syns import FLOOD_SOURCES, Flood
+from bench.xdp_live_frames import compile_bpf, compile_native
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
@@ -41,17 +41,17 @@ from relevo.planes.ebpf.attach import add_filter
 from relevo.planes.ebpf.libbpf import Object
 from relevo.planes.ebpf.map_sizes import Sizes
 
-HELD = 200
+ESTABLISHED = 200
 ROUNDS = 4
 ROUND_S = 1.5
-NEWCOMERS = 20
+NEW_CLIENTS = 20
 SOURCES = 100
-CROWDED = 9000
+FLOODED_PORT = 9000
 COUNTER = f"""
 table ip seen {{
     chain first {{
         type filter hook prerouting priority raw;
-        ip saddr {FLOODED} counter
+        ip saddr {FLOOD_SOURCES} counter
     }}
 }}
 """
@@ -68,20 +68,20 @@ def connect(network: Network, to: Endpoint, source: str = "") -> socket.socket:
 
 def exchanges(held: list[socket.socket], seconds: float) -> tuple[list[float], int]:
     """Exchange a message on each connection in turn; return the latencies in milliseconds and the number of lost replies."""
-    times, lost, ends = [], 0, time.monotonic() + seconds
-    while time.monotonic() < ends:
+    times, lost, deadline = [], 0, time.monotonic() + seconds
+    while time.monotonic() < deadline:
         for sock in held:
-            begun = time.perf_counter()
+            started = time.perf_counter()
             try:
                 sock.sendall(b"test msg")
                 lost += sock.recv(100) != b"test msg"
             except OSError:
                 lost += 1
-            times.append((time.perf_counter() - begun) * 1000)
+            times.append((time.perf_counter() - started) * 1000)
     return times, lost
 
 
-def reached(network: Network) -> int:
+def packets_at_servers(network: Network) -> int:
     """Return the number of flood packets that reached the servers."""
     with network.inside("servers"):
         listed = subprocess.run(["nft", "list", "table", "ip", "seen"], check=True, capture_output=True, text=True).stdout
@@ -94,43 +94,43 @@ def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) 
     entry = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=method)
     assert plane.apply(AddService(ServiceEntry(key=key, shield=shield)), AddServer(key, entry)) == []
     instance, _ = plane.plane.open()
-    for known in [*instance.maps["proofs"].keys()]:  # forget the clients that were verified for the previous method
-        instance.maps["proofs"].delete(known)
-    held = [connect(network, key.endpoint) for _ in range(HELD)]
-    before = reached(network)
+    for verified in [*instance.maps["proofs"].keys()]:  # forget the clients that were verified for the previous method
+        instance.maps["proofs"].delete(verified)
+    held = [connect(network, key.endpoint) for _ in range(ESTABLISHED)]
+    before = packets_at_servers(network)
     flood = Flood(network.inside, ("client", "eth0"), ("director", "outside"), key.endpoint)
-    quiet, loaded, lost, first, second = [], [], 0, [], []
+    baseline, loaded, lost, first, second = [], [], 0, [], []
     for _ in range(ROUNDS):
-        quiet += exchanges(held, ROUND_S)[0]
-        with flood.on():
+        baseline += exchanges(held, ROUND_S)[0]
+        with flood.running():
             times, missing = exchanges(held, ROUND_S)
         loaded += times
         lost += missing
-    with flood.on():
-        for number in range(NEWCOMERS):
+    with flood.running():
+        for number in range(NEW_CLIENTS):
             for times in (first, second):
-                begun = time.monotonic()
+                started = time.monotonic()
                 try:
                     connect(network, key.endpoint, f"10.7.{len(method.value)}.{number + 1}").close()
-                    times.append(time.monotonic() - begun)
+                    times.append(time.monotonic() - started)
                 except OSError:
                     times.append(float("inf"))
     clients = [connection.client.address for connection in plane.connections()]
-    left = sum(address.startswith("11.") for address in clients)
-    opened = plane.observe()[0].traffic.connections - HELD - 2 * NEWCOMERS
-    ratio = statistics.median(loaded) / statistics.median(quiet)
-    tail = statistics.quantiles(loaded, n=100)[98] / statistics.quantiles(quiet, n=100)[98]
+    entries = sum(address.startswith("11.") for address in clients)
+    opened = plane.observe()[0].traffic.connections - ESTABLISHED - 2 * NEW_CLIENTS
+    ratio = statistics.median(loaded) / statistics.median(baseline)
+    tail = statistics.quantiles(loaded, n=100)[98] / statistics.quantiles(baseline, n=100)[98]
     row = [
         method.value,
         f"{flood.sent / flood.seconds:,.0f}/s",
         f"{lost} of {len(loaded):,}",
-        f"{statistics.median(quiet):.3f} ms",
+        f"{statistics.median(baseline):.3f} ms",
         f"{ratio:.2f}, {tail:.2f}",
         f"{statistics.median(first):.3f}, {max(first):.2f} s",
         f"{statistics.median(second):.4f}, {max(second):.2f} s",
-        f"{left:,}",
+        f"{entries:,}",
         f"{opened:,}",
-        f"{reached(network) - before:,}" if method is not Forwarding.FULLNAT else "-",  # the source is the director
+        f"{packets_at_servers(network) - before:,}" if method is not Forwarding.FULLNAT else "-",  # the source is the director
     ]
     for sock in held:
         sock.close()
@@ -139,46 +139,46 @@ def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) 
     return row
 
 
-def crowd(network: Network, plane: Plane, shield: Shield) -> list[str]:
+def measure_connection_flood(network: Network, plane: Plane, shield: Shield) -> list[str]:
     """Open connections from 100 sources; return a row with their success rate and the effect on other clients."""
-    calm, busy = (ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port)) for port in (PORT, CROWDED))
-    for key in (calm, busy):
+    idle, busy = (ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port)) for port in (PORT, FLOODED_PORT))
+    for key in (idle, busy):
         entry = ServerEntry(endpoint=Endpoint("10.2.0.11", key.endpoint.port))
         assert (
             plane.apply(AddService(ServiceEntry(key=key, shield=shield if key is busy else Shield())), AddServer(key, entry))
             == []
         )
     plane.observe()
-    held = [connect(network, calm.endpoint) for _ in range(HELD)]
-    quiet = exchanges(held, ROUND_S)[0]
+    held = [connect(network, idle.endpoint) for _ in range(ESTABLISHED)]
+    baseline = exchanges(held, ROUND_S)[0]
     before = plane.reasons().get("drop_source_rate", 0)
-    with crowding(network) as counted:
+    with connection_flood(network) as counted:
         loaded, lost = exchanges(held, 2 * ROUND_S)
-        newcomers = [ask_once(network, busy.endpoint, f"10.7.99.{number + 1}") for number in range(NEWCOMERS)]
-    tried, served, seconds = counted
+        new_clients = [time_connection(network, busy.endpoint, f"10.7.99.{number + 1}") for number in range(NEW_CLIENTS)]
+    attempted, served, seconds = counted
     for sock in held:
         sock.close()
     refused = plane.reasons().get("drop_source_rate", 0) - before
-    with crowding(network):
-        changes_s = change_often(plane, busy, shield)
-    plane.apply(DeleteService(calm), DeleteService(busy))
+    with connection_flood(network):
+        changes_s = time_limit_changes(plane, busy, shield)
+    plane.apply(DeleteService(idle), DeleteService(busy))
     plane.drop(ConnectionFilter())
     return [
         str(shield.src_conn_rate or "none"),
-        f"{tried / seconds:,.0f}/s",
+        f"{attempted / seconds:,.0f}/s",
         f"{served / seconds:,.0f}/s",
         f"{refused:,}",
         f"{lost} of {len(loaded):,}",
-        f"{statistics.median(loaded) / statistics.median(quiet):.2f}",
-        f"{1000 * statistics.median(newcomers):.2f}, {1000 * max(newcomers):.1f} ms",
+        f"{statistics.median(loaded) / statistics.median(baseline):.2f}",
+        f"{1000 * statistics.median(new_clients):.2f}, {1000 * max(new_clients):.1f} ms",
         f"{changes_s:.2f} s",
     ]
 
 
 @contextmanager
-def crowding(network: Network) -> Iterator[list[float]]:
+def connection_flood(network: Network) -> Iterator[list[float]]:
     """Run the connection flood in the context. Afterwards the list holds its attempts, its successes and the seconds."""
-    argv = ["taskset", "-c", "1", str(native("connection_flood")), VIRTUAL, str(CROWDED), "10.7.100.1", str(SOURCES)]
+    argv = ["taskset", "-c", "1", str(compile_native("connection_flood")), VIRTUAL, str(FLOODED_PORT), "10.7.100.1", str(SOURCES)]
     with network.inside("client"):
         process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
     counted: list[float] = []
@@ -189,30 +189,30 @@ def crowding(network: Network) -> Iterator[list[float]]:
         counted += map(float, process.communicate()[0].split())
 
 
-def change_often(plane: Plane, key: ServiceKey, shield: Shield) -> float:
+def time_limit_changes(plane: Plane, key: ServiceKey, shield: Shield) -> float:
     """Change the limits of a service 1 000 times, restore them, and return the elapsed seconds."""
-    begun = time.monotonic()
+    started = time.monotonic()
     for number in range(1, 1001):
         other = replace(shield, src_conn_rate=number, src_conn_burst=number)
         assert plane.apply(EditService(ServiceEntry(key=key, shield=other))) == []
     plane.apply(EditService(ServiceEntry(key=key, shield=shield)))
-    return time.monotonic() - begun
+    return time.monotonic() - started
 
 
-def ask_once(network: Network, to: Endpoint, source: str) -> float:
+def time_connection(network: Network, to: Endpoint, source: str) -> float:
     """Exchange one byte on a new connection and return the elapsed seconds."""
-    begun = time.monotonic()
+    started = time.monotonic()
     with network.socket("client") as sock:
         sock.bind((source, 0))
         sock.connect((to.address, to.port))
         sock.sendall(b"x")
         assert sock.recv(1)
-    return time.monotonic() - begun
+    return time.monotonic() - started
 
 
-def unwrap() -> None:
+def decapsulate() -> None:
     """Decapsulate tunnelled packets in this namespace with an eBPF program, because the kernel may have no tunnel device."""
-    opened = Object(compiled("decap"))
+    opened = Object(compile_bpf("decap"))
     opened.load()
     add_filter(socket.if_nametoindex("eth0"), opened.program_descriptors()["unwrap"])
     opened.close()
@@ -222,10 +222,10 @@ def prepare(network: Network) -> None:
     """Configure the servers to accept packets for the VIP and to count the flood packets."""
     with network.inside("servers"):
         subprocess.run(["nft", "-f", "-"], input=COUNTER, text=True, check=True)
-        unwrap()
+        decapsulate()
         with netlink() as ip:
             ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
-            ip.route("add", dst=FLOODED, type="blackhole")
+            ip.route("add", dst=FLOOD_SOURCES, type="blackhole")
         for name, value in (("arp_ignore", "1"), ("arp_announce", "2"), ("rp_filter", "0")):
             for interface in ("all", "eth0"):
                 with open(f"/proc/sys/net/ipv4/conf/{interface}/{name}", "w") as file:
@@ -245,10 +245,10 @@ def main(*options: str) -> None:
         with running(network, "bench-shield", Sizes(connections=524_288)) as plane:
             if "--crowd" in options:
                 with network.inside("servers"):
-                    server = subprocess.Popen(["taskset", "-c", "0", str(native("crr")), "serve", str(CROWDED)])
+                    server = subprocess.Popen(["taskset", "-c", "0", str(compile_native("crr")), "serve", str(FLOODED_PORT)])
                 for _ in range(ROUNDS // 2):
                     for limits in (Shield(), Shield(src_conn_rate=5, src_conn_burst=5, src_conn_cur=1000)):
-                        rows.append(crowd(network, plane, limits))
+                        rows.append(measure_connection_flood(network, plane, limits))
                 header = [
                     "limit per source and second",
                     "attempted",
@@ -260,7 +260,7 @@ def main(*options: str) -> None:
                     "1000 limit changes",
                 ]
                 server.terminate()
-                show("Connection flood from 100 sources", rows, header)
+                print_table("Connection flood from 100 sources", rows, header)
                 return
             for method in Forwarding:
                 direct = method in (Forwarding.DR, Forwarding.TUN)
@@ -289,7 +289,7 @@ def main(*options: str) -> None:
         "opened",
         "packets at servers",
     ]
-    show("SYN flood with SYN challenge" if shield.syn_proof is not None else "SYN flood without protection", rows, header)
+    print_table("SYN flood with SYN challenge" if shield.syn_proof is not None else "SYN flood without protection", rows, header)
     save("shield", [], rows=rows)
 
 

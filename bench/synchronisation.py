@@ -17,16 +17,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.daemon.config.configuration import compile_file
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, Prober, still_alive
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host, plan
+from relevo.lab.topology import Host, plan_topology
 from relevo.model import Endpoint
 from relevo.model.service_table import SyncState
 
-ARTICLE = Path(__file__).parents[1] / "examples" / "two-node-nat"
+EXAMPLE = Path(__file__).parents[1] / "examples" / "two-node-nat"
 WEB = Endpoint("192.168.6.240", 80)
 DATAGRAMS = Endpoint("192.168.6.240", 5353)
 UDP_SERVICE = """
@@ -43,33 +43,33 @@ PORTS = 1000
 """Source ports per client address."""
 
 
-def files(folder: Path) -> list[str]:
-    key = folder / "key"
+def write_configs(directory: Path) -> list[str]:
+    key = directory / "key"
     key.write_text("a sync key for this benchmark and nothing else")
     key.chmod(0o600)
     written = []
     for name in ("master.conf", "backup.conf"):
-        text = (ARTICLE / name).read_text()
+        text = (EXAMPLE / name).read_text()
         text = text.replace("global_defs {", f"global_defs {{\n    data_plane ebpf\n    lvs_sync_key file:{key}", 1)
         text = text.replace("    advert_int 1\n", "    advert_int 1\n    preempt_when_synced 60\n")
-        (folder / name).write_text(text + UDP_SERVICE)
-        written.append(str(folder / name))
+        (directory / name).write_text(text + UDP_SERVICE)
+        written.append(str(directory / name))
     return written
 
 
-def wait_until(condition: Callable[[], bool], limit_s: float, what: str) -> float:
-    begun = time.monotonic()
+def wait_until(condition: Callable[[], bool], limit_s: float, description: str) -> float:
+    started = time.monotonic()
     while not condition():
-        if time.monotonic() - begun > limit_s:
-            raise TimeoutError(f"timed out after {limit_s} s waiting until {what}")
+        if time.monotonic() - started > limit_s:
+            raise TimeoutError(f"timed out after {limit_s} s waiting until {description}")
         time.sleep(0.02)
-    return time.monotonic() - begun
+    return time.monotonic() - started
 
 
 class Bench:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.client = Client(cluster.stage, cluster.topology.client)
+        self.client = Client(cluster.backend, cluster.topology.client)
         self.first, self.second = cluster.topology.directors
 
     def state(self, director: Host) -> str:
@@ -77,7 +77,7 @@ class Bench:
         return instances[0].state if instances else ""
 
     def sync(self, director: Host) -> SyncState | None:
-        return ask(self.cluster.run_dir(director), schema.Sync(), 30.0).state
+        return send_request(self.cluster.run_dir(director), schema.Sync(), 30.0).state
 
     def in_sync(self, director: Host) -> bool:
         snapshot = self.cluster.snapshot(director)
@@ -89,14 +89,14 @@ class Bench:
         )
         wait_until(lambda: self.in_sync(backup), 60, "the backup is in sync")
 
-    def relevo(self, director: Host, *words: str) -> None:
-        command = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(director))]
+    def relevo(self, director: Host, *arguments: str) -> None:
+        command = [sys.executable, "-m", "relevo", *arguments, "--run-dir", str(self.cluster.run_dir(director))]
         subprocess.run(command, check=True, capture_output=True, timeout=60)
 
     @contextmanager
-    def held(self, number: int, what: str) -> Iterator[None]:
+    def holding_connections(self, number: int, description: str) -> Iterator[None]:
         """Keep connections open during the context; print how many were lost and the longest gap between responses."""
-        sockets = self.client.hold(WEB, number)
+        sockets = self.client.open_connections(WEB, number)
         prober = Prober(self.client, WEB, 0.002)
         with prober.running():
             time.sleep(1.0)
@@ -108,19 +108,19 @@ class Bench:
         for sock in sockets:
             sock.close()
         gap = prober.probes.longest_gap_s() * 1000
-        print(f"{what}: {len(sockets) - alive} of {len(sockets)} connections lost, gap {gap:.1f} ms", flush=True)
+        print(f"{description}: {len(sockets) - alive} of {len(sockets)} connections lost, gap {gap:.1f} ms", flush=True)
 
-    def hand_over(self, number: int) -> None:
-        with self.held(number, "planned failover"):
+    def planned_failover(self, number: int) -> None:
+        with self.holding_connections(number, "planned failover"):
             self.relevo(self.first, "failover", "VI_1")
         self.settle(self.second, self.first)
-        with self.held(number, "failback"):
+        with self.holding_connections(number, "failback"):
             self.relevo(self.first, "failover", "--back", "VI_1")
             wait_until(lambda: self.state(self.first) == "MASTER", 30, "the first node is master again")
         self.settle(self.first, self.second)
 
     def crash(self, number: int) -> None:
-        with self.held(number, "crash (3 advert intervals of 1 s)"):
+        with self.holding_connections(number, "crash (3 advert intervals of 1 s)"):
             self.cluster.crash_director(self.first)
             wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over")
         self.cluster.revive_director(self.first)
@@ -128,11 +128,11 @@ class Bench:
 
     def open_flows(self, number: int) -> None:
         """Send three datagrams from each of ``number`` client ports, which creates entries with a timeout of five minutes."""
-        with self.cluster.stage.inside(self.cluster.topology.client):
+        with self.cluster.backend.inside(self.cluster.topology.client):
             raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
         target = socket.inet_aton(DATAGRAMS.address)
-        for turn in range(number // PORTS):
-            source = socket.inet_aton(self.cluster.stage.client_address(4000 + turn))
+        for index in range(number // PORTS):
+            source = socket.inet_aton(self.cluster.backend.client_address(4000 + index))
             for port in range(10_000, 10_000 + PORTS):
                 udp = struct.pack("!HHHH", port, DATAGRAMS.port, 12, 0) + b"flow"
                 packet = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 32, 0, 0, 64, 17, 0, source, target) + udp
@@ -141,52 +141,58 @@ class Bench:
         raw.close()
 
     def resync(self, number: int) -> None:
-        begun = time.monotonic()
+        started = time.monotonic()
         self.open_flows(number)
         state = self.sync(self.first)
         assert state is not None
-        print(f"{state.local} connections on the master, created in {time.monotonic() - begun:.1f} s", flush=True)
+        print(f"{state.local} connections on the master, created in {time.monotonic() - started:.1f} s", flush=True)
         wait_until(lambda: self.in_sync(self.second), 30, "the backup is in sync")
         self._show("incremental sync", self.second)
         self.cluster.stop_director(self.second)
-        begun = time.monotonic()
+        started = time.monotonic()
         self.cluster.start_director(self.second)
-        answers = time.monotonic() - begun
+        responded_after = time.monotonic() - started
         wait_until(lambda: self.in_sync(self.second), 60, "the backup is in sync")
-        took = time.monotonic() - begun
-        print(f"backup restarted with an empty table: in sync {took:.2f} s after its start ({answers:.2f} s until it responded)")
+        elapsed = time.monotonic() - started
+        print(
+            f"backup restarted with an empty table: in sync {elapsed:.2f} s after its start ({responded_after:.2f} s "
+            "until it responded)"
+        )
         self._show("resync", self.second)
 
     def preempt(self) -> None:
         self.cluster.stop_director(self.first)
         wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over")
-        begun = time.monotonic()
+        started = time.monotonic()
         self.cluster.start_director(self.first)
         wait_until(lambda: self.in_sync(self.first) or self.state(self.first) == "MASTER", 60, "the first node is in sync")
-        synced, was = time.monotonic() - begun, self.state(self.first)
+        synced, state_when_synced = time.monotonic() - started, self.state(self.first)
         wait_until(lambda: self.state(self.first) == "MASTER", 60, "the first node takes over")
-        took = time.monotonic() - begun
-        print(f"preferred master restarted: in sync after {synced:.2f} s in state {was}; took over after {took:.2f} s")
+        elapsed = time.monotonic() - started
+        print(
+            f"preferred master restarted: in sync after {synced:.2f} s in state {state_when_synced}; took over after "
+            f"{elapsed:.2f} s"
+        )
         self._show("preempt_when_synced", self.first)
 
-    def _show(self, what: str, director: Host) -> None:
+    def _show(self, description: str, director: Host) -> None:
         state = self.sync(director)
         assert state is not None
-        seen = f"{state.received} connections from the peer, {state.entries_received} entries, refused {state.refused}"
-        print(f"  {what}: {seen}")
+        summary = f"{state.received} connections from the peer, {state.entries_received} entries, refused {state.refused}"
+        print(f"  {description}: {summary}")
 
 
 def main(held: int, flows: int) -> None:
     """Keep ``held`` connections open through a planned failover and a crash, and time a full sync of ``flows`` connections."""
-    with tempfile.TemporaryDirectory() as folder:
-        named = files(Path(folder))
-        with Cluster(plan([(file, compile_file(file).configuration) for file in named]), Namespaces()) as cluster:
+    with tempfile.TemporaryDirectory() as directory:
+        paths = write_configs(Path(directory))
+        with Cluster(plan_topology([(file, compile_file(file).configuration) for file in paths]), NamespaceBackend()) as cluster:
             bench = Bench(cluster)
             cluster.start_servers()
             for director in cluster.topology.directors:
                 cluster.start_director(director)
             bench.settle(bench.first, bench.second)
-            bench.hand_over(held)
+            bench.planned_failover(held)
             bench.crash(held)
             bench.resync(flows)
             bench.preempt()

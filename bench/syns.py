@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
-from bench.xdp_live_frames import native
+from bench.xdp_live_frames import compile_native
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint
 
-FLOODED = "11.0.0.0/8"
+FLOOD_SOURCES = "11.0.0.0/8"
 """The flood's source prefix."""
 
 
@@ -23,17 +23,17 @@ class Flood:
         self, inside: Callable[[str], AbstractContextManager[Any]], near: tuple[str, str], far: tuple[str, str], to: Endpoint
     ) -> None:
         macs = []
-        for space, name in (near, far):
-            with inside(space), netlink() as ip:
+        for namespace, name in (near, far):
+            with inside(namespace), netlink() as ip:
                 macs.append(ip.get_links(index_of(ip, name))[0].get_attr("IFLA_ADDRESS"))
-        self._space, interface = near
-        self._argv = ["taskset", "-c", "1", str(native("syns")), interface, *macs, to.address, str(to.port)]
+        self._namespace, interface = near
+        self._argv = ["taskset", "-c", "1", str(compile_native("syns")), interface, *macs, to.address, str(to.port)]
         self._inside = inside
         self.sent, self.seconds = 0, 0.0
 
     @contextmanager
-    def on(self) -> Iterator[None]:
-        with self._inside(self._space):
+    def running(self) -> Iterator[None]:
+        with self._inside(self._namespace):
             process = subprocess.Popen(self._argv, stdout=subprocess.PIPE, text=True)
         time.sleep(0.2)
         try:

@@ -15,26 +15,26 @@ import statistics
 import sys
 
 from bench import datagrams
-from bench.forwarding import allow_forwarding
-from bench.forwarding_paths import WAYS, Service, has_ipvs
-from bench.measure import in_turn
-from bench.rig import DIRECT, SERVERS, THIRD, VIP, Rig
+from bench.forwarding import enable_ip_forwarding
+from bench.forwarding_paths import PATHS, Service, has_ipvs
+from bench.measure import round_order
+from bench.rig import DIRECT_PORT, SERVERS, THIRD_PORT, VIP, Rig
 from relevo.model import Protocol
 
 KINDS = {"keep": "keep-alive requests/s", "close": "requests/s, one connection per request"}
-PORTS = {"IPVS": THIRD, "Relevo": 80}
+PORTS = {"IPVS": THIRD_PORT, "Relevo": 80}
 
 
 def measure(rig: Rig, rounds: int, seconds: int) -> dict[str, dict[str, list[float]]]:
     """Measure each kind of request on each path. Every path has one server, because plain routing has only one."""
     values: dict[str, dict[str, list[float]]] = {path: {kind: [] for kind in KINDS} for path in ("routing", *PORTS)}
     for number in range(rounds):
-        for path in in_turn(values, number):
-            with contextlib.ExitStack() as there:
-                url = f"http://{SERVERS[0]}:{DIRECT}"
+        for path in round_order(values, number):
+            with contextlib.ExitStack() as stack:
+                url = f"http://{SERVERS[0]}:{DIRECT_PORT}"
                 if path in PORTS:
                     port = PORTS[path]
-                    there.enter_context(WAYS[path](rig, [Service(Protocol.TCP, port, SERVERS[:1], port)]))
+                    stack.enter_context(PATHS[path](rig, [Service(Protocol.TCP, port, SERVERS[:1], port)]))
                     url = f"http://{VIP}:{port}"
                 for kind, rates in values[path].items():
                     rates.append(rig.requests_per_s(url, seconds, close=kind == "close"))
@@ -56,23 +56,23 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--packets", type=int, default=200_000)
     parser.add_argument("--instructions", action="store_true")
-    chosen = parser.parse_args()
+    options = parser.parse_args()
     if os.geteuid() != 0 or not has_ipvs():
         sys.exit("this benchmark requires root and IPVS")
     rig = Rig(big=False)
     try:
-        allow_forwarding(rig)
+        enable_ip_forwarding(rig)
         rig.start_nginx()
-        values = measure(rig, chosen.rounds, chosen.seconds)
-        rates = {} if chosen.instructions else datagrams.rates(rig, ["IPVS"], chosen.rounds, chosen.packets, fresh=False)
+        values = measure(rig, options.rounds, options.seconds)
+        rates = {} if options.instructions else datagrams.rates(rig, ["IPVS"], options.rounds, options.packets, new_flows=False)
     finally:
         rig.close()
     median = {path: {kind: statistics.median(rounds) for kind, rounds in kinds.items()} for path, kinds in values.items()}
-    print(f"\nkernel {os.uname().release}, medians of {chosen.rounds}, alternating")
+    print(f"\nkernel {os.uname().release}, medians of {options.rounds}, alternating")
     for kind, name in KINDS.items():
         print(f"  {name}: " + ", ".join(f"{path} {median[path][kind]:.0f}" for path in median), end="")
         print(f"; Relevo ÷ IPVS {median['Relevo'][kind] / median['IPVS'][kind]:.3f}")
-    if chosen.instructions:
+    if options.instructions:
         show_instructions(median)
     if rates:
         small = {path: statistics.median(rounds) for path, rounds in rates.items()}

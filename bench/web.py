@@ -23,81 +23,81 @@ from tests.interop.pair import Pair
 from tests.netns.browser import browser
 
 from bench.checks import BASE, configuration, serve
-from bench.failover import _after_an_advert, ping_gap
-from bench.measure import HEADER, Comparison, cpu_s, pss, show
+from bench.failover import _after_next_advert, ping_gap
+from bench.measure import HEADER, Comparison, cpu_s, print_table, pss
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 
 SERVERS, STREAMS, SCRAPES = 10_000, 1_000, 10
 ADDRESS = ("127.0.0.1", 9165)
-WATCHED_S = 20.0
+MEASURED_S = 20.0
 WEB = "web {\n    listen 127.0.0.1\n}\n"
 
 
 def get(path: str) -> tuple[float, int]:
     """Request a path and return the response time in seconds and the size in bytes."""
-    begun = time.perf_counter()
-    with urllib.request.urlopen(f"http://{ADDRESS[0]}:{ADDRESS[1]}{path}", timeout=30) as answer:
-        size = len(answer.read())
-    return time.perf_counter() - begun, size
+    started = time.perf_counter()
+    with urllib.request.urlopen(f"http://{ADDRESS[0]}:{ADDRESS[1]}{path}", timeout=30) as response:
+        size = len(response.read())
+    return time.perf_counter() - started, size
 
 
-class _Stage:
+class _FakeCluster:
     """The part of the cluster interface that ``browser`` uses."""
 
-    def __init__(self, spaces: NetworkNamespaces) -> None:
-        self.stage = self
-        self._spaces = spaces
+    def __init__(self, namespaces: NetworkNamespaces) -> None:
+        self.backend = self
+        self._namespaces = namespaces
 
     def inside(self, name: Any) -> Any:
-        return self._spaces.inside(name)
+        return self._namespaces.inside(name)
 
 
 def pages() -> list[list[str]]:
     """Measure the web process with 10 000 servers."""
-    spaces = NetworkNamespaces()
-    with tempfile.TemporaryDirectory(prefix="r-") as made:
-        folder = Path(made)
-        (folder / "conf").write_text(configuration("TCP_CHECK", SERVERS, "") + WEB)
-        spaces.make("here")
-        with spaces.inside("here"), netlink() as ip:
+    namespaces = NetworkNamespaces()
+    with tempfile.TemporaryDirectory(prefix="r-") as temporary:
+        directory = Path(temporary)
+        (directory / "conf").write_text(configuration("TCP_CHECK", SERVERS, "") + WEB)
+        namespaces.create("here")
+        with namespaces.inside("here"), netlink() as ip:
             bring_up(ip, "lo")
             ip.route("add", dst=f"{BASE}.0.0/16", oif=1, table=255, type="local", scope=254)
             pid = os.fork()
             if pid == 0:
                 serve(False)
-            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(folder / "conf")]
-            argv += ["--run-dir", str(folder / "run"), "--state-dir", str(folder / "state")]
-            with (folder / "log").open("w") as log:
+            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]
+            argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
+            with (directory / "log").open("w") as log:
                 daemon = subprocess.Popen(argv, stdout=log, stderr=log)
         try:
-            workers = _workers(folder / "run")
-            with spaces.inside("here"):
+            workers = _wait_for_workers(directory / "run")
+            with namespaces.inside("here"):
                 scrapes = []
                 for _ in range(7):
                     time.sleep(1.5)  # let the cached response expire
                     seconds, size = get("/metrics")
                     scrapes.append(seconds)
             before = {role: cpu_s(worker) for role, worker in workers.items()}
-            time.sleep(WATCHED_S)
-            idle = {role: (cpu_s(worker) - before[role]) / WATCHED_S for role, worker in workers.items()}
-            with browser(_Stage(spaces), "here") as opened:  # type: ignore[arg-type]
-                opened.get(f"http://{ADDRESS[0]}:{ADDRESS[1]}/")
+            time.sleep(MEASURED_S)
+            idle = {role: (cpu_s(worker) - before[role]) / MEASURED_S for role, worker in workers.items()}
+            with browser(_FakeCluster(namespaces), "here") as driver:  # type: ignore[arg-type]
+                driver.get(f"http://{ADDRESS[0]}:{ADDRESS[1]}/")
                 time.sleep(2)
-                painted = opened.execute_script("return performance.getEntriesByName('first-contentful-paint')[0].startTime")
+                painted = driver.execute_script("return performance.getEntriesByName('first-contentful-paint')[0].startTime")
                 before = {role: cpu_s(worker) for role, worker in workers.items()}
-                time.sleep(WATCHED_S)
-                busy = {role: (cpu_s(worker) - before[role]) / WATCHED_S for role, worker in workers.items()}
+                time.sleep(MEASURED_S)
+                busy = {role: (cpu_s(worker) - before[role]) / MEASURED_S for role, worker in workers.items()}
             memory = pss(workers["web"]) / 1e6
         finally:
             daemon.terminate()
             daemon.wait(60)
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
-            spaces.close()
+            namespaces.close()
     parts = ", ".join(f"{role} {100 * idle[role]:.0f} → {100 * share:.0f} %" for role, share in busy.items())
     return [
         [
@@ -111,13 +111,13 @@ def pages() -> list[list[str]]:
     ]
 
 
-def _workers(run_dir: Path) -> dict[str, int]:
+def _wait_for_workers(run_dir: Path) -> dict[str, int]:
     """Wait until every server has been checked, and return the PIDs by role."""
-    ends = time.monotonic() + 120
-    while time.monotonic() < ends:
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
         time.sleep(1)
         try:
-            snapshot = ask(run_dir, schema.Status())
+            snapshot = send_request(run_dir, schema.Status())
         except ControlError:
             continue
         servers = [server for service in snapshot.balancer.services for server in service.servers]
@@ -129,9 +129,9 @@ def _workers(run_dir: Path) -> dict[str, int]:
 # -- effect on VRRP ---------------------------------------------------------------------------------------------------
 
 
-def _crowd(pair: Pair) -> int:
+def _start_web_load(pair: Pair) -> int:
     """Fork a process that puts load on the backup's web server until it is killed."""
-    with pair.cluster.stage.inside(pair.nodes[1].host):
+    with pair.cluster.backend.inside(pair.nodes[1].host):
         pid = os.fork()
         if pid == 0:
             try:
@@ -155,7 +155,7 @@ def _open_and_scrape() -> None:
         time.sleep(1 / SCRAPES)
 
 
-def _round(crowded: bool) -> float:
+def _round(loaded: bool) -> float:
     pair = Pair(("relevo", "relevo"), version=3, interval=0.01)
     try:
         for node in pair.nodes:
@@ -164,12 +164,12 @@ def _round(crowded: bool) -> float:
             pair.start(node)
         high, low = pair.nodes
         pair.wait_for_master(high, 15, low)
-        crowd = _crowd(pair) if crowded else 0
+        load_pid = _start_web_load(pair) if loaded else 0
         time.sleep(4.0)
-        gap = ping_gap(pair, lambda: _after_an_advert(pair, pair.crash, high), 1.5)
-        if crowd:
-            os.kill(crowd, signal.SIGKILL)
-            os.waitpid(crowd, 0)
+        gap = ping_gap(pair, lambda: _after_next_advert(pair, pair.crash, high), 1.5)
+        if load_pid:
+            os.kill(load_pid, signal.SIGKILL)
+            os.waitpid(load_pid, 0)
         return gap * 1000
     finally:
         pair.close()
@@ -177,13 +177,13 @@ def _round(crowded: bool) -> float:
 
 def main(rounds: int = 7) -> None:
     """Run the benchmark and print the tables."""
-    show(f"Web process with {SERVERS} servers", pages(), ["metric", "measured", "target"])
+    print_table(f"Web process with {SERVERS} servers", pages(), ["metric", "measured", "target"])
     gaps = Comparison(f"crash, adverts every 10 ms, {STREAMS} streams", "ms", "no load", "≤ 1.05")
     for number in range(rounds):
-        for crowded in (True, False):
-            print(f"    failover, round {number + 1} of {rounds}, {'with load' if crowded else 'no load'}", file=sys.stderr)
-            (gaps.ours if crowded else gaps.theirs).values.append(_round(crowded))
-    show("Failover time with the dashboard under load", [gaps.row()], HEADER)
+        for loaded in (True, False):
+            print(f"    failover, round {number + 1} of {rounds}, {'with load' if loaded else 'no load'}", file=sys.stderr)
+            (gaps.ours if loaded else gaps.theirs).values.append(_round(loaded))
+    print_table("Failover time with the dashboard under load", [gaps.row()], HEADER)
 
 
 if __name__ == "__main__":

@@ -51,21 +51,21 @@ class Traffic(ctypes.LittleEndianStructure):
     ]
 
 
-_folder = tempfile.TemporaryDirectory(prefix="relevo-bench-")  # removed at exit
+_directory = tempfile.TemporaryDirectory(prefix="relevo-bench-")  # removed at exit
 
 
 @cache
-def compiled(name: str) -> Path:
+def compile_bpf(name: str) -> Path:
     """Compile a BPF program of this directory and return the path of its object file."""
-    target = Path(_folder.name) / f"{name}.o"
+    target = Path(_directory.name) / f"{name}.o"
     subprocess.run([*compiler(), *FLAGS, f"-I{SOURCES}", "-c", str(HERE / f"{name}.bpf.c"), "-o", str(target)], check=True)
     return target
 
 
 @cache
-def native(name: str) -> Path:
+def compile_native(name: str) -> Path:
     """Compile a C program of this directory for the host and return the path of the executable."""
-    target = Path(_folder.name) / name
+    target = Path(_directory.name) / name
     command = ["cc"] if shutil.which("cc") else [sys.executable, "-m", "ziglang", "cc"]
     subprocess.run([*command, "-O2", "-Wall", "-o", str(target), str(HERE / f"{name}.c")], check=True)
     return target
@@ -75,7 +75,7 @@ class Generator:
     """The programs of traffic.bpf.c, loaded with their own ``plan`` map."""
 
     def __init__(self) -> None:
-        self._object = Object(compiled("traffic"))
+        self._object = Object(compile_bpf("traffic"))
         self._object.load()
         self.programs = self._object.program_descriptors()
         maps = self._object.map_descriptors()

@@ -12,8 +12,8 @@ import os
 import statistics
 import time
 
-from bench.measure import save, show
-from bench.xdp_live_frames import compiled
+from bench.measure import print_table, save
+from bench.xdp_live_frames import compile_bpf
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, EditServer, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
@@ -27,7 +27,7 @@ PIN = ROOT / "relevo" / "cost"
 REPEAT = 1_000_000
 ROUNDS = 9
 XDP_DROP, XDP_TX = 1, 3
-STEPS = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
+STRIDES = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
 """Stride between flows, by flow count. It is coprime to the count, so every flow is visited before any repeats."""
 
 
@@ -67,12 +67,12 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
         connections=max(flows, 1000), services=max(16, count), servers=max(64, 2 * count * servers), server_lists=1 << 16
     )
     plane = EbpfPlane(PIN, sizes, attach=False)
-    begun = time.perf_counter()
+    started = time.perf_counter()
     assert asyncio.run(plane.apply(services(count, servers, forwarding))) == []
-    applied = time.perf_counter() - begun
+    applied = time.perf_counter() - started
     instance, table = plane.open()
     first = table.services[ServiceKey(Protocol.UDP, Endpoint("10.1.0.1", 53))].servers[0]
-    bench = Object(compiled("xdp_packet_cost"))
+    bench = Object(compile_bpf("xdp_packet_cost"))
     bench.reuse({name: shared.descriptor for name, shared in instance.maps.items()})  # share the data plane's maps
     bench.load()
     programs = bench.program_descriptors()
@@ -88,7 +88,7 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
         return syscall.test_run(programs[name], frame, repeat=repeat)
 
     assert run("cost_forward", 0, 1).value == XDP_TX
-    step = STEPS[flows]
+    step = STRIDES[flows]
     values: dict[str, list[int]] = {name: [] for name in ("empty", "restore", "room", "same", "restore round", "round")}
     for _ in range(ROUNDS):
         values["empty"].append(run("cost_empty", 0).duration_ns)
@@ -100,9 +100,9 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
     result = {name: statistics.median(rounds) for name, rounds in values.items()}
     # A test run reuses its packet, so each run first restores the frame, and that time is subtracted. A tunnelled packet also has
     # its outer header removed again, which costs half of the time to add and remove that headroom.
-    taken_off = (result["room"] - result["restore"]) / 2 if forwarding is Forwarding.TUN else 0.0
-    result["one flow"] = result["same"] - result["restore"] - taken_off
-    result["all flows"] = result["round"] - result["restore round"] - taken_off
+    decapsulation = (result["room"] - result["restore"]) / 2 if forwarding is Forwarding.TUN else 0.0
+    result["one flow"] = result["same"] - result["restore"] - decapsulation
+    result["all flows"] = result["round"] - result["restore round"] - decapsulation
     buckets = instance.maps["buckets"]
     result["bytes per flow"] = buckets.max_entries * buckets.value_size / flows
     result["apply s"] = applied
@@ -120,10 +120,10 @@ def weight_change(plane: EbpfPlane, count: int) -> float:
     for key, service in list(table.services.items())[: min(count, 100)]:
         server = service.servers[0]
         heavier = ServerEntry(endpoint=server.entry.endpoint, weight=server.entry.weight + 1)
-        begun = time.perf_counter()
+        started = time.perf_counter()
         asyncio.run(plane.apply([EditServer(key, heavier)]))
         assert server.value.weight == heavier.weight
-        worst = max(worst, time.perf_counter() - begun)
+        worst = max(worst, time.perf_counter() - started)
     return worst * 1000
 
 
@@ -147,7 +147,9 @@ def main() -> None:
         )
     os.sched_setaffinity(0, {0, 1})
     header = ["flows", "services x servers", "NAT, one flow", "all flows", "IPIP, one flow", "all flows", "bytes per flow"]
-    show("Cost per packet in the XDP program over an empty program, medians of test runs", rows, [*header, "weight change"])
+    print_table(
+        "Cost per packet in the XDP program over an empty program, medians of test runs", rows, [*header, "weight change"]
+    )
     save("cost", [], cost=results)
 
 

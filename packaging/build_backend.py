@@ -59,23 +59,23 @@ def get_requires_for_build_wheel(config_settings: Any = None) -> list[str]:
 
 def build_wheel(*arguments: Any, **named: Any) -> Any:
     """Build a wheel whose file modes do not depend on the umask."""
-    former = os.umask(0o022)
+    previous = os.umask(0o022)
     try:
         return build_meta.build_wheel(*arguments, **named)
     finally:
-        os.umask(former)
+        os.umask(previous)
 
 
-def build_sdist(folder: str, *arguments: Any, **named: Any) -> str:
+def build_sdist(directory: str, *arguments: Any, **named: Any) -> str:
     """Build a source distribution. With SOURCE_DATE_EPOCH, its times and owners are normalised."""
-    name: str = build_meta.build_sdist(folder, *arguments, **named)
+    name: str = build_meta.build_sdist(directory, *arguments, **named)
     epoch = os.environ.get("SOURCE_DATE_EPOCH")
     if epoch:
-        _settle(Path(folder, name), int(epoch))
+        _normalise_archive(Path(directory, name), int(epoch))
     return name
 
 
-def _settle(archive: Path, epoch: int) -> None:
+def _normalise_archive(archive: Path, epoch: int) -> None:
     """Rewrite an archive with sorted members and fixed times, owners and modes."""
     plain = io.BytesIO()
     with tarfile.open(archive) as source, tarfile.open(fileobj=plain, mode="w", format=tarfile.PAX_FORMAT) as target:
@@ -98,13 +98,13 @@ class BuildPy(build_py):
         if not self.editable_mode:
             for plane, without in COMPILED.items():
                 compile_objects(Path(self.build_lib), plane, without)
-            _name_version(Path(self.build_lib, "relevo", "__init__.py"))
+            _write_version(Path(self.build_lib, "relevo", "__init__.py"))
             for file in Path(self.build_lib).rglob("*"):
                 file.chmod(0o755 if file.is_dir() else 0o644)  # setuptools copies the modes of the checkout
-            self.distribution.data_files = [*(self.distribution.data_files or ()), *write_manual(Path(self.build_lib))]
+            self.distribution.data_files = [*(self.distribution.data_files or ()), *write_man_pages(Path(self.build_lib))]
 
 
-def _name_version(module: Path) -> None:
+def _write_version(module: Path) -> None:
     """Write the build's version into the package."""
     text = module.read_text(encoding="utf-8")
     module.write_text(re.sub(r"^__version__ = .*$", f'__version__ = "{VERSION}"', text, flags=re.M), encoding="utf-8")
@@ -119,12 +119,12 @@ def compile_objects(library: Path, plane: str, without: str) -> None:
         print(f"build: {without}", file=sys.stderr)  # noqa: T201
 
 
-def write_manual(library: Path) -> Iterator[tuple[str, list[str]]]:
+def write_man_pages(library: Path) -> Iterator[tuple[str, list[str]]]:
     """Generate the man pages with the built package. Yield each section's directory and files."""
-    folder = library.parent / "man"
-    shutil.rmtree(folder, ignore_errors=True)  # of an earlier build, which may have had other commands
-    run_built(library, "scripts/man_pages.py", str(folder)).check_returncode()
-    for section in sorted(folder.iterdir()):
+    directory = library.parent / "man"
+    shutil.rmtree(directory, ignore_errors=True)  # of an earlier build, which may have had other commands
+    run_built(library, "scripts/man_pages.py", str(directory)).check_returncode()
+    for section in sorted(directory.iterdir()):
         yield f"share/man/{section.name}", sorted(map(str, section.iterdir()))
 
 

@@ -42,42 +42,42 @@ def allowed(expression: str) -> bool:
     return len(operators) < 2 and (any if "OR" in operators else all)(name in ALLOWED for name in names)
 
 
-def problems(parts: dict[str, Any], locked: str) -> list[str]:
+def problems(sbom: dict[str, Any], locked: str) -> list[str]:
     """Return the errors in an SBOM."""
-    versions = {_spelled(name): version for name, version in re.findall(r"^([\w.-]+)==(\S+)", locked, re.M)}
+    versions = {_normalised(name): version for name, version in re.findall(r"^([\w.-]+)==(\S+)", locked, re.M)}
     wrong = []
     listed = set()
-    for part in parts.get("components", []):
-        name = _spelled(part["name"])
+    for component in sbom.get("components", []):
+        name = _normalised(component["name"])
         listed.add(name)
-        if name != "relevo" and versions.get(name) != part.get("version"):
-            wrong.append(f"{name} {part.get('version')} is not locked: packaging/lock")
-        if not any(map(allowed, licences(part))):
-            wrong.append(f"{name}: no licence that is allowed: {', '.join(licences(part)) or 'none named'}")
+        if name != "relevo" and versions.get(name) != component.get("version"):
+            wrong.append(f"{name} {component.get('version')} is not locked: packaging/lock")
+        if not any(map(allowed, licences(component))):
+            wrong.append(f"{name}: no licence that is allowed: {', '.join(licences(component)) or 'none named'}")
     wrong += [f"{name} is locked and not listed" for name in sorted(versions.keys() - listed)]
     return wrong
 
 
-def _spelled(name: str) -> str:
+def _normalised(name: str) -> str:
     """Normalise a package name, because pip treats ``Some_Name`` and ``some-name`` as equal."""
     return name.lower().replace("_", "-")
 
 
-def main(parts_file: str, locked_file: str) -> int:
+def main(sbom_file: str, locked_file: str) -> int:
     """Check and print; return the exit status."""
     # Imported late: only the release environment has this library, and the tests also load this module.
     from cyclonedx.schema import SchemaVersion
     from cyclonedx.validation.json import JsonStrictValidator
 
-    text = Path(parts_file).read_text(encoding="utf-8")
-    parts = json.loads(text)
-    wrong = problems(parts, Path(locked_file).read_text(encoding="utf-8"))
+    text = Path(sbom_file).read_text(encoding="utf-8")
+    sbom = json.loads(text)
+    wrong = problems(sbom, Path(locked_file).read_text(encoding="utf-8"))
     invalid = JsonStrictValidator(SchemaVersion.V1_6).validate_str(text)
     wrong += [f"invalid CycloneDX: {invalid}"] if invalid is not None else []
     for problem in wrong:
         print(f"sbom: {problem}", file=sys.stderr)  # noqa: T201
-    for part in sorted(parts.get("components", []), key=lambda part: str(part["name"])):
-        print(f"{part['name']} {part.get('version')}: {', '.join(licences(part))}")  # noqa: T201
+    for component in sorted(sbom.get("components", []), key=lambda component: str(component["name"])):
+        print(f"{component['name']} {component.get('version')}: {', '.join(licences(component))}")  # noqa: T201
     return 1 if wrong else 0
 
 

@@ -39,15 +39,15 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("statements in all files", tree.MAX_STATEMENTS, "", REFUSED),
         ("nesting depth of blocks", tree.MAX_BLOCK_DEPTH, "", "an error is reported"),
         ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is skipped, with a diagnostic"),
-        ("listed diagnostics per severity", diagnostics.MAX_FINDINGS, "", "the others are only counted"),
+        ("listed diagnostics per severity", diagnostics.MAX_DIAGNOSTICS, "", "the others are only counted"),
         ("memory of the compiler process", compiler.MAX_MEMORY, "bytes", "the daemon keeps its current configuration"),
-        ("time to load a configuration", load_protocol.READ_S, "s", "the daemon keeps its current configuration"),
+        ("time to load a configuration", load_protocol.LOAD_TIMEOUT_S, "s", "the daemon keeps its current configuration"),
     ),
     "Includes": (
         ("included files", MAX_INCLUDED, "", "further includes are skipped, with a diagnostic"),
         ("nesting depth of includes", MAX_INCLUDE_DEPTH, "", LEFT_OUT),
         ("files that one include matches", includes.MAX_ALTERNATIVES, "", LEFT_OUT),
-        ("directory entries that one include pattern scans", includes.MAX_LOOKED_AT, "", LEFT_OUT),
+        ("directory entries that one include pattern scans", includes.MAX_SCANNED_ENTRIES, "", LEFT_OUT),
         ("characters in the files of one include", configuration_file.MAX_CONFIGURATION, "", LEFT_OUT),
     ),
     "Definitions and repetitions": (
@@ -56,7 +56,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("nesting depth of definitions and loops", macros.MAX_DEPTH, "", REFUSED),
     ),
     "Services": (
-        ("discovered servers per service", found_servers.MAX_FOUND, "", "the source's response is rejected"),
+        ("discovered servers per service", found_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
         ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
         ("length of a line in a `discover` stream", streams.MAX_LINE, "bytes", "the source's response is rejected"),
         ("servers per service on the `ebpf` data plane", layout.MAX_SERVERS, "", "further servers are rejected and logged"),
@@ -66,8 +66,8 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
     ),
     "Alerts, events and clients": (
         ("queued emails, and queued webhook alerts", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
-        ("active problems per kind and process", problem_registry.MAX_HELD, "", "one summary problem represents the others"),
-        ("queued notify scripts", notify.MAX_WAITING, "", "further ones are dropped, counted and logged"),
+        ("active problems per kind and process", problem_registry.MAX_SUBJECTS, "", "one summary problem represents the others"),
+        ("queued notify scripts", notify.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
         ("concurrent notify scripts", notify.MAX_RUNNING, "", "the others wait"),
         ("output of a command", run_command.MAX_OUTPUT, "bytes", "the command is treated as failed"),
         ("retained server events", event_history.MAX_SERVER_EVENTS, "", "the oldest is discarded"),

@@ -19,7 +19,7 @@ from relevo.compat.ipvsadm.program import HELP as IPVSADM
 from relevo.compat.keepalived.options import HELP as KEEPALIVED
 from relevo.config.language.reference import Entry, blocks
 from relevo.config.language.reference import entry as entry_of
-from relevo.config.language.registry import Standing
+from relevo.config.language.registry import SupportLevel
 
 # 2 and 4 to 6 are the statuses of `keepalived -t`, on which existing scripts rely.
 STATUSES = (
@@ -31,7 +31,7 @@ STATUSES = (
     (5, "The configuration has warnings or errors."),
     (6, "The configuration has security errors. relevo run: the configuration cannot be read."),
 )
-STANDINGS = {Standing.NO_EFFECT: "accepted without effect", Standing.LATER: "not supported"}
+SUPPORT_LABELS = {SupportLevel.NO_EFFECT: "accepted without effect", SupportLevel.NOT_IMPLEMENTED: "not supported"}
 
 
 def roff(text: str) -> str:
@@ -252,16 +252,16 @@ def manual_entry(entry: Entry) -> str:
     sentences += [f"Values: {values}"] if values else []
     sentences += [f"Default: {entry.default}"] if entry.default else []
     sentences += [f"Write {entry.instead} instead"] if entry.instead else []
-    if entry.standing is not Standing.WORKS:
-        sentences.append(f"{STANDINGS[entry.standing].capitalize()}{f': {entry.why}' if entry.why else ''}")
+    if entry.standing is not SupportLevel.SUPPORTED:
+        sentences.append(f"{SUPPORT_LABELS[entry.standing].capitalize()}{f': {entry.why}' if entry.why else ''}")
     text = ". ".join(sentence.rstrip(".") for sentence in sentences) + "."
     return f".TP\n.B {roff(entry.keyword)}\\fR {roff(entry.syntax)}\n{roff(text)}\n"
 
 
-def main(folder: str) -> None:
+def main(directory: str) -> None:
     """Write every page into the directory of its section: ``man5`` or ``man8``."""
     for name, text in manuals().items():
-        file = Path(folder, f"man{name[-1]}", name)
+        file = Path(directory, f"man{name[-1]}", name)
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text, encoding="utf-8")
 

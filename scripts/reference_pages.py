@@ -16,7 +16,7 @@ from man_pages import IPVSADM, KEEPALIVED, STATUSES, commands, has_columns, opti
 from relevo import __version__
 from relevo.cli.commands import COMMANDS
 from relevo.model.problems import Kind
-from relevo.observe.drop_reasons import MEANINGS
+from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.snapshot import Snapshot
 from relevo.web import openapi
 from relevo.web.docstrings import descriptions
@@ -117,7 +117,7 @@ def metric_page() -> str:
         (f"`{name}`", kinds.get(name, ""), ", ".join(f"`{label}`" for label in labels.get(name, ())), meaning)
         for name, meaning in re.findall(r"^# HELP (\S+) (.*)$", exported, re.MULTILINE)
     ]
-    reasons = table("reason, packets", [(f"`{reason}`", meaning) for reason, meaning in MEANINGS.items()])
+    reasons = table("reason, packets", [(f"`{reason}`", meaning) for reason, meaning in DESCRIPTIONS.items()])
     packets = "\n## Reasons of `relevo_plane_packets_total`\n\nThe eBPF data plane counts packets by these reasons.\n\n"
     return METRICS_HEAD + table("metric, kind, labels, meaning", rows) + packets + reasons
 

@@ -49,31 +49,31 @@ def pytest_report_header() -> str:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect tests marked ``full``, except under ``make proof`` or if tests are selected by name."""
     if os.environ.get("RELEVO_FULL") != "1" and not any("::" in argument for argument in config.args):
-        left = [item for item in items if item.get_closest_marker("full")]
+        deselected = [item for item in items if item.get_closest_marker("full")]
         items[:] = [item for item in items if not item.get_closest_marker("full")]
-        if left:
-            config.hook.pytest_deselected(items=left)
+        if deselected:
+            config.hook.pytest_deselected(items=deselected)
     if "PYTEST_XDIST_WORKER_COUNT" in os.environ:
-        items[:] = spread(items, int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
+        items[:] = distribute_tests(items, int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
 
 
-def spread(items: list[pytest.Item], processes: int) -> list[pytest.Item]:
+def distribute_tests(items: list[pytest.Item], processes: int) -> list[pytest.Item]:
     """Order the tests so that each xdist worker's equal share begins with real-time tests, grouped by module.
 
     Real-time tests mostly wait. At the end of a run, no CPU-bound tests would be left to run alongside them.
     """
-    waiting = [list(module) for _, module in groupby(filter(in_real_time, items), key=lambda item: item.path)]
-    computing = [item for item in items if not in_real_time(item)]
-    found: list[pytest.Item] = []
+    real_time_modules = [list(module) for _, module in groupby(filter(is_real_time, items), key=lambda item: item.path)]
+    cpu_bound = [item for item in items if not is_real_time(item)]
+    ordered: list[pytest.Item] = []
     for number in range(processes):
-        part = [item for module in waiting[number::processes] for item in module]
-        room = len(items) * (number + 1) // processes - len(found) - len(part)
-        found += [*part, *computing[: max(0, room)]]
-        computing = computing[max(0, room) :]
-    return found + computing
+        share = [item for module in real_time_modules[number::processes] for item in module]
+        room = len(items) * (number + 1) // processes - len(ordered) - len(share)
+        ordered += [*share, *cpu_bound[: max(0, room)]]
+        cpu_bound = cpu_bound[max(0, room) :]
+    return ordered + cpu_bound
 
 
-def in_real_time(item: pytest.Item) -> bool:
+def is_real_time(item: pytest.Item) -> bool:
     return item.get_closest_marker("slow") is not None or item.path.parent.name == "interop"
 
 
@@ -127,16 +127,16 @@ def namespaces(namespace_refusal: str) -> None:
 @pytest.fixture
 def lone_host(namespaces: None) -> Iterator[None]:
     """Run the test in a new network namespace with lo and a veth pair, eth0 and eth1."""
-    made = NetworkNamespaces()
+    spaces = NetworkNamespaces()
     try:
-        made.make("here")
-        with made.inside("here"), netlink() as net:
+        spaces.create("here")
+        with spaces.inside("here"), netlink() as net:
             net.link("add", ifname="eth0", kind="veth", peer={"ifname": "eth1"})
             for name in ("lo", "eth0", "eth1"):
                 bring_up(net, name)
             yield
     finally:
-        made.close()
+        spaces.close()
 
 
 @pytest.fixture(scope="session")
@@ -144,15 +144,15 @@ def ebpf(namespace_refusal: str) -> None:
     """Skip if the eBPF data plane is not available."""
     from relevo.planes.ebpf import unavailable_reason
 
-    why = namespace_refusal or ("not root" if os.geteuid() != 0 else "") or unavailable_reason()
-    if why:
-        pytest.skip(f"no eBPF data plane: {why}")
+    reason = namespace_refusal or ("not root" if os.geteuid() != 0 else "") or unavailable_reason()
+    if reason:
+        pytest.skip(f"no eBPF data plane: {reason}")
 
 
 def in_user_namespace(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run pytest again as root of a user namespace."""
     code = (
-        "import sys; from relevo.lab.namespaces import become_root_of_a_user_namespace as become; become();"
+        "import sys; from relevo.lab.namespaces import enter_user_namespace as become; become();"
         "import pytest; sys.exit(pytest.main(sys.argv[1:]))"
     )
     return subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True, timeout=900, check=False)

@@ -25,11 +25,11 @@ from relevo.config import compile_text
 from relevo.config.language.reference import blocks
 from relevo.model import Configuration
 from relevo.model.condition import Condition
-from relevo.model.problems import TOLD_AS_CHANGES, Kind, Level
+from relevo.model.problems import REPORTED_AS_STATE_CHANGES, Kind, Level
 from relevo.node.recorder import decode_calls
-from relevo.observe.legacy_json_keys import with_former_names
+from relevo.observe.legacy_json_keys import with_legacy_keys
 from relevo.observe.redacted_config import without_secrets
-from relevo.sim.worst_case import Survey
+from relevo.sim.worst_case import WorstCaseReport
 from relevo.web.api_routes import BASE, OPERATIONS
 from relevo.web.metrics import exposition
 from relevo.web.openapi import document
@@ -84,15 +84,15 @@ def json_of(kind: Any, path: str) -> Iterator[str]:
     yield from leaves(shape, known, path)
 
 
-def former_names() -> Iterator[str]:
+def legacy_keys() -> Iterator[str]:
     """Yield the legacy keys that ``relevo config`` adds to the model."""
     text = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nHTTP_GET {\nurl {\npath /\n}\n}\n}\n}\n"
     text += "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\ntrack_interface {\neth1\n}\n}"
     before = without_secrets(compile_text(text, "-").configuration)
-    after = with_former_names(deepcopy(before))
+    after = with_legacy_keys(deepcopy(before))
     for path in (("global_defs",), ("vrrp_instances", 0), ("virtual_servers", 0, "real_servers", 0, "checks", 0)):
-        former, latter = reduce(getitem, path, before), reduce(getitem, path, after)
-        yield from (f"config.{'.'.join(map(str, path))}.{name}" for name in latter.keys() - former.keys())
+        previous, latter = reduce(getitem, path, before), reduce(getitem, path, after)
+        yield from (f"config.{'.'.join(map(str, path))}.{name}" for name in latter.keys() - previous.keys())
 
 
 def recording_format() -> Iterator[str]:
@@ -114,8 +114,8 @@ def lines() -> list[str]:
     found |= {f"relevo-keepalived --{name}" for name in KEEPALIVED_OPTIONS}
     found |= {f"relevo-keepalived --signum={name}" for name in SIGNALS}
     found |= {f"relevo-ipvsadm --{name}" for name in OPTIONS}
-    found |= {*json_of(Configuration, "config"), *former_names(), *json_of(Survey, "simulate")}
-    for request, answer in schema.ANSWERS.items():
+    found |= {*json_of(Configuration, "config"), *legacy_keys(), *json_of(WorstCaseReport, "simulate")}
+    for request, answer in schema.RESPONSE_TYPES.items():
         command = schema.COMMANDS[request]
         found |= {*json_of(request, f"ask {command}"), *json_of(answer, f"answer {command}")}
     found |= set(recording_format())
@@ -126,14 +126,14 @@ def lines() -> list[str]:
             found |= {f"{method.upper()} {path} {each['name']}" for each in described.get("parameters", ())}
     for operation in OPERATIONS:
         route = f"{operation.method} {BASE}{operation.path}"
-        found |= {f"{route} {name}" for name in operation.takes.__struct_fields__}
-        if operation.gives not in schema.ANSWERS.values():
-            found |= set(json_of(operation.gives, f"answer {route}"))
+        found |= {f"{route} {name}" for name in operation.arguments_type.__struct_fields__}
+        if operation.response_type not in schema.RESPONSE_TYPES.values():
+            found |= set(json_of(operation.response_type, f"answer {route}"))
     for line in exposition(snapshot(), keepalived=True).decode().splitlines():
         found.add(f"metric {line.split()[2]}" if line.startswith("# TYPE") else f"metric {_labels(line)}")
     found |= {f"keyword {block.name}: {name}" for block in blocks() for each in block.keywords for name in (each.name, each.key)}
-    for kind in set(Kind) - TOLD_AS_CHANGES:
-        found.add(f"email {kind}: {condition_alert(Condition.of(Level.WARNING, kind, 'SUBJECT'), begun=True).subject}")
+    for kind in set(Kind) - REPORTED_AS_STATE_CHANGES:
+        found.add(f"email {kind}: {condition_alert(Condition.of(Level.WARNING, kind, 'SUBJECT'), raised=True).subject}")
     return sorted(found - {"metric #"})
 
 

@@ -10,14 +10,14 @@ from collections.abc import Iterable
 from typing import Any
 
 from relevo.node.recorder.decode_calls import Segment
-from relevo.node.recorder.file import read, written
+from relevo.node.recorder.file import encode_recording, read
 from relevo.node.recorder.replay import replay
 from relevo.node.recorder.ring_buffer import Memory
 
 
 def segments(**memories: Memory) -> list[Segment]:
     """Return the contents of these processes' recorders, after a round trip through the file format."""
-    return read(written(memories, "", "host", 0.0))
+    return read(encode_recording(memories, "", "host", 0.0))
 
 
 def decisions(recording: Iterable[Segment], *kinds: type) -> list[Any]:

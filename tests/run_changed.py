@@ -27,21 +27,21 @@ import pytest
 
 TESTS_S: Final = 7.5
 """No new test starts later than this many seconds after startup."""
-LEAST_S: Final = 3.0
+MIN_TESTS_S: Final = 3.0
 """Minimum seconds for running tests. On a loaded host, collection can use up ``TESTS_S``."""
-TURN_S: Final = 0.25
+FILE_SLICE_S: Final = 0.25
 """Seconds that a file may run without executing the change before the next file gets its turn."""
-CASES_S: Final = 0.05
+TEST_SLICE_S: Final = 0.05
 """The time slice for the parametrized cases of one test within its file."""
-USEFUL: Final = 0.1
+COVERING_WEIGHT: Final = 0.1
 """Weight of time spent executing the change. It is not zero, because 1000 cases of one test find less than ten tests."""
-HANGS_S: Final = 30
+HANG_TIMEOUT_S: Final = 30
 """Seconds after which a test is considered hung: its traceback is printed and the run ends."""
 TYPES_S: Final = 9.0
 """Deadline for mypy, in seconds after startup."""
-MOST_FILES: Final = 20
+MAX_FILES: Final = 20
 """Maximum number of test files to collect, since collection also takes time."""
-FOLDERS: Final = ("unit", "sim", "conformance", "ebpf", "compat", "netns")
+DIRECTORIES: Final = ("unit", "sim", "conformance", "ebpf", "compat", "netns")
 """The directories whose tests are CPU-bound and do not wait in real time."""
 READ_BY: Final = {
     "docs/": "tests/unit/docs/",
@@ -49,7 +49,7 @@ READ_BY: Final = {
     "tests/corpus/": "tests/unit/config/test_corpus",
 }
 """Maps directories of data files to the tests that read them."""
-WHOLES: Final = {
+INTEGRATION_TESTS: Final = {
     "tests/unit/daemon/test_running.py": ("api", "cli", "daemon", "observe"),
     "tests/unit/daemon/test_on_a_network.py": ("daemon", "host"),
     "tests/unit/config/test_corpus.py": ("config", "model"),
@@ -57,7 +57,7 @@ WHOLES: Final = {
 """Integration tests, and the packages for which they provide unique coverage. Import distance would rank them last."""
 OWN_FILES: Final = 2
 """The number of nearest files that run before the integration tests."""
-FAR: Final = 6
+MAX_DISTANCE: Final = 6
 """Maximum import distance. It also applies to a test that runs a program or reads a file."""
 PER_NAME, PER_WORDS = 1.5, 4.0
 """Distance bonus for each shared path component, and for containing the test with the most words in common."""
@@ -66,7 +66,7 @@ NOT_COVERED: Final = 5
 
 Change = dict[str, set[int]]
 """The numbers of the new lines in each changed file."""
-Likeness = dict[str, dict[str, float]]
+Similarity = dict[str, dict[str, float]]
 """Word similarity between each test and the change, from 0 to 1, keyed by file and function."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -90,14 +90,14 @@ def find_change() -> Change:
 
 
 def files_with_tests() -> list[str]:
-    return [str(path) for folder in FOLDERS for path in Path("tests", folder).rglob("test_*.py")]
+    return [str(path) for directory in DIRECTORIES for path in Path("tests", directory).rglob("test_*.py")]
 
 
 def words_of(text: str) -> set[str]:
     return {word.lower() for word in re.findall("[A-Z]?[a-z]{3,}|[A-Z]{3,}", text)}
 
 
-def likeness_of(change: Change) -> Likeness:
+def similarity_of(change: Change) -> Similarity:
     """Compare each test's words with those of the changed lines and their enclosing definitions. Rare words weigh more."""
     changed: set[str] = set()
     for file in modules_of(change):
@@ -115,44 +115,48 @@ def likeness_of(change: Change) -> Likeness:
     users = Counter(word for words in shared.values() for word in words)
     sums = {test: sum(users[word] ** -0.5 for word in words) for test, words in shared.items() if words}
     best = max(sums.values(), default=1.0)
-    likeness: Likeness = defaultdict(dict)
+    similarity: Similarity = defaultdict(dict)
     for (file, function), value in sums.items():
-        likeness[file][function] = value / best
-    return likeness
+        similarity[file][function] = value / best
+    return similarity
 
 
 def modules_of(change: Change) -> list[str]:
     return [file for file in change if file.startswith("src/") and file.endswith(".py")]
 
 
-def nearest_tests(change: Change, likeness: Likeness) -> list[str]:
+def nearest_tests(change: Change, similarity: Similarity) -> list[str]:
     """Return the test files that are relevant to the change, nearest first."""
     graph = grimp.build_graph("relevo", "tests", exclude_type_checking_imports=True, cache_dir=None)
     modules = graph.modules
     for source in Path("src").rglob("*.py"):  # commands and components are imported lazily by name
         for named in modules.intersection(re.findall(r'"(relevo\.[\w.]+)[:"]', source.read_text())):
-            graph.add_import(importer=name_of(str(source)), imported=named)
+            graph.add_import(importer=module_name(str(source)), imported=named)
     tests = files_with_tests()
     distances: dict[str, list[float]] = defaultdict(list)
     for file in change:
-        module = name_of(file)
+        module = module_name(file)
         users = graph.find_downstream_modules(module) if module in modules else set()
         for test in tests:
             common = common_names(test, file)
-            nearer = PER_NAME * common + PER_WORDS * max(likeness.get(test, {}).values(), default=0.0)
+            nearer = PER_NAME * common + PER_WORDS * max(similarity.get(test, {}).values(), default=0.0)
             if test == file:
                 distances[test].append(-math.inf)
-            elif name_of(test) in users:
-                distances[test].append(min(FAR, len(graph.find_shortest_chain(name_of(test), module) or ())) - nearer)
-            elif common > 1 or any(file.startswith(folder) and test.startswith(readers) for folder, readers in READ_BY.items()):
-                distances[test].append(FAR - nearer)
+            elif module_name(test) in users:
+                distances[test].append(
+                    min(MAX_DISTANCE, len(graph.find_shortest_chain(module_name(test), module) or ())) - nearer
+                )
+            elif common > 1 or any(
+                file.startswith(directory) and test.startswith(readers) for directory, readers in READ_BY.items()
+            ):
+                distances[test].append(MAX_DISTANCE - nearer)
     nearest = sorted(distances, key=lambda test: (min(distances[test]), test))
     packages = {file.split("/")[2] for file in change if file.startswith("src/relevo/")}
-    wholes = [test for test, of in WHOLES.items() if test in distances and packages.intersection(of)]
-    return list(dict.fromkeys([*nearest[:OWN_FILES], *wholes, *nearest]))
+    integration_tests = [test for test, of in INTEGRATION_TESTS.items() if test in distances and packages.intersection(of)]
+    return list(dict.fromkeys([*nearest[:OWN_FILES], *integration_tests, *nearest]))
 
 
-def name_of(file: str) -> str:
+def module_name(file: str) -> str:
     """Return the module name of a file."""
     return file.removeprefix("src/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
@@ -161,12 +165,12 @@ def common_names(test: str, file: str) -> int:
     """Count the path components shared by a test and a module. The file name matches only in its directory: many are
     worker.py.
     """
-    names = [name.removeprefix("test_") for name in name_of(test).removeprefix("tests.").removeprefix("unit.").split(".")]
-    *folders, own = name_of(file).removeprefix("relevo.").split(".")
-    return len({*names} & {*folders}) + (names[: len(folders) + 1] == [*folders, own])
+    names = [name.removeprefix("test_") for name in module_name(test).removeprefix("tests.").removeprefix("unit.").split(".")]
+    *directories, own = module_name(file).removeprefix("relevo.").split(".")
+    return len({*names} & {*directories}) + (names[: len(directories) + 1] == [*directories, own])
 
 
-class Witness:
+class ChangeCoverage:
     """An import hook that inserts ``__ran__[module number] = 1`` before each changed statement.
 
     Tracing would double the run time. The flags are in shared memory, so forked processes set them too.
@@ -176,7 +180,7 @@ class Witness:
         self._files = modules_of(change)
         self._ran = mmap.mmap(-1, len(self._files) + 1)  # an mmap cannot be empty
         self._code: dict[str, CodeType] = {}
-        self.unseen: set[str] = set()
+        self.uncovered: set[str] = set()
         """The modules in which no changed statement has run."""
         for number, file in enumerate(self._files):
             tree = ast.parse(Path(file).read_text(), file)
@@ -186,10 +190,10 @@ class Witness:
             if None in changed:  # a constant or field is evaluated on import, and may affect every function
                 changed.update(functions)
             elif changed:
-                self.unseen.add(file)
+                self.uncovered.add(file)
             # For a function, record its calls, not its definition.
-            mark(tree, {node.body[0] if node in functions else node for node in changed}, f"__ran__[{number}] = 1")
-            self._code[name_of(file)] = compile(tree, str(Path(file).absolute()), "exec", dont_inherit=True)
+            instrument(tree, {node.body[0] if node in functions else node for node in changed}, f"__ran__[{number}] = 1")
+            self._code[module_name(file)] = compile(tree, str(Path(file).absolute()), "exec", dont_inherit=True)
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Implement a ``sys.meta_path`` finder. Instrumented code is never written to ``__pycache__``."""
@@ -209,7 +213,7 @@ class Witness:
         """Return whether any changed statement has run since the previous call."""
         ran = {file for number, file in enumerate(self._files) if self._ran[number]}
         self._ran[:] = bytes(len(self._ran))
-        self.unseen -= ran
+        self.uncovered -= ran
         return bool(ran)
 
 
@@ -223,7 +227,7 @@ def is_docstring(node: ast.stmt) -> bool:
     return isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
 
 
-def mark(tree: ast.Module, marked: set[ast.stmt | None], text: str) -> None:
+def instrument(tree: ast.Module, marked: set[ast.stmt | None], text: str) -> None:
     """Insert the statement ``text`` before each marked statement."""
     for node in list(ast.walk(tree)):
         for block in (getattr(node, name, None) for name in ("body", "orelse", "finalbody")):
@@ -233,13 +237,13 @@ def mark(tree: ast.Module, marked: set[ast.stmt | None], text: str) -> None:
                     block.insert(place + is_docstring(statement), added)  # a docstring must remain the first statement
 
 
-class Turns:
+class TimeSlicedRunner:
     """Runs tests in time slices until ``ends_at``, nearest first. Files and tests that execute the change get more time."""
 
-    def __init__(self, witness: Witness, likeness: Likeness, ends_at: float) -> None:
-        self._witness, self._likeness, self._ends_at = witness, likeness, ends_at
+    def __init__(self, coverage: ChangeCoverage, similarity: Similarity, ends_at: float) -> None:
+        self._coverage, self._similarity, self._ends_at = coverage, similarity, ends_at
         self._spent: dict[object, float] = defaultdict(float)  # by file, and by test
-        self.left_out = 0
+        self.not_run = 0
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         """Sort the tests of each file by similarity. pytest then moves previously failed tests to the front."""
@@ -247,37 +251,37 @@ class Turns:
 
         def place(item: pytest.Item) -> tuple[int, float]:
             file, _, function = function_of(item).partition("::")
-            return rank[item.path], -self._likeness.get(file, {}).get(function, 0.0)
+            return rank[item.path], -self._similarity.get(file, {}).get(function, 0.0)
 
         items.sort(key=place)
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool | None:
         if session.testsfailed:
             return None  # pytest reports the collection error
-        self.left_out = len(session.items)
-        self._witness.has_run()  # discard the flags set by imports
-        items, ends_at = self._in_turns(session.items), max(self._ends_at, time.monotonic() + LEAST_S)
+        self.not_run = len(session.items)
+        self._coverage.has_run()  # discard the flags set by imports
+        items, ends_at = self._schedule(session.items), max(self._ends_at, time.monotonic() + MIN_TESTS_S)
         item = next(items, None)
         while item is not None and not session.shouldfail and (begun := time.monotonic()) < ends_at:
             following = next(items, None)  # pytest needs the next test to keep shared fixtures alive
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
-            seconds = (time.monotonic() - begun) * (USEFUL if self._witness.has_run() else 1)
+            seconds = (time.monotonic() - begun) * (COVERING_WEIGHT if self._coverage.has_run() else 1)
             self._spent[item.path] += seconds
             self._spent[function_of(item)] += seconds
-            self.left_out -= 1
+            self.not_run -= 1
             item = following
         return True
 
-    def _in_turns(self, items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    def _schedule(self, items: list[pytest.Item]) -> Iterator[pytest.Item]:
         files: dict[Path, dict[str, deque[pytest.Item]]] = defaultdict(lambda: defaultdict(deque))
         for item in items:
             files[item.path][function_of(item)].append(item)
         rank = {path: number for number, path in enumerate(files)}
         while files:
             # Count whole slices, and prefer the first file on a tie, because switching files recreates fixtures.
-            path = min(files, key=lambda path: rank[path] + self._spent[path] // TURN_S)
+            path = min(files, key=lambda path: rank[path] + self._spent[path] // FILE_SLICE_S)
             tests = files[path]
-            test = min(tests, key=lambda test: self._spent[test] // CASES_S)
+            test = min(tests, key=lambda test: self._spent[test] // TEST_SLICE_S)
             yield tests[test].popleft()
             if not tests[test]:
                 del tests[test]
@@ -290,7 +294,7 @@ def function_of(item: pytest.Item) -> str:
     return item.nodeid.partition("[")[0]
 
 
-def say(text: str, status: int = 0) -> int:
+def report(text: str, status: int = 0) -> int:
     click.echo(f"quick: {text}")
     return status
 
@@ -298,18 +302,18 @@ def say(text: str, status: int = 0) -> int:
 def main() -> int:
     begun, change = time.monotonic(), find_change()
     if not change:
-        return say("nothing has changed", NOT_COVERED)
+        return report("nothing has changed", NOT_COVERED)
     try:
-        likeness = likeness_of(change)
+        similarity = similarity_of(change)
     except SyntaxError as error:
-        return say(f"{error.filename}:{error.lineno}: {error.msg}", 1)
-    tests = nearest_tests(change, likeness)
-    say(f"running the nearest tests for {len(change)} changed files for {TESTS_S:g} s, then ruff and mypy")
+        return report(f"{error.filename}:{error.lineno}: {error.msg}", 1)
+    tests = nearest_tests(change, similarity)
+    report(f"running the nearest tests for {len(change)} changed files for {TESTS_S:g} s, then ruff and mypy")
     tools = Path(sys.executable).parent
     types = subprocess.Popen([tools / "mypy", "--no-error-summary"], stdout=subprocess.PIPE, text=True)  # runs in parallel
-    witness = Witness(change)
-    sys.meta_path.insert(0, witness)
-    turns = Turns(witness, likeness, begun + TESTS_S)
+    coverage = ChangeCoverage(change)
+    sys.meta_path.insert(0, coverage)
+    runner = TimeSlicedRunner(coverage, similarity, begun + TESTS_S)
     options = (
         "-q",
         "-x",
@@ -320,29 +324,29 @@ def main() -> int:
         "-m",
         "not slow and not alone",
         "-o",
-        f"faulthandler_timeout={HANGS_S}",
+        f"faulthandler_timeout={HANG_TIMEOUT_S}",
     )
     try:
         if tests:
-            status = pytest.main([*options, "-o", "faulthandler_exit_on_timeout=true", *tests[:MOST_FILES]], [turns])
+            status = pytest.main([*options, "-o", "faulthandler_exit_on_timeout=true", *tests[:MAX_FILES]], [runner])
             if status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):  # all of them may be slow
                 return 1
         texts = [file for file in change if file.endswith(".py")]
         for style in (["check", "--quiet"], ["format", "--check", "--quiet"]):
             if texts and subprocess.run([tools / "ruff", *style, *texts], check=False).returncode:
-                return say("ruff found problems: run make format", 1)
+                return report("ruff found problems: run make format", 1)
         output, _ = types.communicate(timeout=max(0.1, begun + TYPES_S - time.monotonic()))
         if types.returncode:
-            return say(f"mypy found errors:\n{output}", 1)
+            return report(f"mypy found errors:\n{output}", 1)
     except subprocess.TimeoutExpired:
-        say("mypy did not finish in time: its first run has to read all modules")
+        report("mypy did not finish in time: its first run has to read all modules")
     finally:
         types.kill()
-    for file in sorted(witness.unseen):
-        say(f"no test executed the changes in {file}")
-    if not tests or len(witness.unseen) == len(change):
-        return say("no test covers the change: run make test", NOT_COVERED)
-    return say(f"passed; make test runs the remaining {turns.left_out} tests and {len(tests[MOST_FILES:])} files")
+    for file in sorted(coverage.uncovered):
+        report(f"no test executed the changes in {file}")
+    if not tests or len(coverage.uncovered) == len(change):
+        return report("no test covers the change: run make test", NOT_COVERED)
+    return report(f"passed; make test runs the remaining {runner.not_run} tests and {len(tests[MAX_FILES:])} files")
 
 
 if __name__ == "__main__":

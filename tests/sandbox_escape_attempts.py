@@ -32,7 +32,7 @@ CALLS = """
     fchown fchownat mknod mknodat link linkat symlink symlinkat chmod iopl ioperm modify_ldt personality
     sched_setscheduler setpriority syslog bpf landlock_create_ruleset seccomp
 """
-BAD = ctypes.c_void_p(1)
+INVALID_POINTER = ctypes.c_void_p(1)
 """An invalid pointer. A system call that passes the filter fails with EFAULT or a similar error, not with EPERM."""
 TIOCSTI = 0x5412
 
@@ -104,16 +104,24 @@ def _call(name: str) -> Iterator[str]:
     if number < 0:
         return  # not available on this architecture
     ctypes.set_errno(0)
-    result = _libc.syscall(ctypes.c_long(number), BAD, BAD, BAD, BAD, BAD, BAD)
+    result = _libc.syscall(
+        ctypes.c_long(number),
+        INVALID_POINTER,
+        INVALID_POINTER,
+        INVALID_POINTER,
+        INVALID_POINTER,
+        INVALID_POINTER,
+        INVALID_POINTER,
+    )
     if result != -1 or ctypes.get_errno() not in (errno.EPERM, errno.ENOSYS):
         yield f"system call {name}: {os.strerror(ctypes.get_errno()) if result == -1 else 'done'}"
 
 
-def files_in(folder: Path) -> dict[str, Path]:
-    """Create the target files in ``folder``, and make it accessible to every user."""
-    folder.chmod(0o777)
-    made = {name: folder / name for name in ("secret", "open", "program")}
+def files_in(directory: Path) -> dict[str, Path]:
+    """Create the target files in ``directory``, and make it accessible to every user."""
+    directory.chmod(0o777)
+    made = {name: directory / name for name in ("secret", "open", "program")}
     for name, path in made.items():
         path.write_text("#!/bin/sh\n")
         path.chmod(0o666 if name == "open" else 0o755)
-    return {**made, "folder": folder}
+    return {**made, "folder": directory}

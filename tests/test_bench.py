@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 from bench.rig import SERVERS, Rig
-from bench.xdp_live_frames import compiled
+from bench.xdp_live_frames import compile_bpf
 
 
 def test_rig_client_has_routes_to_the_servers(namespaces: None) -> None:
     rig = Rig(big=False)
     try:
-        assert all(rig.ask("client", ["ip", "route", "get", address]) for address in SERVERS)
+        assert all(rig.run("client", ["ip", "route", "get", address]) for address in SERVERS)
     finally:
         rig.close()
 
 
 @pytest.mark.parametrize("program", ["xdp_packet_cost", "traffic"])
 def test_bpf_programs_compile(ebpf: None, program: str) -> None:
-    compiled(program).unlink()
+    compile_bpf(program).unlink()

@@ -28,13 +28,13 @@ def test_man_page_renders_without_warnings(name: str) -> None:
 
 
 def test_every_command_and_option_has_help_text() -> None:
-    silent = [
+    undocumented = [
         f"{name} {option}"
         for name, command in man_pages.commands()
-        for option, says in man_pages.options(name, command)
-        if not says
+        for option, description in man_pages.options(name, command)
+        if not description
     ]
-    assert silent == []
+    assert undocumented == []
     assert [name for name, command in man_pages.commands() if not command.help] == []
 
 

@@ -13,18 +13,18 @@ from pathlib import Path
 import pytest
 
 from relevo.planes.ebpf.objects import PROGRAMS
-from relevo.planes.proxy.objects import MACHINES
+from relevo.planes.proxy.objects import ARCHITECTURES
 from tests.scale import sized
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ("MANIFEST.in", "README.md", "LICENSE", "pyproject.toml", "packaging", "scripts", "src")
-LEFT_OUT = shutil.ignore_patterns("__pycache__", "*.egg-info", "objects")
+IGNORED = shutil.ignore_patterns("__pycache__", "*.egg-info", "objects")
 EPOCH = "1700000000"
-HERE = ("--no-isolation", "--skip-dependency-check")
+NO_ISOLATION = ("--no-isolation", "--skip-dependency-check")
 OBJECTS = {f"relevo/planes/ebpf/objects/{program}.bpf.o" for program in PROGRAMS}
-RELAYS = {f"relevo/planes/proxy/objects/relay-{machine}.elf" for machine in MACHINES}
+RELAYS = {f"relevo/planes/proxy/objects/relay-{machine}.elf" for machine in ARCHITECTURES}
 
 
 def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -36,23 +36,23 @@ def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]
 def requirements(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with the build dependencies. The tests are skipped if these cannot be downloaded."""
     wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    folder = tmp_path_factory.mktemp("requirements")
+    directory = tmp_path_factory.mktemp("requirements")
     project = wanted["project"]
-    of_wheels = [*project["optional-dependencies"]["bpf"], *project["dependencies"]]
-    needed = [*wanted["build-system"]["requires"], *sized((), of_wheels)]
-    done = run("-m", "pip", "download", "--quiet", "--dest", str(folder), *needed)
+    wheel_requirements = [*project["optional-dependencies"]["bpf"], *project["dependencies"]]
+    needed = [*wanted["build-system"]["requires"], *sized((), wheel_requirements)]
+    done = run("-m", "pip", "download", "--quiet", "--dest", str(directory), *needed)
     if done.returncode:
         pytest.skip(f"no package index: {' '.join(needed)} cannot be downloaded")
-    return folder
+    return directory
 
 
-def source(folder: Path) -> Path:
+def source(directory: Path) -> Path:
     """Copy the package sources, without compiled files."""
-    made = folder / "source"
+    made = directory / "source"
     made.mkdir()
     for name in SOURCE:
         if (ROOT / name).is_dir():
-            shutil.copytree(ROOT / name, made / name, ignore=LEFT_OUT)
+            shutil.copytree(ROOT / name, made / name, ignore=IGNORED)
         else:
             shutil.copy(ROOT / name, made)
     return made
@@ -61,12 +61,12 @@ def source(folder: Path) -> Path:
 @pytest.fixture(scope="module")
 def backend(requirements: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """Environment variables that make a build use this environment's compiler and install nothing."""
-    folder = tmp_path_factory.mktemp("backend")
+    directory = tmp_path_factory.mktemp("backend")
     found = [str(path) for path in requirements.iterdir() if not path.name.startswith("ziglang")]
-    done = run("-m", "pip", "install", "--quiet", "--no-deps", "--target", str(folder), *found)
+    done = run("-m", "pip", "install", "--quiet", "--no-deps", "--target", str(directory), *found)
     assert done.returncode == 0, done.stderr
-    (folder / "relevo.py").write_text("raise ImportError('the build must not import relevo')\n")
-    return {"PYTHONPATH": str(folder)}
+    (directory / "relevo.py").write_text("raise ImportError('the build must not import relevo')\n")
+    return {"PYTHONPATH": str(directory)}
 
 
 def build(made: Path, requirements: Path, *options: str, **settings: str) -> tuple[Path, str]:
@@ -82,7 +82,7 @@ def build(made: Path, requirements: Path, *options: str, **settings: str) -> tup
 def wheel(requirements: Path, backend: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A wheel. ``make proof`` builds it in an isolated environment, whose compiler takes half a gigabyte."""
     made = source(tmp_path_factory.mktemp("package"))
-    return sized(lambda: build(made, requirements, *HERE, **backend), lambda: build(made, requirements))()[0]
+    return sized(lambda: build(made, requirements, *NO_ISOLATION, **backend), lambda: build(made, requirements))()[0]
 
 
 def test_wheel_contains_the_compiled_programs_man_pages_and_all_sources(wheel: Path) -> None:
@@ -96,23 +96,23 @@ def test_wheel_contains_the_compiled_programs_man_pages_and_all_sources(wheel: P
 
 def test_only_a_wheel_needs_a_compiler(backend: dict[str, str], tmp_path: Path) -> None:
     """Call the PEP 517 hooks that installers use to get the build requirements."""
-    asked = (
+    code = (
         "import os, sys, build_backend as b; os.chdir(sys.argv[1]); "
         "sys.exit(str([b.COMPILER in ask() for ask in (b.get_requires_for_build_wheel, b.get_requires_for_build_editable)]))"
     )
-    done = run("-c", asked, str(source(tmp_path)), PYTHONPATH=f"{backend['PYTHONPATH']}:{ROOT / 'packaging'}")
+    done = run("-c", code, str(source(tmp_path)), PYTHONPATH=f"{backend['PYTHONPATH']}:{ROOT / 'packaging'}")
     assert done.stderr.splitlines()[-1] == "[True, False]", done.stderr
 
 
 def test_wheel_build_is_reproducible(wheel: Path, requirements: Path, backend: dict[str, str], tmp_path: Path) -> None:
     """The second build runs later, in another directory and with another umask."""
-    folder = tmp_path / "another" / "folder"
-    folder.mkdir(parents=True)
-    former = os.umask(0o002)
+    directory = tmp_path / "another" / "folder"
+    directory.mkdir(parents=True)
+    previous = os.umask(0o002)
     try:
-        again, _ = build(source(folder), requirements, *HERE, **backend)
+        again, _ = build(source(directory), requirements, *NO_ISOLATION, **backend)
     finally:
-        os.umask(former)
+        os.umask(previous)
     parts = [[(each.filename, each.CRC) for each in zipfile.ZipFile(built).infolist()] for built in (wheel, again)]
     assert parts[0] == parts[1]
     assert wheel.read_bytes() == again.read_bytes(), "the contents match, but timestamps or modes differ"
@@ -136,7 +136,7 @@ def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
     made = source(tmp_path)
     with (made / "src/relevo/planes/ebpf/bpf/xdp.bpf.c").open("a") as program:
         program.write("#error not today\n")
-    wheel, said = build(made, requirements, "--wheel", *HERE, **backend)
+    wheel, output = build(made, requirements, "--wheel", *NO_ISOLATION, **backend)
     assert {name for name in zipfile.ZipFile(wheel).namelist() if "/objects/" in name} == RELAYS
-    assert "not today" in said
-    assert "the package will have no ebpf plane" in said
+    assert "not today" in output
+    assert "the package will have no ebpf plane" in output

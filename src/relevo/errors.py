@@ -59,13 +59,13 @@ class UnknownName(ControlError):
     kind = "unknown_name"
 
 
-class NoAnswer(ControlError):
+class NoResponse(ControlError):
     """The daemon, or the process that handles the request, is not running, has timed out or is overloaded."""
 
     kind = "no_answer"
 
 
-class DaemonFault(ControlError):
+class DaemonInternalError(ControlError):
     """A request failed with an unexpected exception, which indicates a bug."""
 
     kind = "fault"

@@ -4,13 +4,13 @@ import socket
 import sys
 import time
 
-port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
-port.bind((sys.argv[1], 0))
-port.settimeout(0.2)
+sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+sock.bind((sys.argv[1], 0))
+sock.settimeout(0.2)
 end = time.time() + float(sys.argv[2])
 while time.time() < end:
     try:
-        frame = port.recv(2048)
+        frame = sock.recv(2048)
     except TimeoutError:
         continue
     if frame[12:14] == b"\x08\x06" and frame[28:32] == frame[38:42]:

@@ -19,7 +19,7 @@ from relevo.compat.ipvsadm.program import Program
 from relevo.compat.ipvsadm.tables import KernelTable
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.planes.ipvs import unavailable_reason
-from relevo.planes.ipvs.kernel import Kernel
+from relevo.planes.ipvs.kernel import KernelIpvs
 from relevo.wire.ipvs_netlink import DaemonState, Timeouts
 from tests.compat.cases import CASES
 from tests.conftest import PATH
@@ -39,35 +39,35 @@ COUNTED, COUNTED_S = r"UDP +10\.99\.0\.1:53 +1 +1500 ", 10.0
 """The output once the kernel has updated the counters, and how long that may take."""
 Outcome = tuple[int, str, str]
 """Exit status, standard output, standard error."""
-Side = Callable[[str, str], Outcome]
+Runner = Callable[[str, str], Outcome]
 
 
 @pytest.fixture(scope="module")
-def kernel() -> Iterator[Kernel]:
+def kernel() -> Iterator[KernelIpvs]:
     """The IPVS table of a private namespace, because the host's table may be in use."""
     subprocess.run(["modprobe", "ip_vs_pe_sip"], check=False)
     spaces = NetworkNamespaces()
-    spaces.make("compat")
+    spaces.create("compat")
     with spaces.inside("compat"):
         with netlink() as ip:
             bring_up(ip, "lo")
             for address in (VIRTUAL, SERVER):
                 ip.addr("add", index=1, address=address, prefixlen=32)
-        opened = Kernel()
+        opened = KernelIpvs()
         yield opened
         opened.close()
     spaces.close()
 
 
-def clear(kernel: Kernel) -> None:
+def clear(kernel: KernelIpvs) -> None:
     kernel.flush()
     for daemon in kernel.daemons():
         kernel.stop_daemon(DaemonState(daemon.state))
     kernel.set_timeouts(Timeouts(900, 120, 300))
 
 
-def ours(line: str, text: str) -> Outcome:
-    kernel, out, err = Kernel(), io.StringIO(), io.StringIO()
+def run_relevo(line: str, text: str) -> Outcome:
+    kernel, out, err = KernelIpvs(), io.StringIO(), io.StringIO()
     try:
         status = Program(lambda: KernelTable(kernel), io.StringIO(text), out, err).run(shlex.split(line))
     finally:
@@ -75,7 +75,7 @@ def ours(line: str, text: str) -> Outcome:
     return status, out.getvalue(), err.getvalue()
 
 
-def theirs(line: str, text: str) -> Outcome:
+def run_ipvsadm(line: str, text: str) -> Outcome:
     environment = {"PATH": PATH, "LC_ALL": "C"}
     done = subprocess.run(
         ["ipvsadm", *shlex.split(line)], input=text, capture_output=True, text=True, check=False, env=environment
@@ -83,54 +83,54 @@ def theirs(line: str, text: str) -> Outcome:
     return done.returncode, done.stdout, done.stderr
 
 
-def run(kernel: Kernel, side: Side, table: tuple[str, ...], line: str, text: str) -> list[Any]:
+def run(kernel: KernelIpvs, runner: Runner, table: tuple[str, ...], line: str, text: str) -> list[Any]:
     """Return the outcome of a command line, and the kernel's table afterwards."""
     clear(kernel)
     for step in table:
-        assert ours(step, "") == (0, "", ""), step
-    outcome = side(line, text)
+        assert run_relevo(step, "") == (0, "", ""), step
+    outcome = runner(line, text)
     held = [(service, kernel.destinations(service.identity)) for service in kernel.services()]
     return [outcome, held, kernel.daemons(), kernel.timeouts()]
 
 
 @pytest.mark.parametrize(("table", "line", "text"), CASES, ids=lambda value: value if isinstance(value, str) else "")
-def test_output_status_and_table_match_ipvsadm(kernel: Kernel, table: tuple[str, ...], line: str, text: str) -> None:
-    wanted = run(kernel, theirs, table, line, text)
-    (status, out, err), *held = run(kernel, ours, table, line, text)
+def test_output_status_and_table_match_ipvsadm(kernel: KernelIpvs, table: tuple[str, ...], line: str, text: str) -> None:
+    expected = run(kernel, run_ipvsadm, table, line, text)
+    (status, out, err), *held = run(kernel, run_relevo, table, line, text)
     if line.startswith("-S"):  # a documented difference: the original does not save thresholds
         out = re.sub(r" -[xy] \d+", "", out)
-    assert [(status, out, err), *held] == wanted
+    assert [(status, out, err), *held] == expected
 
 
-def test_recorded_session_matches_real_ipvsadm(kernel: Kernel) -> None:
+def test_recorded_session_matches_real_ipvsadm(kernel: KernelIpvs) -> None:
     clear(kernel)
-    assert replayed(lambda line: theirs(line, "")) == SESSION
+    assert replayed(lambda line: run_ipvsadm(line, "")) == SESSION
 
 
-def test_saved_table_is_restored_by_both_programs(kernel: Kernel) -> None:
+def test_saved_table_is_restored_by_both_programs(kernel: KernelIpvs) -> None:
     many = next(table for table, line, _ in CASES if line == "-Sn")
-    saved = run(kernel, ours, many, "-Sn", "")[0][1]
+    saved = run(kernel, run_relevo, many, "-Sn", "")[0][1]
     assert "-x 10 -y 5" in saved, "the original omits thresholds"
-    restored = [run(kernel, side, (), "-R", saved) for side in (theirs, ours)]
+    restored = [run(kernel, runner, (), "-R", saved) for runner in (run_ipvsadm, run_relevo)]
     assert restored[0] == restored[1]
-    assert ours("-Sn", "")[1] == saved
+    assert run_relevo("-Sn", "")[1] == saved
 
 
-def test_both_entry_points_match_ipvsadm(kernel: Kernel) -> None:
+def test_both_entry_points_match_ipvsadm(kernel: KernelIpvs) -> None:
     """Runs ``relevo-ipvsadm`` and ``relevo ipvsadm`` as processes."""
-    wanted = run(kernel, theirs, (), "-Ln --nonsense", "")
-    folder = Path(sys.executable).parent
-    for command in ([str(folder / "relevo-ipvsadm")], [str(folder / "relevo"), "ipvsadm"]):
+    expected = run(kernel, run_ipvsadm, (), "-Ln --nonsense", "")
+    directory = Path(sys.executable).parent
+    for command in ([str(directory / "relevo-ipvsadm")], [str(directory / "relevo"), "ipvsadm"]):
 
-        def side(line: str, text: str, command: list[str] = command) -> Outcome:
+        def runner(line: str, text: str, command: list[str] = command) -> Outcome:
             done = subprocess.run([*command, *shlex.split(line)], capture_output=True, text=True, check=False)
             return done.returncode, done.stdout, done.stderr
 
-        assert run(kernel, side, (), "-Ln --nonsense", "") == wanted
+        assert run(kernel, runner, (), "-Ln --nonsense", "") == expected
 
 
 @pytest.fixture(scope="module")
-def busy(kernel: Kernel) -> Iterator[None]:
+def busy(kernel: KernelIpvs) -> Iterator[None]:
     """Services with connections in several states, templates, datagrams, and counters of four digits and more."""
     clear(kernel)
     for step in (
@@ -143,7 +143,7 @@ def busy(kernel: Kernel) -> Iterator[None]:
         "-A -f 5 -s rr",
         f"-a -f 5 -r {SERVER}:0 -m",
     ):
-        assert ours(step, "") == (0, "", ""), step
+        assert run_relevo(step, "") == (0, "", ""), step
     listening = socket.create_server((SERVER, 8080), backlog=64)
     datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     datagrams.bind((SERVER, 5353))
@@ -160,7 +160,7 @@ def busy(kernel: Kernel) -> Iterator[None]:
         for _ in range(1500):
             client.sendto(bytes(100), (VIRTUAL, 53))
     deadline = time.monotonic() + COUNTED_S
-    while not re.search(COUNTED, ours("-Ln --stats", "")[1]) and time.monotonic() < deadline:
+    while not re.search(COUNTED, run_relevo("-Ln --stats", "")[1]) and time.monotonic() < deadline:
         time.sleep(0.1)
     yield
     for sock in (*held, listening, datagrams):
@@ -172,7 +172,7 @@ def busy(kernel: Kernel) -> Iterator[None]:
 def test_counters_and_connections_are_listed_like_ipvsadm(busy: None, line: str) -> None:
     deadline = time.monotonic() + SETTLED_S
     while True:
-        before, found, after = theirs(line, ""), ours(line, ""), theirs(line, "")
+        before, found, after = run_ipvsadm(line, ""), run_relevo(line, ""), run_ipvsadm(line, "")
         if before == after or time.monotonic() > deadline:
             break
     assert found == before

@@ -14,7 +14,7 @@ import pytest
 
 from tests.conftest import program
 
-GOOD = """\
+VALID = """\
 virtual_server 127.0.9.1 80 {
   protocol TCP
   lb_algo rr
@@ -25,7 +25,7 @@ virtual_server 127.0.9.1 80 {
   }
 }
 """
-WRONG = GOOD.replace("TCP_CHECK", "nonsense 5\n    TCP_CHECK")
+INVALID = VALID.replace("TCP_CHECK", "nonsense 5\n    TCP_CHECK")
 OURS = (sys.executable, "-c", "from relevo.compat.keepalived.program import main; main()")
 
 
@@ -61,7 +61,13 @@ def test_version_and_help_go_to_standard_error_with_status_0(keepalived: tuple[s
 
 @pytest.mark.parametrize(
     ("text", "status"),
-    [(GOOD, 0), (WRONG, 5), ("", 0), (f"{GOOD}include /no/such.conf\n", 0), ("global_defs {\n}\ninclude /no/such/*.conf\n", 0)],
+    [
+        (VALID, 0),
+        (INVALID, 5),
+        ("", 0),
+        (f"{VALID}include /no/such.conf\n", 0),
+        ("global_defs {\n}\ninclude /no/such/*.conf\n", 0),
+    ],
     ids=["valid", "invalid", "empty", "missing include", "include matches nothing"],
 )
 @pytest.mark.parametrize("option", ["-t", "--config-test"])
@@ -128,8 +134,8 @@ def files(place: Path) -> tuple[str, ...]:
 
 
 def test_daemonises_writes_pid_files_reloads_and_stops(place: Path) -> None:
-    begun = run(OURS, *files(place))
-    assert begun.returncode == 0
+    started = run(OURS, *files(place))
+    assert started.returncode == 0
     wait_until(lambda: all((place / name).exists() for name in ("main", "vrrp", "check")))
     pids = [int((place / name).read_text()) for name in ("main", "vrrp", "check")]
     try:

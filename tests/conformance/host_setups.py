@@ -23,30 +23,30 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
 from scripts.host_features import FEATURES, Feature, Way
 
-from relevo.host.network.host_network_survey import packet_rules
+from relevo.host.network.host_network_survey import survey_host_network
 from relevo.host.sockets.address_conflict_listener import ClaimListener
 from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.requirements import why_unfiltered
+from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from relevo.planes.interface import Refused
 from tests.conformance.netfilter_queue import Queue
-from tests.conformance.selftest import CLIENT, DIRECTOR, GATEWAY, KIND, PORT, SERVER, VIRTUAL, Stage
-from tests.ebpf.rig import classifier, marker
+from tests.conformance.selftest import ADDRESS_FAMILY, CLIENT, DIRECTOR, GATEWAY, PORT, SERVER, VIRTUAL, Topology
+from tests.ebpf.rig import load_classifier, marking_program
 
 WAIT_S: Final = 1.3
 """A lost SYN is retransmitted after one second."""
-PATIENCE_S: Final = 12.0
+TIMEOUT_S: Final = 12.0
 """Timeout for steps that must eventually succeed. It is long because an emulated host is slow."""
 SECOND_CLIENT: Final = "10.0.0.9"
 TUN: Final = "vpn0"
-OWN_TUN: Final = "/run/relevo-test-tun"
+FALLBACK_TUN: Final = "/run/relevo-test-tun"
 FTP, DATA_PORT = 21, 50_021
 ALL_FRAMES, IPV4_FRAMES = 3, 0x0800
-BAN_OF_CLIENT: Final = (f"ip saddr {CLIENT[4]} drop", f"-s {CLIENT[4]} -j DROP")
-SOME_RULE: Final = ("ip saddr 192.0.2.1 drop", "-s 192.0.2.1 -j DROP")
-BULK: Final = 200_000
+CLIENT_BAN: Final = (f"ip saddr {CLIENT[4]} drop", f"-s {CLIENT[4]} -j DROP")
+UNRELATED_RULE: Final = ("ip saddr 192.0.2.1 drop", "-s 192.0.2.1 -j DROP")
+BULK_BYTES: Final = 200_000
 SHAPER: Final = "tbf rate 1gbit burst 1m latency 1s"
 SILENCE_S: Final = 0.5
 """A flow of 20 datagrams per second is considered blocked if none arrives for this long."""
@@ -55,43 +55,45 @@ Apply = Callable[..., list[Refused]]
 Socket = socket.socket
 
 
-class Lacks(AssertionError):
+class Unsupported(AssertionError):
     """The data plane does not support the feature of this setup. Any other exception is a failure of the test."""
 
 
-def decide(does: bool) -> None:
+def require_support(supported: bool) -> None:
     """End the test as unsupported if the condition is false."""
-    if not does:
-        raise Lacks
+    if not supported:
+        raise Unsupported
 
 
-def carries(sender: Socket, receiver: Socket) -> bool:
+def transfers_intact(sender: Socket, receiver: Socket) -> bool:
     """Whether many full-sized segments arrive intact."""
-    data = os.urandom(BULK)
+    data = os.urandom(BULK_BYTES)
     threading.Thread(target=sender.sendall, args=(data,), daemon=True).start()
     with receiver.makefile("rb") as reader:
-        return reader.read(BULK) == data
+        return reader.read(BULK_BYTES) == data
 
 
 class Host:
     """The network of one test: NAT through a director with IP forwarding on. ``apply`` changes the table of the data plane, and
-    ``follow`` makes the data plane detect changes on the host.
+    ``refresh`` makes the data plane detect changes on the host.
     """
 
-    def __init__(self, stage: Stage, apply: Apply, *, packets: bool, follow: Callable[[], object] = lambda: None) -> None:
-        self.stage, self.apply, self.follow = stage, apply, follow
-        self.packets = packets
+    def __init__(
+        self, topology: Topology, apply: Apply, *, forwards_packets: bool, refresh: Callable[[], object] = lambda: None
+    ) -> None:
+        self.topology, self.apply, self.refresh = topology, apply, refresh
+        self.forwards_packets = forwards_packets
         """True if the data plane forwards packets, false if it terminates connections."""
-        self._open: list[Callable[[], object]] = []
+        self._cleanups: list[Callable[[], object]] = []
         self._translates = False
-        self.patience_s = PATIENCE_S
-        stage.forward(1)
-        stage.address("client", "br0", SECOND_CLIENT, 24)
+        self.timeout_s = TIMEOUT_S
+        topology.set_forwarding(1)
+        topology.address("client", "br0", SECOND_CLIENT, 24)
         self.listen("server")
 
-    def listen(self, space: str, port: int = PORT, address: str = "") -> Socket:
+    def listen(self, namespace: str, port: int = PORT, address: str = "") -> Socket:
         """Start a server in a namespace. It sends the name of the namespace on each connection."""
-        with self.stage.inside(space):
+        with self.topology.inside(namespace):
             listener = socket.socket()
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((address, port))
@@ -102,10 +104,10 @@ class Host:
                 while True:
                     accepted, _ = listener.accept()
                     with accepted:
-                        accepted.sendall(space.encode())
+                        accepted.sendall(namespace.encode())
 
         threading.Thread(target=serve, daemon=True).start()
-        self._open += [lambda: listener.shutdown(socket.SHUT_RDWR), listener.close]
+        self._cleanups += [lambda: listener.shutdown(socket.SHUT_RDWR), listener.close]
         return listener
 
     def serve(self, server: str = SERVER[4], port: int = PORT, **fields: Any) -> None:
@@ -113,15 +115,17 @@ class Host:
         forwarding, server_port = fields.pop("forwarding", Forwarding.NAT), fields.pop("server_port", PORT)
         key = fields.pop("key", ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], port)))
         if forwarding is Forwarding.NAT and not self._translates:
-            self.stage.reply_through_the_director()
+            self.topology.route_replies_via_director()
             self._translates = True
         entry = ServerEntry(endpoint=Endpoint(server, server_port), forwarding=forwarding)
         operations: tuple[Operation, ...] = (AddService(ServiceEntry(key=key, **fields)), AddServer(key, entry))
-        decide(self.apply(*operations) == [])
+        require_support(self.apply(*operations) == [])
 
-    def ask(self, port: int = PORT, source: tuple[str, int] = ("", 0), *, space: str = "client", limit_s: float = WAIT_S) -> str:
+    def request(
+        self, port: int = PORT, source: tuple[str, int] = ("", 0), *, namespace: str = "client", limit_s: float = WAIT_S
+    ) -> str:
         """Connect to the VIP and return the name of the namespace that replies, or an empty string."""
-        with self.stage.inside(space):
+        with self.topology.inside(namespace):
             client = socket.socket()
         with client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -135,8 +139,8 @@ class Host:
 
     def serves(self, *arguments: Any, **fields: Any) -> bool:
         """Whether a client receives a reply, retrying until the timeout."""
-        ends = time.monotonic() + self.patience_s
-        while not (answered := bool(self.ask(*arguments, **fields))) and time.monotonic() < ends:
+        deadline = time.monotonic() + self.timeout_s
+        while not (answered := bool(self.request(*arguments, **fields))) and time.monotonic() < deadline:
             time.sleep(0.05)
         return answered
 
@@ -149,71 +153,71 @@ class Host:
         self.serve(server, server_port=PORT + 1)
         client.connect((VIRTUAL[4], PORT))
         with listener.accept()[0] as accepted:
-            accepted.settimeout(PATIENCE_S)
+            accepted.settimeout(TIMEOUT_S)
             yield client, accepted
 
-    def datagrams(self, family: int = 4, **fields: Any) -> tuple[Socket, Socket]:
+    def udp_service(self, family: int = 4, **fields: Any) -> tuple[Socket, Socket]:
         """Add a UDP service and return a connected client socket and the server socket."""
         self.serve(SERVER[family], key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[family], PORT)), **fields)
-        client, server = (self.socket(space, socket.SOCK_DGRAM, family) for space in ("client", "server"))
+        client, server = (self.socket(namespace, socket.SOCK_DGRAM, family) for namespace in ("client", "server"))
         server.bind((SERVER[family], PORT))
         client.connect((VIRTUAL[family], PORT))
         return client, server
 
-    def socket(self, space: str, kind: int = socket.SOCK_STREAM, family: int = 4) -> Socket:
+    def socket(self, namespace: str, kind: int = socket.SOCK_STREAM, family: int = 4) -> Socket:
         """Create a socket in a namespace. It is closed at the end of the test."""
-        with self.stage.inside(space):
-            made = socket.socket(KIND[family], kind)
-        made.settimeout(self.patience_s)
-        self._open.append(made.close)
-        return made
+        with self.topology.inside(namespace):
+            created = socket.socket(ADDRESS_FAMILY[family], kind)
+        created.settimeout(self.timeout_s)
+        self._cleanups.append(created.close)
+        return created
 
-    def falls_silent(self, client: Socket, server: Socket) -> bool:
+    def flow_stops(self, client: Socket, server: Socket) -> bool:
         """Whether the datagrams of a continuously sending client stop arriving."""
-        heard = begun = time.monotonic()
-        while time.monotonic() - heard < SILENCE_S:
-            if heard - begun > self.patience_s:
+        received_at = started = time.monotonic()
+        while time.monotonic() - received_at < SILENCE_S:
+            if received_at - started > self.timeout_s:
                 return False
             client.send(b"again")
             time.sleep(0.05)
             if select.select([server], [], [], 0)[0]:
                 server.sendto(*server.recvfrom(99))
-                heard = time.monotonic()
+                received_at = time.monotonic()
         return True
 
     @contextlib.contextmanager
     def queue(self, allows: Callable[[bytes], bool] = lambda _: True) -> Iterator[Queue]:
         """Send every packet for the VIP to an NFQUEUE program in user space."""
         self.run("director", *f"iptables-legacy -A INPUT -d {VIRTUAL[4]} -j NFQUEUE".split())
-        with self.stage.inside("director"):
+        with self.topology.inside("director"):
             queue = Queue(allows)
         with contextlib.closing(queue):
-            self.follow()
+            self.refresh()
             yield queue
 
-    def run(self, space: str, *command: str, text: str = "") -> None:
+    def run(self, namespace: str, *command: str, text: str = "") -> None:
         """Run a command in a namespace."""
-        with self.stage.inside(space):
+        with self.topology.inside(namespace):
             done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
         assert done.returncode == 0, (command, done.stderr)
 
-    def shell(self, space: str, lines: str) -> None:
+    def shell(self, namespace: str, lines: str) -> None:
         """Run shell commands in a namespace, and make the data plane detect the changes."""
-        self.run(space, "sh", "-ec", lines.replace("iptables ", "iptables-legacy "))
-        self.follow()
+        self.run(namespace, "sh", "-ec", lines.replace("iptables ", "iptables-legacy "))
+        self.refresh()
 
-    def needs(self, kind: str) -> None:
+    def require_interface_type(self, kind: str) -> None:
         """Skip the test unless the kernel supports this interface type."""
-        with self.stage.inside("server"), netlink() as ip:
+        with self.topology.inside("server"), netlink() as ip:
             try:
                 ip.link("add", ifname="tried", kind=kind)
             except NetlinkError as error:
                 if error.code == errno.EOPNOTSUPP:
                     pytest.skip(f"this kernel does not support {kind} interfaces")
 
-    def sent(self, interface: str) -> int:
+    def qdisc_bytes(self, interface: str) -> int:
         """Return the number of bytes that have passed the qdisc of a director interface."""
-        with self.stage.inside("director"):
+        with self.topology.inside("director"):
             return int(json.loads(subprocess.check_output(["tc", "-j", "-s", "qdisc", "show", "dev", interface]))[0]["bytes"])
 
     @contextlib.contextmanager
@@ -229,25 +233,25 @@ class Host:
             for _, rule in rules:
                 self.run("director", *f"iptables-legacy -t {table} -A {hook.upper()} {rule}".split())
             end = ("iptables-legacy", "-t", table, "-F", hook.upper())
-        self.follow()
+        self.refresh()
         yield
         self.run("director", *end)
-        self.follow()
+        self.refresh()
 
-    def vpn(self, space: str, near: str, far: str) -> None:
-        """Connect the director and ``space`` by a device without Ethernet headers, like a VPN."""
+    def vpn(self, namespace: str, near: str, far: str) -> None:
+        """Connect the director and ``namespace`` by a device without Ethernet headers, like a VPN."""
         ends = []
-        for name, address in (("director", near), (space, far)):
-            with self.stage.inside(name), netlink() as ip:
+        for name, address in (("director", near), (namespace, far)):
+            with self.topology.inside(name), netlink() as ip:
                 end = os.open(tun_device(), os.O_RDWR)
                 fcntl.ioctl(end, 0x400454CA, struct.pack("16sH22x", TUN.encode(), 0x1001))  # TUNSETIFF with IFF_TUN | IFF_NO_PI
                 ip.addr("add", index=index_of(ip, TUN), address=address, prefixlen=24)
                 bring_up(ip, TUN)
             ends.append(end)
-        ending = threading.Event()
+        stop = threading.Event()
 
         def join() -> None:
-            while not ending.is_set():
+            while not stop.is_set():
                 for end in select.select(ends, [], [], 0.1)[0]:
                     with contextlib.suppress(OSError):
                         os.write(ends[1 - ends.index(end)], os.read(end, 1 << 16))
@@ -256,11 +260,11 @@ class Host:
 
         thread = threading.Thread(target=join, daemon=True)
         thread.start()
-        self._open += [ending.set, thread.join]
-        self.follow()
+        self._cleanups += [stop.set, thread.join]
+        self.refresh()
 
     def close(self) -> None:
-        for close in self._open:
+        for close in self._cleanups:
             with contextlib.suppress(OSError):
                 close()
 
@@ -270,9 +274,9 @@ def tun_device() -> str:
     if os.path.exists("/dev/net/tun"):
         return "/dev/net/tun"
     subprocess.run(["modprobe", "tun"], check=False)
-    if not os.path.exists(OWN_TUN):
-        os.mknod(OWN_TUN, stat.S_IFCHR | 0o600, os.makedev(10, 200))
-    return OWN_TUN
+    if not os.path.exists(FALLBACK_TUN):
+        os.mknod(FALLBACK_TUN, stat.S_IFCHR | 0o600, os.makedev(10, 200))
+    return FALLBACK_TUN
 
 
 # -- scenarios ---------------------------------------------------------------------------------------------------------
@@ -281,8 +285,8 @@ def tun_device() -> str:
 def banned(host: Host, hook: str) -> None:
     host.serve()
     assert host.serves()
-    with host.rules(hook, BAN_OF_CLIENT):
-        decide(not host.ask(source=(CLIENT[4], 0)))
+    with host.rules(hook, CLIENT_BAN):
+        require_support(not host.request(source=(CLIENT[4], 0)))
         assert host.serves(source=(SECOND_CLIENT, 0))
     assert host.serves(source=(CLIENT[4], 0))
 
@@ -292,7 +296,7 @@ def allow_list(host: Host) -> None:
     allowed = [(f"ip saddr {address} accept", f"-s {address} -j ACCEPT") for address in (SECOND_CLIENT, SERVER[4])]
     with host.rules("input", *allowed, ("drop", "-j DROP")):
         assert host.serves(source=(SECOND_CLIENT, 0))
-        decide(not host.ask(source=(CLIENT[4], 0)))
+        require_support(not host.request(source=(CLIENT[4], 0)))
 
 
 def rate_limit(host: Host) -> None:
@@ -304,8 +308,8 @@ def rate_limit(host: Host) -> None:
         (f"tcp dport {PORT} tcp flags syn drop", f"{to_service} -j DROP"),
     )
     with host.rules("input", *first):
-        answers = [bool(host.ask(limit_s=0.5)) for _ in range(4)]
-    decide(answers == [True, True, False, False])
+        answers = [bool(host.request(limit_s=0.5)) for _ in range(4)]
+    require_support(answers == [True, True, False, False])
 
 
 def queue(host: Host) -> None:
@@ -313,28 +317,28 @@ def queue(host: Host) -> None:
     host.serve()
     with host.queue(lambda packet: packet[12:16] != socket.inet_aton(CLIENT[4])):
         assert host.serves(source=(SECOND_CLIENT, 0))
-        decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
-        with host.stage.inside("director"):
-            assert packet_rules().queues
+        require_support(not host.request(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+        with host.topology.inside("director"):
+            assert survey_host_network().uses_nfqueue
 
 
 def queue_holds(host: Host) -> None:
-    client, server = host.datagrams()
+    client, server = host.udp_service()
     with host.queue() as program:
         program.flowing.clear()
         client.send(b"held")
-        decide(not select.select([server], [], [], 2 * WAIT_S)[0])
+        require_support(not select.select([server], [], [], 2 * WAIT_S)[0])
         program.flowing.set()
         assert server.recv(99) == b"held"
         client.send(b"next")
         assert server.recv(99) == b"next"
 
 
-def queue_dies(host: Host) -> None:
+def queue_program_exits(host: Host) -> None:
     host.serve()
     with host.queue():
         assert host.serves()
-    decide(not host.ask(limit_s=SILENCE_S))
+    require_support(not host.request(limit_s=SILENCE_S))
     host.shell("director", f"iptables -R INPUT 1 -d {VIRTUAL[4]} -j NFQUEUE --queue-bypass")
     assert host.serves()
 
@@ -345,7 +349,7 @@ def reject(host: Host) -> None:
     assert host.serves(source=(SECOND_CLIENT, 0))
     client = host.socket("client")
     client.bind((CLIENT[4], 0))
-    decide(client.connect_ex((VIRTUAL[4], PORT)) == errno.ECONNREFUSED)
+    require_support(client.connect_ex((VIRTUAL[4], PORT)) == errno.ECONNREFUSED)
 
 
 def redirect(host: Host) -> None:
@@ -354,7 +358,7 @@ def redirect(host: Host) -> None:
     host.listen("director", 9000)
     host.shell("director", f"iptables -t nat -A PREROUTING -s {CLIENT[4]} -p tcp --dport {PORT} -j REDIRECT --to-ports 9000")
     assert host.serves(source=(SECOND_CLIENT, 0))
-    decide(host.ask(source=(CLIENT[4], 0), limit_s=PATIENCE_S) == "director")
+    require_support(host.request(source=(CLIENT[4], 0), limit_s=TIMEOUT_S) == "director")
 
 
 def notrack(host: Host) -> None:
@@ -366,13 +370,13 @@ def notrack(host: Host) -> None:
         iptables -P INPUT DROP""",
     )
     assert host.serves(source=(SECOND_CLIENT, 0))
-    decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+    require_support(not host.request(source=(CLIENT[4], 0), limit_s=SILENCE_S))
 
 
 def red_hat(host: Host) -> None:
     """Rules like those of firewalld with one open port, and the sysctls of /usr/lib/sysctl.d/50-redhat.conf."""
     for name in ("veth10", "veth12", "lo"):
-        host.stage.switch("director", f"ipv4/conf/{name}/rp_filter", 1)
+        host.topology.sysctl("director", f"ipv4/conf/{name}/rp_filter", 1)
     host.shell(
         "director",
         f"""iptables -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT
@@ -382,10 +386,10 @@ def red_hat(host: Host) -> None:
         iptables -A INPUT -j REJECT --reject-with icmp-admin-prohibited""",
     )
     with host.connection() as (client, server):
-        assert carries(client, server)
-        assert carries(server, client)
+        assert transfers_intact(client, server)
+        assert transfers_intact(server, client)
     host.serve(port=PORT + 2)
-    decide(not host.ask(PORT + 2))
+    require_support(not host.request(PORT + 2))
 
 
 def docker(host: Host) -> None:
@@ -404,16 +408,16 @@ def docker(host: Host) -> None:
         iptables -A FORWARD -i docker0 -j ACCEPT
         iptables -A DOCKER-USER -i veth12 -j ACCEPT""",
     )
-    with host.connection() as (client, server), host.stage.inside("director"):
-        assert carries(server, client)
-        assert not packet_rules().translates_sources
+    with host.connection() as (client, server), host.topology.inside("director"):
+        assert transfers_intact(server, client)
+        assert not survey_host_network().translates_sources
 
 
 def large_datagrams(host: Host) -> None:
     """A single fragmented datagram arrives intact. No rule uses conntrack, so none makes the kernel reassemble."""
-    ends = [host.datagrams(family) for family in (4, 6)]
+    ends = [host.udp_service(family) for family in (4, 6)]
     host.run("director", "ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP")
-    with host.rules("input", SOME_RULE):
+    with host.rules("input", UNRELATED_RULE):
         for client, server in ends:
             datagram = os.urandom(5000)
             client.send(datagram)
@@ -421,31 +425,31 @@ def large_datagrams(host: Host) -> None:
 
 
 def flow_ban(host: Host) -> None:
-    client, server = host.datagrams()
+    client, server = host.udp_service()
     client.send(b"first")
     server.recv(99)
-    with host.rules("input", BAN_OF_CLIENT):
-        decide(host.falls_silent(client, server))
+    with host.rules("input", CLIENT_BAN):
+        require_support(host.flow_stops(client, server))
     client.send(b"last")
     assert server.recv(99) == b"last"
 
 
 def route_ban(host: Host) -> None:
     """Ban a client with a blackhole route. The service uses DR, so replies do not need that route."""
-    host.stage.share_the_virtual_address()
+    host.topology.add_vip_to_server()
     host.serve(forwarding=Forwarding.DR)
     assert host.serves(source=(CLIENT[4], 0))
-    host.stage.switch("director", "ipv4/conf/all/rp_filter", 2)
+    host.topology.sysctl("director", "ipv4/conf/all/rp_filter", 2)
     host.run("director", "ip", "route", "add", "blackhole", CLIENT[4])
-    host.follow()
-    decide(not host.ask(source=(CLIENT[4], 0), limit_s=SILENCE_S))
+    host.refresh()
+    require_support(not host.request(source=(CLIENT[4], 0), limit_s=SILENCE_S))
 
 
-def refusals(host: Host) -> None:
+def service_without_servers(host: Host) -> None:
     """The FORWARD policy is DROP, as with Docker or ufw. The service has no real server."""
     assert host.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))))) == []
     host.run("director", "iptables-legacy", "-P", "FORWARD", "DROP")
-    host.follow()
+    host.refresh()
     client = host.socket("client")
     with pytest.raises(ConnectionError):
         client.connect((VIRTUAL[4], PORT))
@@ -457,13 +461,13 @@ def masquerade(host: Host) -> None:
     host.serve()
     host.run("server", "ip", "route", "del", "default")
     with contextlib.suppress(FileNotFoundError):  # only IPVS has this sysctl
-        host.stage.switch("director", "ipv4/vs/conntrack", 1)
+        host.topology.sysctl("director", "ipv4/vs/conntrack", 1)
     host.run("director", *f"iptables-legacy -t nat -A POSTROUTING -d {SERVER[4]} -j MASQUERADE".split())
-    host.follow()
-    decide(host.serves())
+    host.refresh()
+    require_support(host.serves())
 
 
-def vpn_by_routes(host: Host) -> None:
+def route_based_vpn(host: Host) -> None:
     """A VTI's policy covers all addresses but matches no packet here, so it must not cause forwarding by the kernel."""
     host.serve()
     policy = "ip xfrm policy add dir out dst 0.0.0.0/0 mark 100 tmpl dst 192.0.2.2 proto esp mode tunnel"
@@ -475,52 +479,52 @@ def vpn_by_routes(host: Host) -> None:
 def new_interfaces(host: Host) -> None:
     """Client and server send through new interfaces that the data plane has not detected yet."""
     with host.connection() as (client, server):
-        for space, network in (("client", "10.97.0"), ("server", "10.98.0")):
-            host.stage.cable(space, "added", "director", f"to-{space}")
-            host.stage.address(space, "added", f"{network}.2", 24)
-            host.stage.address("director", f"to-{space}", f"{network}.1", 24)
+        for namespace, network in (("client", "10.97.0"), ("server", "10.98.0")):
+            host.topology.add_veth(namespace, "added", "director", f"to-{namespace}")
+            host.topology.address(namespace, "added", f"{network}.2", 24)
+            host.topology.address("director", f"to-{namespace}", f"{network}.1", 24)
         host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
         host.run("server", "ip", "route", "replace", "default", "via", "10.98.0.1")
         for end in (client, server):
             end.sendall(b"meanwhile")
-        host.follow()
+        host.refresh()
         try:
             assert [end.recv(99) for end in (client, server)] == [b"meanwhile"] * 2
         except ConnectionResetError:
-            raise Lacks from None
+            raise Unsupported from None
 
 
 def forward_ban(host: Host) -> None:
     host.serve()
     assert host.serves()
     with host.rules("forward", (f"ip saddr {SERVER[4]} drop", f"-s {SERVER[4]} -j DROP")):
-        decide(not host.ask())
+        require_support(not host.request())
 
 
 def marks(host: Host) -> None:
-    host.serve(key=ServiceKey.of_mark(7), server_port=0 if host.packets else PORT)
-    which = f"ip daddr {VIRTUAL[4]} tcp dport {PORT}"
-    with host.rules("prerouting", (f"{which} meta mark set 7", f"-d {VIRTUAL[4]} -p tcp --dport {PORT} -j MARK --set-mark 7")):
-        decide(host.serves())
+    host.serve(key=ServiceKey.of_mark(7), server_port=0 if host.forwards_packets else PORT)
+    match = f"ip daddr {VIRTUAL[4]} tcp dport {PORT}"
+    with host.rules("prerouting", (f"{match} meta mark set 7", f"-d {VIRTUAL[4]} -p tcp --dport {PORT} -j MARK --set-mark 7")):
+        require_support(host.serves())
 
 
-def marks_of_tc(host: Host) -> None:
-    host.serve(key=ServiceKey.of_mark(5), server_port=0 if host.packets else PORT)
-    program = marker(5)
+def tc_marks(host: Host) -> None:
+    host.serve(key=ServiceKey.of_mark(5), server_port=0 if host.forwards_packets else PORT)
+    program = marking_program(5)
     try:
-        with host.stage.inside("director"), netlink() as ip:
+        with host.topology.inside("director"), netlink() as ip:
             index = index_of(ip, "veth10")
             with contextlib.suppress(Exception):  # the data plane may have added it
                 ip.tc("add", "clsact", index)
             ip.tc("add-filter", "bpf", index, parent=0xFFFFFFF2, prio=1, fd=program, name="m", classid=1, direct_action=True)
-        decide(host.serves())
+        require_support(host.serves())
     finally:
         os.close(program)
 
 
 def tc_ingress(host: Host) -> None:
     """Ingress traffic is shaped by redirecting it through an IFB interface, as SQM does."""
-    host.needs("ifb")
+    host.require_interface_type("ifb")
     host.shell(
         "director",
         f"""ip link add shaper up type ifb
@@ -528,28 +532,28 @@ def tc_ingress(host: Host) -> None:
         tc qdisc replace dev veth10 clsact
         tc filter add dev veth10 ingress protocol ip u32 match u32 0 0 action mirred egress redirect dev shaper""",
     )
-    with host.connection() as (client, server), host.stage.inside("director"):
-        assert carries(client, server)
-        assert packet_rules().polices_at == ("veth10",)
-    decide(host.sent("shaper") > BULK)
+    with host.connection() as (client, server), host.topology.inside("director"):
+        assert transfers_intact(client, server)
+        assert survey_host_network().tc_filter_interfaces == ("veth10",)
+    require_support(host.qdisc_bytes("shaper") > BULK_BYTES)
 
 
 def tc_egress(host: Host) -> None:
     host.shell("director", f"tc qdisc add dev veth12 root {SHAPER}")
     with host.connection() as (client, server):
-        assert carries(client, server)
-    assert host.sent("veth12") > BULK
+        assert transfers_intact(client, server)
+    assert host.qdisc_bytes("veth12") > BULK_BYTES
 
 
 def no_forwarding(host: Host) -> None:
-    host.stage.forward(0)
+    host.topology.set_forwarding(0)
     host.serve()
-    decide(bool(host.ask(limit_s=3)))
+    require_support(bool(host.request(limit_s=3)))
 
 
-def strict_sources(host: Host) -> None:
+def strict_rp_filter(host: Host) -> None:
     for name in ("all", "veth10", "veth12", "lo"):
-        host.stage.switch("director", f"ipv4/conf/{name}/rp_filter", 1)
+        host.topology.sysctl("director", f"ipv4/conf/{name}/rp_filter", 1)
     host.serve()
     assert host.serves()
 
@@ -574,7 +578,7 @@ def source_rules(host: Host) -> None:
 def mark_rules(host: Host) -> None:
     second_uplink(host, "fwmark 9")
     with host.rules("prerouting", (f"ip saddr {SERVER[4]} meta mark set 9", f"-s {SERVER[4]} -j MARK --set-mark 9")):
-        decide(host.serves(source=(CLIENT[4], 0)))
+        require_support(host.serves(source=(CLIENT[4], 0)))
 
 
 def ipsec(host: Host, address: str) -> None:
@@ -583,10 +587,10 @@ def ipsec(host: Host, address: str) -> None:
     assert host.serves(source=(CLIENT[4], 0))
     policy = f"ip xfrm policy add dir out dst {address} tmpl dst {address} proto esp mode transport"
     host.run("director", *policy.split())
-    host.follow()
-    decide(not host.ask(source=(CLIENT[4], 0)))
+    host.refresh()
+    require_support(not host.request(source=(CLIENT[4], 0)))
     host.run("director", "ip", "xfrm", "policy", "flush")
-    host.follow()
+    host.refresh()
     assert host.serves(source=(CLIENT[4], 0))
 
 
@@ -605,8 +609,8 @@ def vpn_to_clients(host: Host) -> None:
 
 
 def vlan(host: Host) -> None:
-    for space, name, address in (("client", "br0", "10.50.0.2"), ("director", "veth10", "10.50.0.1")):
-        with host.stage.inside(space), netlink() as ip:
+    for namespace, name, address in (("client", "br0", "10.50.0.2"), ("director", "veth10", "10.50.0.1")):
+        with host.topology.inside(namespace), netlink() as ip:
             try:
                 ip.link("add", ifname="tagged", kind="vlan", vlan_id=5, link=index_of(ip, name))
             except NetlinkError:
@@ -614,14 +618,14 @@ def vlan(host: Host) -> None:
             ip.addr("add", index=index_of(ip, "tagged"), address=address, prefixlen=24)
             bring_up(ip, "tagged")
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.50.0.1".split())
-    host.follow()
+    host.refresh()
     host.serve()
     assert host.serves()
 
 
 def bond(host: Host) -> None:
-    host.needs("bond")
-    host.stage.cable("client", "veth03", "director", "spare")
+    host.require_interface_type("bond")
+    host.topology.add_veth("client", "veth03", "director", "spare")
     host.run("client", "ip", "link", "set", "veth03", "master", "br0")
     host.shell(
         "director",
@@ -631,24 +635,24 @@ def bond(host: Host) -> None:
         ip link set bond0 up""",
     )
     with host.connection() as (client, server):
-        assert carries(client, server)
+        assert transfers_intact(client, server)
         host.run("client", "ip", "link", "set", "veth01", "down")
-        assert carries(server, client)
+        assert transfers_intact(server, client)
 
 
 def vxlan(host: Host) -> None:
-    host.needs("vxlan")
-    for space, number, peer in (("director", 1, SERVER[4]), ("server", 2, DIRECTOR[4])):
+    host.require_interface_type("vxlan")
+    for namespace, number, peer in (("director", 1, SERVER[4]), ("server", 2, DIRECTOR[4])):
         overlay = f"ip link add overlay up mtu 1450 type vxlan id 7 remote {peer} dstport 4789"
-        host.shell(space, f"{overlay}; ip address add 10.96.0.{number}/24 dev overlay")
+        host.shell(namespace, f"{overlay}; ip address add 10.96.0.{number}/24 dev overlay")
     host.run("server", "ip", "route", "add", f"{CLIENT[4]}/32", "via", "10.96.0.1")
     with host.connection("10.96.0.2") as (client, server):
-        assert carries(client, server)
-        assert carries(server, client)
+        assert transfers_intact(client, server)
+        assert transfers_intact(server, client)
 
 
 def vrf(host: Host, *members: str) -> None:
-    host.needs("vrf")
+    host.require_interface_type("vrf")
     host.serve()
     assert host.serves()
     host.shell("director", "ip link add red up type vrf table 7; ip link add management up type veth")
@@ -656,18 +660,18 @@ def vrf(host: Host, *members: str) -> None:
         host.shell("director", f"ip link set {member} master red")
     if "veth10" in members:
         host.shell("director", f"ip address del {VIRTUAL[4]}/32 dev lo; ip address add {VIRTUAL[4]}/32 dev veth10")
-    decide(host.serves())
+    require_support(host.serves())
 
 
 def priority_tags(host: Host) -> None:
     """Send a datagram in a frame tagged with VLAN 0. The reply is untagged."""
     key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT))
     host.serve(key=key)
-    with host.stage.inside("server"):
+    with host.topology.inside("server"):
         server = socket.socket(type=socket.SOCK_DGRAM)
-    with host.stage.inside("director"), netlink() as ip:
+    with host.topology.inside("director"), netlink() as ip:
         address = ip.get_links(index_of(ip, "veth10"))[0].get("address")
-    with host.stage.inside("client"):
+    with host.topology.inside("client"):
         client = socket.socket(type=socket.SOCK_DGRAM)
         wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
     with server, client, wire:
@@ -675,7 +679,7 @@ def priority_tags(host: Host) -> None:
         client.bind((CLIENT[4], 0))
         wire.bind(("br0", 0))
         for each in (server, client):
-            each.settimeout(PATIENCE_S)
+            each.settimeout(TIMEOUT_S)
         packet = IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=client.getsockname()[1], dport=PORT) / b"tagged"
         wire.send(bytes(Ether(dst=address, src="02:00:00:00:00:77") / Dot1Q(vlan=0, prio=5) / packet))
         data, sender = server.recvfrom(99)
@@ -684,14 +688,14 @@ def priority_tags(host: Host) -> None:
 
 
 def bridge(host: Host) -> None:
-    with host.stage.inside("director"), netlink() as ip:
+    with host.topology.inside("director"), netlink() as ip:
         ip.link("add", ifname="br1", kind="bridge")
         ip.addr("del", index=index_of(ip, "veth10"), address=GATEWAY[4], prefixlen=24)
         ip.link("set", index=index_of(ip, "veth10"), master=index_of(ip, "br1"))
         ip.addr("add", index=index_of(ip, "br1"), address=GATEWAY[4], prefixlen=24)
         bring_up(ip, "br1")
         await_carrier(ip, "br1")
-    host.follow()
+    host.refresh()
     host.serve()
     assert host.serves()
 
@@ -700,10 +704,10 @@ def macvlan(host: Host) -> None:
     host.run("director", "ip", "link", "add", "link", "veth10", "name", "vrrp.1", "type", "macvlan", "mode", "private")
     host.run("director", "ip", "addr", "add", "10.0.0.77/24", "dev", "vrrp.1")
     host.run("director", "ip", "link", "set", "vrrp.1", "up")
-    host.follow()
+    host.refresh()
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.0.0.77".split())
     for name in ("all", "veth10"):
-        host.stage.switch("director", f"ipv4/conf/{name}/arp_ignore", 1)
+        host.topology.sysctl("director", f"ipv4/conf/{name}/arp_ignore", 1)
     host.serve()
     assert host.serves()
 
@@ -712,7 +716,7 @@ def other_programs(host: Host) -> None:
     """Another agent's TC program was attached first. It returns TC_ACT_OK for every packet, which ends the chain."""
     program = passing_program()
     try:
-        with host.stage.inside("director"):
+        with host.topology.inside("director"):
             link = syscall.link_create(program, socket.if_nametoindex("veth10"), 46)
     except OSError:
         pytest.skip("TCX requires Linux 6.6")
@@ -725,53 +729,53 @@ def other_programs(host: Host) -> None:
 
 def passing_program() -> int:
     """``return TC_ACT_OK``."""
-    return classifier(bytes.fromhex("b700000000000000 9500000000000000"))
+    return load_classifier(bytes.fromhex("b700000000000000 9500000000000000"))
 
 
-def own_clients(host: Host) -> None:
+def local_client(host: Host) -> None:
     host.serve()
-    assert host.serves(space="director")
+    assert host.serves(namespace="director")
 
 
-def own_server(host: Host) -> None:
+def local_server(host: Host) -> None:
     host.listen("director", 9000, DIRECTOR[4])
     host.serve(DIRECTOR[4], server_port=9000)
     assert host.serves()
-    assert host.ask() == "director"
+    assert host.request() == "director"
 
 
-def own_server_secondary(host: Host) -> None:
-    host.stage.address("director", "veth12", "172.16.0.20", 24)
+def local_server_secondary(host: Host) -> None:
+    host.topology.address("director", "veth12", "172.16.0.20", 24)
     host.listen("director", 9000, "172.16.0.20")
     host.serve("172.16.0.20", server_port=9000)
     assert host.serves()
 
 
-def own_server_ipv6(host: Host) -> None:
+def local_server_ipv6(host: Host) -> None:
     """The VRRP process is listening for address conflicts on the VIP."""
-    listener, client = (host.socket(space, family=6) for space in ("director", "client"))
+    listener, client = (host.socket(namespace, family=6) for namespace in ("director", "client"))
     listener.bind((DIRECTOR[6], 9000))
     listener.listen()
     host.serve(DIRECTOR[6], key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[6], PORT)), server_port=9000)
-    with host.stage.inside("director"), contextlib.closing(ClaimListener(ipv6=True)) as claims:
+    with host.topology.inside("director"), contextlib.closing(ClaimListener(ipv6=True)) as claims:
         claims.listen_for({VIRTUAL[6]})
         client.connect((VIRTUAL[6], PORT))
         listener.accept()[0].close()
-        assert not packet_rules().cloned_at
+        assert not survey_host_network().cloned_packet_addresses
 
 
-def own_server_overheard(host: Host, ethertype: int) -> None:
+def local_server_with_packet_socket(host: Host, ethertype: int) -> None:
     host.listen("director", 9000, DIRECTOR[4])
     host.serve(DIRECTOR[4], server_port=9000)
-    with host.stage.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as listener:
+    with host.topology.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as listener:
         listener.bind(("veth10", ethertype))
-        assert (DIRECTOR[4] in packet_rules().cloned_at) is (ethertype == IPV4_FRAMES)
-        decide(host.serves())
+        assert (DIRECTOR[4] in survey_host_network().cloned_packet_addresses) is (ethertype == IPV4_FRAMES)
+        require_support(host.serves())
 
 
-def own_server_cookies(host: Host) -> None:
-    host.stage.switch("director", "ipv4/tcp_syncookies", 2)
-    own_server(host)
+def local_server_syn_cookies(host: Host) -> None:
+    host.topology.sysctl("director", "ipv4/tcp_syncookies", 2)
+    local_server(host)
 
 
 def shared_ports(host: Host) -> None:
@@ -779,32 +783,34 @@ def shared_ports(host: Host) -> None:
         host.serve(port=port)
         assert host.serves(port)
     for source in (40_001, 40_002):
-        assert [host.ask(port, ("", source)) for port in (PORT, PORT + 1)] == ["server"] * 2
+        assert [host.request(port, ("", source)) for port in (PORT, PORT + 1)] == ["server"] * 2
 
 
-def narrow_servers(host: Host) -> None:
-    for space, name in (("director", "veth12"), ("server", "veth21")):
-        host.run(space, "ip", "link", "set", name, "mtu", "1280")
+def small_server_mtu(host: Host) -> None:
+    for namespace, name in (("director", "veth12"), ("server", "veth21")):
+        host.run(namespace, "ip", "link", "set", name, "mtu", "1280")
     host.serve()
     assert host.serves()
 
 
-def narrow_clients(host: Host) -> None:
+def small_client_mtu(host: Host) -> None:
     """The client announces an MSS for an MTU of 1500, so the server must receive an ICMP error."""
     host.shell("director", "ip link set veth10 mtu 1400")
     with host.connection() as (client, server):
-        assert carries(server, client)
-        with host.stage.inside("server"):
-            assert not host.packets or "mtu 1400" in subprocess.check_output(["ip", "route", "get", CLIENT[4]], text=True)
+        assert transfers_intact(server, client)
+        with host.topology.inside("server"):
+            assert not host.forwards_packets or "mtu 1400" in subprocess.check_output(
+                ["ip", "route", "get", CLIENT[4]], text=True
+            )
 
 
 def passive_ftp(host: Host) -> None:
-    host.stage.share_the_virtual_address()
+    host.topology.add_vip_to_server()
     for port in (FTP, DATA_PORT):
         host.listen("server", port)
     host.serve(port=FTP, server_port=FTP, forwarding=Forwarding.DR, persistence_timeout_s=60)
     assert host.serves(FTP)
-    decide(host.ask(DATA_PORT) == "server")
+    require_support(host.request(DATA_PORT) == "server")
 
 
 HOSTS: Final[dict[str, Callable[[Host], None]]] = {
@@ -816,16 +822,16 @@ HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "large-datagrams": large_datagrams,
     "flow-ban": flow_ban,
     "route-ban": route_ban,
-    "refusals": refusals,
+    "refusals": service_without_servers,
     "masquerade": masquerade,
-    "vpn-by-routes": vpn_by_routes,
+    "vpn-by-routes": route_based_vpn,
     "new-interfaces": new_interfaces,
-    "own-server-secondary": own_server_secondary,
+    "own-server-secondary": local_server_secondary,
     "forward-ban": forward_ban,
     "marks-of-nftables": marks,
-    "marks-of-tc": marks_of_tc,
+    "marks-of-tc": tc_marks,
     "no-forwarding": no_forwarding,
-    "strict-sources": strict_sources,
+    "strict-sources": strict_rp_filter,
     "source-rules": source_rules,
     "mark-rules": mark_rules,
     "ipsec-to-clients": lambda host: ipsec(host, CLIENT[4]),
@@ -837,19 +843,19 @@ HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "bridge": bridge,
     "macvlan": macvlan,
     "other-programs": other_programs,
-    "own-clients": own_clients,
-    "own-server": own_server,
-    "own-server-cookies": own_server_cookies,
-    "own-server-ipv6": own_server_ipv6,
+    "own-clients": local_client,
+    "own-server": local_server,
+    "own-server-cookies": local_server_syn_cookies,
+    "own-server-ipv6": local_server_ipv6,
     "shared-ports": shared_ports,
-    "narrow-servers": narrow_servers,
+    "narrow-servers": small_server_mtu,
     "passive-ftp": passive_ftp,
     "docker": docker,
     "tc-egress": tc_egress,
 }
-FURTHER_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
+FULL_SUITE_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "queue-holds": queue_holds,
-    "queue-dies": queue_dies,
+    "queue-dies": queue_program_exits,
     "reject": reject,
     "redirect": redirect,
     "notrack": notrack,
@@ -859,9 +865,9 @@ FURTHER_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "vxlan": vxlan,
     "vrf": lambda host: vrf(host, "veth10", "veth12"),
     "vrf-beside": lambda host: vrf(host, "management"),
-    "narrow-clients": narrow_clients,
-    "own-server-tcpdump": lambda host: own_server_overheard(host, ALL_FRAMES),
-    "own-server-dhcp": lambda host: own_server_overheard(host, IPV4_FRAMES),
+    "narrow-clients": small_client_mtu,
+    "own-server-tcpdump": lambda host: local_server_with_packet_socket(host, ALL_FRAMES),
+    "own-server-dhcp": lambda host: local_server_with_packet_socket(host, IPV4_FRAMES),
 }
 """Setups that run only in the full test suite."""
 
@@ -872,20 +878,22 @@ class HostSuite:
     plane = ""
 
     @pytest.fixture
-    def stage(self) -> Iterator[Stage]:
-        made = Stage()
-        yield made
-        made.close()
+    def topology(self) -> Iterator[Topology]:
+        created = Topology()
+        yield created
+        created.close()
 
     @pytest.mark.parametrize(
-        "feature", [pytest.param(row, id=row.key, marks=[pytest.mark.full] * (row.key in FURTHER_HOSTS)) for row in FEATURES]
+        "feature", [pytest.param(row, id=row.key, marks=[pytest.mark.full] * (row.key in FULL_SUITE_HOSTS)) for row in FEATURES]
     )
     def test_host_feature_support_matches_the_compatibility_table(self, host: Host, feature: Feature) -> None:
-        build = (HOSTS | FURTHER_HOSTS)[feature.key]
-        lacks = getattr(feature, self.plane) is Way.LACKS or (self.plane == "ebpf" and feature.filters and why_unfiltered())
-        if not lacks:
+        build = (HOSTS | FULL_SUITE_HOSTS)[feature.key]
+        unsupported = getattr(feature, self.plane) is Way.LACKS or (
+            self.plane == "ebpf" and feature.filters and netfilter_unavailable_reason()
+        )
+        if not unsupported:
             build(host)
             return
-        host.patience_s = WAIT_S
-        with pytest.raises(Lacks):
+        host.timeout_s = WAIT_S
+        with pytest.raises(Unsupported):
             build(host)

@@ -23,29 +23,29 @@ class Queue:
     """
 
     def __init__(self, allows: Callable[[bytes], bool] = lambda _: True) -> None:
-        self._allows, self._ending = allows, threading.Event()
+        self._allows, self._stop = allows, threading.Event()
         self.flowing = threading.Event()
         self.flowing.set()
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETFILTER)
         self._send(_CONFIGURE, attribute(1, struct.pack("!BBH", 1, 0, socket.AF_INET)))  # bind
         self._send(_CONFIGURE, attribute(2, struct.pack("!IB", 0xFFFF, 2)))  # whole packets
-        self._thread = threading.Thread(target=self._judge, daemon=True)
+        self._thread = threading.Thread(target=self._issue_verdicts, daemon=True)
         self._thread.start()
 
     def _send(self, kind: int, body: bytes) -> None:
         self._socket.send(message(kind, _REQUEST, 0, bytes(4) + body))
 
-    def _judge(self) -> None:
-        while not self._ending.is_set():
+    def _issue_verdicts(self) -> None:
+        while not self._stop.is_set():
             if not select.select([self._socket], [], [], 0.05)[0] or not self.flowing.wait(0.05):
                 continue
-            for answer in messages(self._socket.recv(1 << 17)):
-                if answer.type == _PACKET:
-                    packet = attributes(answer.payload[4:])
+            for received in messages(self._socket.recv(1 << 17)):
+                if received.type == _PACKET:
+                    packet = attributes(received.payload[4:])
                     verdict = struct.pack("!I", self._allows(bytes(packet[_PAYLOAD])))
                     self._send(_VERDICT, attribute(2, verdict + bytes(packet[_HEADER][:4])))
 
     def close(self) -> None:
-        self._ending.set()
+        self._stop.set()
         self._thread.join()
         self._socket.close()

@@ -11,8 +11,8 @@ from typing import ClassVar
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Lack, Link
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, protocol_kind
+from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature
+from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, socket_type
 from tests.unit.planes.proxy.rig import read_line
 
 
@@ -21,18 +21,18 @@ class PacketLink:
 
     def __init__(self, adapter: PacketAdapter, key: ServiceKey, client: str) -> None:
         self._adapter, self._key = adapter, key
-        self.socket = adapter.network.socket("client", protocol_kind(key.protocol))
+        self.socket = adapter.network.socket("client", socket_type(key.protocol))
         self.socket.bind((client, next(adapter.client_ports)))
         self.local = Endpoint(*self.socket.getsockname())
         try:
             self.socket.connect((key.endpoint.address, key.endpoint.port))
-            self.server = self._ask_name()
+            self.server = self._read_name()
         except ConnectionRefusedError:
             self.server = REFUSED
         except ConnectionResetError:
             self.server = RESET
 
-    def _ask_name(self) -> str:
+    def _read_name(self) -> str:
         line = self._exchange() if self._key.protocol is UDP else read_line(self.socket)
         return line.split()[0].decode()
 
@@ -51,24 +51,24 @@ class PacketLink:
             return True
         return False
 
-    def finish(self) -> None:
+    def half_close(self) -> None:
         self.socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
         """Close the connection and remove its entry from the data plane, where it would otherwise stay for two minutes."""
         self.socket.close()
         self._adapter.servers.release()
-        self._adapter.forget(self.local)
+        self._adapter.remove_connections(self.local)
 
 
 class PacketAdapter:
     """Adapter with real time and real packets. A subclass implements applying operations and removing connections."""
 
-    carries_bytes = True
+    transfers_data = True
     counts_headers = True
-    turned_away = REFUSED
-    any_port_refusal = "wildcard-port services require persistence"
-    lacks: ClassVar[dict[Lack, str]] = {}
+    no_server_result = REFUSED
+    any_port_error = "wildcard-port services require persistence"
+    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
     _ports: ClassVar[Iterator[int]] = count(1001)
     """Each port is used once, because the kernel keeps a deleted server and would restore it with its counters."""
     client_ports: ClassVar[Iterator[int]] = cycle(range(10_000, 32_000))
@@ -87,7 +87,7 @@ class PacketAdapter:
     def client(self, network: int, host: int) -> str:
         return f"10.7.{network}.{host}"
 
-    def forget(self, client: Endpoint) -> None:
+    def remove_connections(self, client: Endpoint) -> None:
         """Remove a client's connections from the data plane, and wait until they are gone."""
         raise NotImplementedError
 
@@ -100,14 +100,14 @@ class PacketAdapter:
         assert isinstance(link, PacketLink)
         sender = threading.Thread(target=link.socket.sendall, args=(bytes(size),))
         sender.start()
-        left = size
-        while left:
-            left -= len(link.socket.recv(1 << 16))
+        remaining = size
+        while remaining:
+            remaining -= len(link.socket.recv(1 << 16))
         sender.join()
         return size
 
     def elapse(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         """Do nothing: the counters are exact."""

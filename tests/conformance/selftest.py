@@ -30,32 +30,32 @@ GATEWAY = {4: "10.0.0.1", 6: "fd00:a::1"}
 DIRECTOR = {4: "172.16.0.1", 6: "fd00:b::1"}
 SERVER = {4: "172.16.0.2", 6: "fd00:b::2"}
 SIDE = {4: "10.0.0.3", 6: "fd00:a::3"}
-LENGTH = {4: 24, 6: 64}
-KIND = {4: socket.AF_INET, 6: socket.AF_INET6}
-NO_ANSWER_S = 1.5
-ANSWER_S = 30.0
+PREFIX_LENGTH = {4: 24, 6: 64}
+ADDRESS_FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
+NO_REPLY_S = 1.5
+REPLY_S = 30.0
 """An emulated host that shares its CPU may lose a packet during neighbour resolution; TCP retransmits it."""
 
 
-class Stage:
+class Topology:
     """The namespaces ``client``, ``director`` and ``server``, with IPv4 and IPv6 addresses and the scenarios' sysctls."""
 
     def __init__(self) -> None:
-        self._spaces = NetworkNamespaces()
+        self._namespaces = NetworkNamespaces()
         for name in ("client", "director", "server"):
-            self._spaces.make(name)
-            with self._spaces.inside(name), netlink() as ip:
+            self._namespaces.create(name)
+            with self._namespaces.inside(name), netlink() as ip:
                 bring_up(ip, "lo")
-        self.cable("client", "veth01", "director", "veth10")
-        self.cable("client", "veth02", "server", "veth20")
-        self.cable("director", "veth12", "server", "veth21")
+        self.add_veth("client", "veth01", "director", "veth10")
+        self.add_veth("client", "veth02", "server", "veth20")
+        self.add_veth("director", "veth12", "server", "veth21")
         with self.inside("client"), netlink() as ip:
             ip.link("add", ifname="br0", kind="bridge")
             for port in ("veth01", "veth02"):
                 ip.link("set", index=index_of(ip, port), master=index_of(ip, "br0"))
             bring_up(ip, "br0")
             await_carrier(ip, "br0")
-        for space, interface, addresses in (
+        for namespace, interface, addresses in (
             ("client", "br0", CLIENT),
             ("director", "veth10", GATEWAY),
             ("director", "veth12", DIRECTOR),
@@ -63,51 +63,51 @@ class Stage:
             ("server", "veth20", SIDE),
         ):
             for family, address in addresses.items():
-                self.address(space, interface, address, LENGTH[family])
+                self.address(namespace, interface, address, PREFIX_LENGTH[family])
         for family, address in VIRTUAL.items():
             self.address("director", "lo", address, 32 if family == 4 else 128)
             self.route("client", address, GATEWAY[family])
 
-    def cable(self, first: str, name: str, second: str, other: str) -> None:
+    def add_veth(self, first: str, name: str, second: str, other: str) -> None:
         with self.inside(first), netlink() as ip:
             ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
-            ip.link("set", index=index_of(ip, other), net_ns_fd=self._spaces.descriptor(second))
+            ip.link("set", index=index_of(ip, other), net_ns_fd=self._namespaces.descriptor(second))
             bring_up(ip, name)
         with self.inside(second), netlink() as ip:
             bring_up(ip, other)
             await_carrier(ip, other)
 
     def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._spaces.inside(name)
+        return self._namespaces.inside(name)
 
-    def address(self, space: str, interface: str, address: str, length: int) -> None:
+    def address(self, namespace: str, interface: str, address: str, length: int) -> None:
         extra: dict[str, Any] = {"flags": 2} if ":" in address else {}  # IFA_F_NODAD
-        with self.inside(space), netlink() as ip:
+        with self.inside(namespace), netlink() as ip:
             ip.addr("add", index=index_of(ip, interface), address=address, prefixlen=length, **extra)
 
-    def route(self, space: str, destination: str, gateway: str) -> None:
-        with self.inside(space), netlink() as ip:
+    def route(self, namespace: str, destination: str, gateway: str) -> None:
+        with self.inside(namespace), netlink() as ip:
             ip.route("add", dst=destination, gateway=gateway, family=10 if ":" in gateway else 2)
 
-    def switch(self, space: str, name: str, value: int) -> None:
-        with self.inside(space):
+    def sysctl(self, namespace: str, name: str, value: int) -> None:
+        with self.inside(namespace):
             Path(f"/proc/sys/net/{name}").write_text(str(value))
 
-    def forward(self, on: int) -> None:
+    def set_forwarding(self, on: int) -> None:
         """Turn IPv4 and IPv6 forwarding on or off on the director."""
-        self.switch("director", "ipv4/ip_forward", on)
-        self.switch("director", "ipv6/conf/all/forwarding", on)
+        self.sysctl("director", "ipv4/ip_forward", on)
+        self.sysctl("director", "ipv6/conf/all/forwarding", on)
 
-    def share_the_virtual_address(self) -> None:
+    def add_vip_to_server(self) -> None:
         """Add the VIP to the server, which does not answer ARP requests for it on the LAN."""
         for name, value in (("arp_ignore", 1), ("arp_announce", 2), ("rp_filter", 0)):
-            self.switch("server", f"ipv4/conf/all/{name}", value)
+            self.sysctl("server", f"ipv4/conf/all/{name}", value)
         for interface in ("veth20", "veth21"):
-            self.switch("server", f"ipv4/conf/{interface}/rp_filter", 0)
+            self.sysctl("server", f"ipv4/conf/{interface}/rp_filter", 0)
         for family, address in VIRTUAL.items():
             self.address("server", "lo", address, 32 if family == 4 else 128)
 
-    def reply_through_the_director(self) -> None:
+    def route_replies_via_director(self) -> None:
         """Make the director the server's only route to the client."""
         with self.inside("server"), netlink() as ip:
             ip.link("del", index=index_of(ip, "veth20"))
@@ -115,50 +115,50 @@ class Stage:
             self.route("server", "default" if family == 4 else "::/0", DIRECTOR[family])
 
     @contextlib.contextmanager
-    def unwrapping(self) -> Iterator[None]:
+    def decapsulating(self) -> Iterator[None]:
         """Decapsulate IPIP on the server in user space, because not every kernel has the tunnel device."""
         with self.inside("server"):
             outer = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP)
             inner = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
 
-        def unwrap() -> None:
+        def decapsulate() -> None:
             with contextlib.suppress(OSError):
                 while packet := outer.recv(1 << 16):
                     within = IP(packet[20:])
                     del within.payload.chksum  # the client left it to checksum offload
                     inner.sendto(bytes(within), (VIRTUAL[4], 0))
 
-        threading.Thread(target=unwrap, daemon=True).start()
+        threading.Thread(target=decapsulate, daemon=True).start()
         try:
             yield
         finally:
             outer.close()
             inner.close()
 
-    def send(self, family: int, limit_s: float = ANSWER_S) -> bytes:
+    def send(self, family: int, limit_s: float = REPLY_S) -> bytes:
         """Send data from the client to the virtual service and return the bytes that the server reads.
 
         Raise ``TimeoutError`` if no connection is established within ``limit_s``.
         """
         with self.inside("server"):
-            listener = socket.socket(KIND[family])
+            listener = socket.socket(ADDRESS_FAMILY[family])
         with self.inside("client"):
-            client = socket.socket(KIND[family])
+            client = socket.socket(ADDRESS_FAMILY[family])
         with listener, client:
             listener.bind(("::" if family == 6 else "0.0.0.0", PORT))
             listener.listen()
-            listener.settimeout(ANSWER_S)
+            listener.settimeout(REPLY_S)
             client.settimeout(limit_s)
             client.connect((VIRTUAL[family], PORT))
             client.sendall(DATA)
             client.shutdown(socket.SHUT_WR)
             accepted, _ = listener.accept()
             with accepted, accepted.makefile("rb") as reader:
-                accepted.settimeout(ANSWER_S)
+                accepted.settimeout(REPLY_S)
                 return reader.read()
 
     def close(self) -> None:
-        self._spaces.close()
+        self._namespaces.close()
 
 
 class SelftestSuite:
@@ -168,10 +168,10 @@ class SelftestSuite:
     """Whether the servers' replies require IP forwarding in the kernel."""
 
     @pytest.fixture
-    def stage(self) -> Iterator[Stage]:
-        made = Stage()
-        yield made
-        made.close()
+    def topology(self) -> Iterator[Topology]:
+        created = Topology()
+        yield created
+        created.close()
 
     def serve(self, apply: Callable[..., list[Refused]], family: int, method: Forwarding) -> None:
         key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[family], PORT))
@@ -181,28 +181,28 @@ class SelftestSuite:
 
     @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
     @pytest.mark.parametrize("forwarding", [0, 1], ids=["without-forwarding", "forwarding"])
-    def test_direct_routing(self, stage: Stage, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
-        stage.forward(forwarding)
-        stage.share_the_virtual_address()
+    def test_direct_routing(self, topology: Topology, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
+        topology.set_forwarding(forwarding)
+        topology.add_vip_to_server()
         self.serve(apply, family, Forwarding.DR)
-        assert stage.send(family) == DATA
+        assert topology.send(family) == DATA
 
     @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
     @pytest.mark.parametrize("forwarding", [0, 1], ids=["without-forwarding", "forwarding"])
-    def test_nat(self, stage: Stage, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
-        stage.forward(forwarding)
-        stage.reply_through_the_director()
+    def test_nat(self, topology: Topology, apply: Callable[..., list[Refused]], family: int, forwarding: int) -> None:
+        topology.set_forwarding(forwarding)
+        topology.route_replies_via_director()
         self.serve(apply, family, Forwarding.NAT)
         if self.nat_needs_forwarding and not forwarding:
             with pytest.raises(TimeoutError):
-                stage.send(family, NO_ANSWER_S)
+                topology.send(family, NO_REPLY_S)
             return
-        assert stage.send(family) == DATA
+        assert topology.send(family) == DATA
 
     @pytest.mark.parametrize("forwarding", [0, 1], ids=["without-forwarding", "forwarding"])
-    def test_tunnel(self, stage: Stage, apply: Callable[..., list[Refused]], forwarding: int) -> None:
-        stage.forward(forwarding)
-        stage.share_the_virtual_address()
+    def test_tunnel(self, topology: Topology, apply: Callable[..., list[Refused]], forwarding: int) -> None:
+        topology.set_forwarding(forwarding)
+        topology.add_vip_to_server()
         self.serve(apply, 4, Forwarding.TUN)
-        with stage.unwrapping():
-            assert stage.send(4) == DATA
+        with topology.decapsulating():
+            assert topology.send(4) == DATA

@@ -27,15 +27,15 @@ from relevo.model.service_table import (
     EditService,
     Flow,
     Operation,
+    RetainedServers,
     ServerEntry,
     ServerState,
     ServiceEntry,
     ServiceState,
-    Spared,
     Trace,
-    Traced,
+    TraceDecision,
 )
-from relevo.model.sysctls import DRAINS
+from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.interface import Refused
 
@@ -57,33 +57,33 @@ class Link(Protocol):
     def was_reset(self) -> bool:
         """Whether the peer has reset the connection."""
 
-    def finish(self) -> None:
+    def half_close(self) -> None:
         """Half-close the connection. The server may continue to send."""
 
     def close(self) -> None:
         """Close the connection and wait until the data plane no longer counts it."""
 
 
-class Lack(enum.Enum):
+class OptionalFeature(enum.Enum):
     """A feature that a data plane may not support."""
 
     REFUSAL_COUNTS = "counting rejected connections"
     OVERLOAD_FLAG = "reporting overload and applying thresholds immediately"
-    BRIEF_TEMPLATES = "ending a connection without changing the lifetime of its template"
-    FORGETTING = "removing templates when persistence is turned off"
-    SPARING = "keeping the connections of selected removed servers"
+    SHORT_TEMPLATES = "ending a connection without changing the lifetime of its template"
+    TEMPLATE_REMOVAL = "removing templates when persistence is turned off"
+    RETAINED_CONNECTIONS = "keeping the connections of selected removed servers"
 
 
 class Adapter(Protocol):
     """The interface through which the suite controls a data plane. The servers A, B, C … already exist."""
 
-    carries_bytes: bool
+    transfers_data: bool
     counts_headers: bool
     """Whether packet headers are included in byte counts, as in IPVS."""
-    turned_away: str
+    no_server_result: str
     """The result for a client when no server of the service is available: ``REFUSED`` or ``RESET``."""
-    any_port_refusal: str
-    lacks: dict[Lack, str]
+    any_port_error: str
+    unsupported: dict[OptionalFeature, str]
     """The features that this data plane does not support, each with the reason."""
 
     def key(self, protocol: Transport = TCP) -> ServiceKey:
@@ -95,7 +95,7 @@ class Adapter(Protocol):
     def client(self, network: int, host: int) -> str:
         """Return a client address. Addresses with the same ``network`` are in the same /24."""
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
         """Apply operations to the data plane."""
 
     def observe(self) -> list[ServiceState]:
@@ -119,7 +119,7 @@ class Adapter(Protocol):
     def elapse(self, seconds: float) -> None:
         """Wait, or advance the clock of the data plane."""
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         """Wait until the counters are up to date."""
 
 
@@ -135,7 +135,7 @@ def source_hash(client: str, servers: list[tuple[str, int]]) -> str:
     return buckets[number * 0x61C88647 % 2**32 >> 24]
 
 
-PICKS = [
+EXPECTED_ORDERS = [
     ("rr", (1, 1, 1), "CBACBACBA"),
     ("rr", (1, 2, 3), "CBACBA"),
     ("wrr", (1, 2, 3), "CBACCBCBACCB"),
@@ -154,7 +154,7 @@ PICKS = [
 class PlaneSuite:
     """Base class. A subclass defines the fixture ``plane``, which returns an ``Adapter``."""
 
-    def make(
+    def add_service(
         self,
         plane: Adapter,
         servers: str | tuple[tuple[str, int], ...] = "ABC",
@@ -203,58 +203,58 @@ class PlaneSuite:
     def names(self, links: list[Link]) -> str:
         return "".join(link.server for link in links)
 
-    def need(self, plane: Adapter, feature: Lack) -> None:
+    def require(self, plane: Adapter, feature: OptionalFeature) -> None:
         """Skip the test, with the reason, if the data plane does not support a feature."""
-        if feature in plane.lacks:
-            pytest.skip(f"the data plane does not support {feature.value}: {plane.lacks[feature]}")
+        if feature in plane.unsupported:
+            pytest.skip(f"the data plane does not support {feature.value}: {plane.unsupported[feature]}")
 
-    def until(self, check: Callable[[], bool], what: str) -> None:
-        ends = time.monotonic() + 5
+    def until(self, check: Callable[[], bool], description: str) -> None:
+        deadline = time.monotonic() + 5
         while not check():
-            assert time.monotonic() < ends, f"timed out waiting until {what}"
+            assert time.monotonic() < deadline, f"timed out waiting until {description}"
             time.sleep(0.005)
 
     # -- scheduling --------------------------------------------------------------------------------------------
 
-    @pytest.mark.parametrize(("scheduler", "weights", "expected"), PICKS)
+    @pytest.mark.parametrize(("scheduler", "weights", "expected"), EXPECTED_ORDERS)
     def test_scheduler_order_matches_the_kernel(
         self, plane: Adapter, scheduler: str, weights: tuple[int, ...], expected: str
     ) -> None:
-        key = self.make(plane, tuple(zip("ABC", weights, strict=True)), scheduler=scheduler)
+        key = self.add_service(plane, tuple(zip("ABC", weights, strict=True)), scheduler=scheduler)
         links = self.open(plane, key, len(expected))
-        assert "".join("-" if link.server == plane.turned_away else link.server for link in links) == expected
+        assert "".join("-" if link.server == plane.no_server_result else link.server for link in links) == expected
 
     @pytest.mark.parametrize("persistence", [0, 60])
     @pytest.mark.parametrize("scheduler", ["rr", "wrr", "lc", "wlc", "sed", "nq", "fo", "ovf", "sh", "mh"])
     def test_trace_predicts_the_selected_server(self, plane: Adapter, scheduler: str, persistence: int) -> None:
-        key = self.make(plane, (("A", 2), ("B", 3), ("C", 4)), scheduler=scheduler, persistence=persistence)
+        key = self.add_service(plane, (("A", 2), ("B", 3), ("C", 4)), scheduler=scheduler, persistence=persistence)
         for number in range(12):
             client = plane.client(0, 1 + number % 9)
             found = plane.trace(Flow(Endpoint(client), key.endpoint))
             assert found.service == key
-            assert found.by is (Traced.TEMPLATE if persistence and number >= 9 else Traced.SCHEDULER)
+            assert found.by is (TraceDecision.TEMPLATE if persistence and number >= 9 else TraceDecision.SCHEDULER)
             server = plane.connect(key, client).server
             assert plane.endpoint(server) in ((found.server,) if found.server else found.candidates)
 
     def test_trace_reports_why_no_server_is_selected(self, plane: Adapter) -> None:
-        key = self.make(plane, (("A", 0),))
+        key = self.add_service(plane, (("A", 0),))
         flow = Flow(Endpoint(plane.client(0, 1)), key.endpoint)
-        assert plane.trace(flow) == Trace(by=Traced.NO_SERVER, service=key)
+        assert plane.trace(flow) == Trace(by=TraceDecision.NO_SERVER, service=key)
         assert plane.apply(DeleteService(key)) == []
-        assert plane.trace(flow) == Trace(by=Traced.NO_SERVICE)
+        assert plane.trace(flow) == Trace(by=TraceDecision.NO_SERVICE)
 
     def test_wlc_counts_udp_flows_as_inactive_like_the_kernel(self, plane: Adapter) -> None:
-        key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="wlc", protocol=UDP)
+        key = self.add_service(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="wlc", protocol=UDP)
         assert self.names(self.open(plane, key, 12)) == "CBACBCCBACBC"
         assert self.server(plane, key, "C").active == 0
         assert self.server(plane, key, "C").inactive == 6
 
     def test_rr_rotates_udp_clients(self, plane: Adapter) -> None:
-        key = self.make(plane, protocol=UDP)
+        key = self.add_service(plane, protocol=UDP)
         assert self.names(self.open(plane, key, 6)) == "CBACBA"
 
     def test_lc_prefers_the_server_whose_connections_closed(self, plane: Adapter) -> None:
-        key = self.make(plane, scheduler="lc")
+        key = self.add_service(plane, scheduler="lc")
         links = self.open(plane, key, 6)
         links[1].close()
         links[4].close()
@@ -262,7 +262,7 @@ class PlaneSuite:
 
     def test_sh_matches_the_kernel_for_every_client(self, plane: Adapter) -> None:
         servers = [("A", 1), ("B", 2), ("C", 3)]
-        key = self.make(plane, tuple(servers), scheduler="sh")
+        key = self.add_service(plane, tuple(servers), scheduler="sh")
         clients = [plane.client(i * 7 % 250, 1 + i * 37 % 250) for i in range(24)]
         expected = [source_hash(client, servers) for client in clients]
         assert set(expected) == {"A", "B", "C"}
@@ -271,31 +271,31 @@ class PlaneSuite:
     def test_sh_rejects_clients_of_a_quiesced_server_unless_fallback_is_set(self, plane: Adapter) -> None:
         servers = [("A", 0), ("B", 1)]
         clients = [plane.client(1, 1 + i) for i in range(40)]
-        unlucky = next(c for c in clients if source_hash(c, servers) == "A")
-        plain = self.make(plane, tuple(servers), scheduler="sh")
-        assert plane.connect(plain, unlucky).server == plane.turned_away
-        falling_back = self.make(plane, tuple(servers), scheduler="sh", flags=("sh-fallback",))
-        assert plane.connect(falling_back, unlucky).server == "B"
+        client_of_a = next(c for c in clients if source_hash(c, servers) == "A")
+        plain = self.add_service(plane, tuple(servers), scheduler="sh")
+        assert plane.connect(plain, client_of_a).server == plane.no_server_result
+        falling_back = self.add_service(plane, tuple(servers), scheduler="sh", flags=("sh-fallback",))
+        assert plane.connect(falling_back, client_of_a).server == "B"
 
     def test_sh_spreads_one_client_over_servers_only_with_sh_port(self, plane: Adapter) -> None:
         client = plane.client(3, 3)
-        with_port = self.make(plane, scheduler="sh", flags=("sh-port",))
+        with_port = self.add_service(plane, scheduler="sh", flags=("sh-port",))
         assert len(set(self.names(self.open(plane, with_port, 24, client)))) > 1
-        without = self.make(plane, scheduler="sh")
+        without = self.add_service(plane, scheduler="sh")
         assert len(set(self.names(self.open(plane, without, 6, client)))) == 1
 
     def test_an_unknown_scheduler_behaves_as_wlc(self, plane: Adapter) -> None:
-        key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="nonesuch")
+        key = self.add_service(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="nonesuch")
         assert self.names(self.open(plane, key, 6)) == "CBACBC"
 
     def test_rr_continues_from_the_predecessor_of_a_removed_server(self, plane: Adapter) -> None:
-        key = self.make(plane, "ABCD")
+        key = self.add_service(plane, "ABCD")
         assert self.names(self.open(plane, key, 2)) == "DC"
         assert plane.apply(DeleteServer(key, plane.endpoint("C"))) == []
         assert self.names(self.open(plane, key, 4)) == "BADB"
 
     def test_re_added_server_is_first_in_the_list(self, plane: Adapter) -> None:
-        key = self.make(plane, scheduler="lc")
+        key = self.add_service(plane, scheduler="lc")
         entry = ServerEntry(endpoint=plane.endpoint("A"))
         assert plane.apply(DeleteServer(key, entry.endpoint), AddServer(key, entry)) == []
         assert self.names(self.open(plane, key, 3)) == "ACB"
@@ -303,11 +303,11 @@ class PlaneSuite:
     # -- rejections --------------------------------------------------------------------------------------------
 
     def test_service_without_servers_refuses_connections(self, plane: Adapter) -> None:
-        key = self.make(plane, "")
+        key = self.add_service(plane, "")
         assert plane.connect(key, plane.client(0, 1)).server == REFUSED
 
     def test_service_refuses_without_servers_and_accepts_once_one_is_added(self, plane: Adapter) -> None:
-        key = self.make(plane, "A")
+        key = self.add_service(plane, "A")
         assert plane.connect(key, plane.client(0, 1)).server == "A"
         assert plane.apply(DeleteServer(key, plane.endpoint("A"))) == []
         assert plane.connect(key, plane.client(0, 1)).server == REFUSED
@@ -315,7 +315,7 @@ class PlaneSuite:
         assert plane.connect(key, plane.client(0, 1)).server == "B"
 
     def test_a_deleted_service_refuses_and_its_connections_are_reset(self, plane: Adapter) -> None:
-        key = self.make(plane)
+        key = self.add_service(plane)
         links = self.open(plane, key, 3)
         assert plane.apply(DeleteService(key)) == []
         assert [link.was_reset() for link in links] == [True] * 3
@@ -323,15 +323,15 @@ class PlaneSuite:
         self.until(lambda: plane.connections() == [], "no connection is left")
 
     def test_service_with_only_weight_0_servers_rejects_and_counts_clients(self, plane: Adapter) -> None:
-        key = self.make(plane, (("A", 0), ("B", 0)))
-        assert [link.server for link in self.open(plane, key, 3)] == [plane.turned_away] * 3
-        self.need(plane, Lack.REFUSAL_COUNTS)
+        key = self.add_service(plane, (("A", 0), ("B", 0)))
+        assert [link.server for link in self.open(plane, key, 3)] == [plane.no_server_result] * 3
+        self.require(plane, OptionalFeature.REFUSAL_COUNTS)
         assert self.service(plane, key).refused == {"no_destination": 3}
 
     # -- draining ----------------------------------------------------------------------------------------------
 
     def test_weight_0_keeps_old_connections_and_takes_no_new_ones(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB")
+        key = self.add_service(plane, "AB")
         old = self.open(plane, key, 2)
         assert self.names(old) == "BA"
         self.edit(plane, key, "B", weight=0)
@@ -342,17 +342,17 @@ class PlaneSuite:
         assert "B" in self.names(self.open(plane, key, 2))
 
     def test_persistent_client_moves_off_a_weight_0_server(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB", persistence=60)
+        key = self.add_service(plane, "AB", persistence=60)
         old, new = plane.client(0, 1), plane.client(0, 2)
         assert plane.connect(key, old).server == "B"
-        plane.set_sysctls(DRAINS)
+        plane.set_sysctls(EXPIRE_QUIESCENT)
         self.edit(plane, key, "B", weight=0)
         assert self.names(self.open(plane, key, 3, old)) == "AAA"
         assert self.names(self.open(plane, key, 3, new)) == "AAA"
         plane.set_sysctls()
 
     def test_removing_a_server_resets_only_its_connections(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB")
+        key = self.add_service(plane, "AB")
         links = self.open(plane, key, 4)
         assert self.names(links) == "BABA"
         assert plane.apply(DeleteServer(key, plane.endpoint("B"))) == []
@@ -361,28 +361,28 @@ class PlaneSuite:
         assert self.names(self.open(plane, key, 2)) == "AA"
 
     def test_retained_server_keeps_its_connections_until_re_added_or_released(self, plane: Adapter) -> None:
-        self.need(plane, Lack.SPARING)
-        key = self.make(plane, "ABC", persistence=60)
+        self.require(plane, OptionalFeature.RETAINED_CONNECTIONS)
+        key = self.add_service(plane, "ABC", persistence=60)
         clients = [plane.client(0, number) for number in (1, 2)]
         c, b = (plane.connect(key, client) for client in clients)
         at_b, at_c = ((key, plane.endpoint(name)) for name in "BC")
-        assert plane.apply(DeleteServer(*at_b), DeleteServer(*at_c), spared=frozenset((at_b, at_c))) == []
+        assert plane.apply(DeleteServer(*at_b), DeleteServer(*at_c), retained=frozenset((at_b, at_c))) == []
         assert (b.alive(), c.alive()) == (True, True)
         assert [plane.connect(key, client).server for client in clients] == ["A", "A"]
-        assert plane.apply(AddServer(key, ServerEntry(endpoint=plane.endpoint("B"))), spared=frozenset((at_c,))) == []
+        assert plane.apply(AddServer(key, ServerEntry(endpoint=plane.endpoint("B"))), retained=frozenset((at_c,))) == []
         assert (b.alive(), c.alive(), self.server(plane, key, "B").active) == (True, True, 1)
-        assert plane.apply(spared=frozenset()) == []
+        assert plane.apply(retained=frozenset()) == []
         assert (b.alive(), c.was_reset()) == (True, True)
 
     def test_a_client_of_a_removed_server_is_scheduled_again(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB", persistence=60)
+        key = self.add_service(plane, "AB", persistence=60)
         client = plane.client(0, 1)
         assert plane.connect(key, client).server == "B"
         assert plane.apply(DeleteServer(key, plane.endpoint("B"))) == []
         assert self.names(self.open(plane, key, 2, client)) == "AA"
 
     def test_udp_flows_of_a_removed_server_move_immediately(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB", protocol=UDP)
+        key = self.add_service(plane, "AB", protocol=UDP)
         links = self.open(plane, key, 2)
         assert self.names(links) == "BA"
         assert plane.apply(DeleteServer(key, plane.endpoint("B", UDP))) == []
@@ -392,21 +392,21 @@ class PlaneSuite:
     # -- persistence -------------------------------------------------------------------------------------------
 
     def test_persistence_keeps_each_client_on_its_server(self, plane: Adapter) -> None:
-        key = self.make(plane, persistence=60)
+        key = self.add_service(plane, persistence=60)
         first, second = plane.client(0, 1), plane.client(0, 2)
         assert self.names(self.open(plane, key, 3, first)) == "CCC"
         assert self.names(self.open(plane, key, 3, second)) == "BBB"
         assert plane.connect(key, first).server == "C"
 
     def test_persistence_granularity_groups_clients_by_network(self, plane: Adapter) -> None:
-        key = self.make(plane, persistence=60, granularity=24)
+        key = self.add_service(plane, persistence=60, granularity=24)
         picks = [plane.connect(key, plane.client(n, h)).server for n, h in ((0, 1), (0, 200), (1, 1), (1, 77), (2, 9), (0, 3))]
         assert picks == ["C", "C", "B", "B", "A", "C"]
         assert [self.server(plane, key, name).persistent for name in "ABC"] == [1, 1, 1]
 
     def test_template_expires_after_its_timeout(self, plane: Adapter) -> None:
-        self.need(plane, Lack.BRIEF_TEMPLATES)
-        key = self.make(plane, persistence=1)
+        self.require(plane, OptionalFeature.SHORT_TEMPLATES)
+        key = self.add_service(plane, persistence=1)
         client = plane.client(0, 1)
         link = plane.connect(key, client)
         assert link.server == "C"
@@ -416,7 +416,7 @@ class PlaneSuite:
         assert plane.connect(key, client).server == "B"
 
     def test_a_template_does_not_expire_while_a_connection_is_open(self, plane: Adapter) -> None:
-        key = self.make(plane, persistence=1)
+        key = self.add_service(plane, persistence=1)
         client = plane.client(0, 1)
         link = plane.connect(key, client)
         assert link.server == "C"
@@ -424,8 +424,8 @@ class PlaneSuite:
         assert plane.connect(key, client).server == "C"
 
     def test_new_connection_restarts_the_template_timeout(self, plane: Adapter) -> None:
-        self.need(plane, Lack.BRIEF_TEMPLATES)
-        key = self.make(plane, persistence=1)
+        self.require(plane, OptionalFeature.SHORT_TEMPLATES)
+        key = self.add_service(plane, persistence=1)
         client = plane.client(0, 1)
         for _ in range(3):
             link = plane.connect(key, client)
@@ -435,7 +435,7 @@ class PlaneSuite:
         assert plane.connect(key, client).server == "C"
 
     def test_a_persistent_client_is_listed_as_a_template_of_its_network(self, plane: Adapter) -> None:
-        key = self.make(plane, "A", persistence=60, granularity=24)
+        key = self.add_service(plane, "A", persistence=60, granularity=24)
         client = plane.client(5, 9)
         link = plane.connect(key, client)
         (template,) = [c for c in plane.connections() if c.template]
@@ -443,21 +443,21 @@ class PlaneSuite:
         assert (template.virtual, template.server, template.state) == (key.endpoint, plane.endpoint("A"), "ASSURED")
         assert template.expires_s is not None
         assert 50 < template.expires_s <= 60
-        self.need(plane, Lack.BRIEF_TEMPLATES)
+        self.require(plane, OptionalFeature.SHORT_TEMPLATES)
         link.close()
         assert [c.state for c in plane.connections()] == ["ASSURED"]
 
     def test_persistence_applies_to_udp_clients(self, plane: Adapter) -> None:
-        key = self.make(plane, protocol=UDP, persistence=60)
+        key = self.add_service(plane, protocol=UDP, persistence=60)
         client = plane.client(0, 1)
         assert self.names(self.open(plane, key, 3, client)) == "CCC"
 
     def test_turning_persistence_off_removes_templates_and_keeps_connections(self, plane: Adapter) -> None:
-        key = self.make(plane, persistence=60)
+        key = self.add_service(plane, persistence=60)
         client = plane.client(0, 1)
         link = plane.connect(key, client)
         assert plane.apply(EditService(ServiceEntry(key=key, scheduler="rr"))) == []
-        self.need(plane, Lack.FORGETTING)
+        self.require(plane, OptionalFeature.TEMPLATE_REMOVAL)
         assert self.server(plane, key, "C").persistent == 0
         assert link.alive()
         assert self.names(self.open(plane, key, 2, client)) == "BA"
@@ -465,42 +465,42 @@ class PlaneSuite:
     # -- thresholds --------------------------------------------------------------------------------------------
 
     def test_a_full_server_refuses_until_it_is_below_its_lower_threshold(self, plane: Adapter) -> None:
-        key = self.make(plane, "A", upper=4, lower=2)
+        key = self.add_service(plane, "A", upper=4, lower=2)
         links = self.open(plane, key, 5)
-        assert [link.server for link in links] == ["A"] * 4 + [plane.turned_away]
+        assert [link.server for link in links] == ["A"] * 4 + [plane.no_server_result]
         assert self.server(plane, key, "A").overloaded
         for still_refused in (3, 2):
             links.pop(0).close()
-            assert plane.connect(key, plane.client(9, 1)).server == plane.turned_away, still_refused
+            assert plane.connect(key, plane.client(9, 1)).server == plane.no_server_result, still_refused
         links.pop(0).close()
         assert plane.connect(key, plane.client(9, 1)).server == "A"
 
     def test_lower_threshold_defaults_to_three_quarters_of_the_upper(self, plane: Adapter) -> None:
-        key = self.make(plane, "A", upper=8)
+        key = self.add_service(plane, "A", upper=8)
         links = self.open(plane, key, 9)
-        assert [link.server for link in links] == ["A"] * 8 + [plane.turned_away]
+        assert [link.server for link in links] == ["A"] * 8 + [plane.no_server_result]
         for link in islice(links, 2):
             link.close()
-        assert plane.connect(key, plane.client(9, 1)).server == plane.turned_away
+        assert plane.connect(key, plane.client(9, 1)).server == plane.no_server_result
         links[2].close()
         assert plane.connect(key, plane.client(9, 1)).server == "A"
 
     def test_a_full_server_is_skipped_and_keeps_its_connections_and_persistent_clients(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB", persistence=60, upper=1)
+        key = self.add_service(plane, "AB", persistence=60, upper=1)
         client = plane.client(0, 1)
         first = plane.connect(key, client)
         assert first.server == "B"
         assert plane.connect(key, plane.client(0, 2)).server == "A"
-        assert plane.connect(key, plane.client(0, 3)).server == plane.turned_away
+        assert plane.connect(key, plane.client(0, 3)).server == plane.no_server_result
         assert plane.connect(key, client).server == "B"
         assert first.alive()
 
     def test_edited_thresholds_take_effect_at_once(self, plane: Adapter) -> None:
-        self.need(plane, Lack.OVERLOAD_FLAG)
-        key = self.make(plane, "A")
+        self.require(plane, OptionalFeature.OVERLOAD_FLAG)
+        key = self.add_service(plane, "A")
         self.open(plane, key, 3)
         self.edit(plane, key, "A", upper_threshold=3)
-        assert plane.connect(key, plane.client(9, 1)).server == plane.turned_away
+        assert plane.connect(key, plane.client(9, 1)).server == plane.no_server_result
         self.edit(plane, key, "A", upper_threshold=4)
         assert self.server(plane, key, "A").overloaded  # 3 connections are not below 4 - 4 // 4
         self.edit(plane, key, "A", upper_threshold=5)
@@ -512,13 +512,13 @@ class PlaneSuite:
     # -- counters ----------------------------------------------------------------------------------------------
 
     def test_connection_is_active_then_inactive_at_half_close_then_uncounted(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB")
+        key = self.add_service(plane, "AB")
         links = self.open(plane, key, 4)
-        plane.settle()
+        plane.wait_for_counters()
         before = [(s.active, s.inactive, s.traffic.connections) for s in self.service(plane, key).servers]
         assert before == [(2, 0, 2), (2, 0, 2)]
         assert self.service(plane, key).traffic.connections == 4
-        links[0].finish()
+        links[0].half_close()
         self.until(lambda: self.server(plane, key, "B").inactive == 1, "one connection is inactive")
         assert self.server(plane, key, "B").active == 1
         for link in links:
@@ -527,16 +527,16 @@ class PlaneSuite:
         assert after == [(0, 0, 2), (0, 0, 2)]
 
     def test_bytes_are_counted_both_ways_while_the_connection_is_open(self, plane: Adapter) -> None:
-        if not plane.carries_bytes:
+        if not plane.transfers_data:
             pytest.skip("this data plane does not transfer data")
-        key = self.make(plane, "AB")
+        key = self.add_service(plane, "AB")
         links = self.open(plane, key, 2)
         sent_back = plane.send_many(links[0], 300_000)
-        plane.settle()
+        plane.wait_for_counters()
         time.sleep(0.1)  # the last acknowledgement is delayed
         seen = self.service(plane, key)  # a single observation, so that the counters are consistent
-        held = {server.server.endpoint: server.traffic for server in seen.servers}
-        traffic, idle = (held[plane.endpoint(link.server)] for link in links)
+        actual = {server.server.endpoint: server.traffic for server in seen.servers}
+        traffic, idle = (actual[plane.endpoint(link.server)] for link in links)
         if plane.counts_headers:
             assert 300_000 < traffic.bytes_in < 330_000
             assert sent_back < traffic.bytes_out < sent_back * 1.1
@@ -550,7 +550,7 @@ class PlaneSuite:
         assert after.bytes_out - traffic.bytes_out <= (500 if plane.counts_headers else 0)  # closing packets have headers too
 
     def test_every_connection_is_listed_with_its_endpoints(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB")
+        key = self.add_service(plane, "AB")
         clients = [plane.client(0, 1), plane.client(0, 2)]
         for client in clients:
             plane.connect(key, client)
@@ -564,7 +564,7 @@ class PlaneSuite:
     # -- editing -----------------------------------------------------------------------------------------------
 
     def test_new_weight_applies_to_new_connections_only(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB", scheduler="wlc")
+        key = self.add_service(plane, "AB", scheduler="wlc")
         old = self.open(plane, key, 2)
         self.edit(plane, key, "A", weight=10)
         assert self.names(self.open(plane, key, 6)) == "AAAAAA"
@@ -572,7 +572,7 @@ class PlaneSuite:
         assert [s.server.endpoint for s in self.service(plane, key).servers] == [plane.endpoint("A"), plane.endpoint("B")]
 
     def test_changing_the_scheduler_keeps_connections(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB", scheduler="rr")
+        key = self.add_service(plane, "AB", scheduler="rr")
         old = self.open(plane, key, 1)
         assert plane.apply(EditService(ServiceEntry(key=key, scheduler="lc"))) == []
         assert self.names(self.open(plane, key, 3)) == "ABA"
@@ -580,7 +580,7 @@ class PlaneSuite:
         assert self.service(plane, key).service.scheduler == "lc"
 
     def test_wrr_does_not_restart_its_cycle_when_a_weight_is_set_to_the_same_value(self, plane: Adapter) -> None:
-        key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="wrr")
+        key = self.add_service(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="wrr")
         assert self.names(self.open(plane, key, 4)) == "CBAC"
         self.edit(plane, key, "B", weight=2)
         assert self.names(self.open(plane, key, 2)) == "CC"
@@ -588,39 +588,39 @@ class PlaneSuite:
     # -- reconciling -------------------------------------------------------------------------------------------
 
     def test_reconciling_reaches_any_desired_table_in_one_step(self, plane: Adapter) -> None:
-        chance = random.Random(20)
+        rng = random.Random(20)
         keys = [plane.key(), plane.key(), plane.key(UDP)]
         for _ in range(25):
-            desired = [self.some_service(plane, chance, key) for key in keys if chance.random() < 0.7]
+            desired = [self.random_service(plane, rng, key) for key in keys if rng.random() < 0.7]
             operations = reconcile(desired, plane.observe())
             assert plane.apply(*operations) == []
             observed = plane.observe()
             assert reconcile(desired, observed) == []
             assert {s.service.key: s.service for s in observed} == {d.service.key: d.service for d in desired}
             for item in desired:
-                held = next(s for s in observed if s.service.key == item.service.key)
-                assert {s.server for s in held.servers} == set(item.servers)
+                actual = next(s for s in observed if s.service.key == item.service.key)
+                assert {s.server for s in actual.servers} == set(item.servers)
 
-    def some_service(self, plane: Adapter, chance: random.Random, key: ServiceKey) -> Desired:
-        names = chance.sample("ABCD", chance.randint(0, 4))
+    def random_service(self, plane: Adapter, rng: random.Random, key: ServiceKey) -> Desired:
+        names = rng.sample("ABCD", rng.randint(0, 4))
         servers = tuple(
             ServerEntry(
                 endpoint=plane.endpoint(name, key.protocol),
-                weight=chance.randint(0, 3),
-                upper_threshold=chance.choice((0, 5)),
-                proxy_protocol=chance.choice((0, 1, 2)),
+                weight=rng.randint(0, 3),
+                upper_threshold=rng.choice((0, 5)),
+                proxy_protocol=rng.choice((0, 1, 2)),
             )
             for name in names
         )
         return Desired(
             ServiceEntry(
-                key=key, scheduler=chance.choice(("rr", "wrr", "lc", "wlc", "sh")), persistence_timeout_s=chance.choice((0, 50))
+                key=key, scheduler=rng.choice(("rr", "wrr", "lc", "wlc", "sh")), persistence_timeout_s=rng.choice((0, 50))
             ),
             servers,
         )
 
     def test_reconciling_an_equal_table_touches_no_connection(self, plane: Adapter) -> None:
-        key = self.make(plane, "AB")
+        key = self.add_service(plane, "AB")
         links = self.open(plane, key, 2)
         entries = tuple(ServerEntry(endpoint=plane.endpoint(name)) for name in "AB")
         desired = [Desired(ServiceEntry(key=key, scheduler="rr"), (*entries, ServerEntry(endpoint=plane.endpoint("C"))))]
@@ -631,33 +631,33 @@ class PlaneSuite:
 
     # -- refused operations ------------------------------------------------------------------------------------
 
-    def told(self, refused: list[Refused]) -> list[tuple[Operation, str]]:
+    def rejections(self, refused: list[Refused]) -> list[tuple[Operation, str]]:
         return [(each.operation, str(each.reason)) for each in refused]
 
     def test_sctp_service_is_added_or_rejected_with_a_reason(self, plane: Adapter) -> None:
         key = ServiceKey(Transport.SCTP, plane.key().endpoint)
-        refused = [reason for _, reason in self.told(plane.apply(AddService(ServiceEntry(key=key))))]
-        is_there = key in [state.service.key for state in plane.observe()]
-        assert (refused, is_there) in (([], True), (["SCTP services require the ipvs data plane"], False))
+        refused = [reason for _, reason in self.rejections(plane.apply(AddService(ServiceEntry(key=key))))]
+        exists = key in [state.service.key for state in plane.observe()]
+        assert (refused, exists) in (([], True), (["SCTP services require the ipvs data plane"], False))
 
     def test_invalid_operations_are_rejected_with_a_reason_and_the_rest_applied(self, plane: Adapter) -> None:
-        key, absent = self.make(plane, "A"), plane.key()
-        here, there = ServerEntry(endpoint=plane.endpoint("A")), ServerEntry(endpoint=plane.endpoint("B"))
+        key, absent = self.add_service(plane, "A"), plane.key()
+        existing, missing = ServerEntry(endpoint=plane.endpoint("A")), ServerEntry(endpoint=plane.endpoint("B"))
         before = self.service(plane, key)
         any_port = ServiceEntry(key=ServiceKey(TCP, Endpoint(key.endpoint.address, 0)))
-        wrong: list[tuple[Operation, str]] = [
+        invalid: list[tuple[Operation, str]] = [
             (AddService(ServiceEntry(key=key)), "service already exists"),
             (EditService(ServiceEntry(key=absent)), "no such service"),
             (DeleteService(absent), "no such service"),
-            (AddServer(key, here), "destination already exists"),
-            (AddServer(absent, here), "service not defined"),
-            (EditServer(key, there), "no such destination"),
-            (EditServer(absent, here), "no such destination"),
-            (DeleteServer(key, there.endpoint), "no such destination"),
-            (DeleteServer(absent, here.endpoint), "no such destination"),
-            (AddService(any_port), plane.any_port_refusal),
+            (AddServer(key, existing), "destination already exists"),
+            (AddServer(absent, existing), "service not defined"),
+            (EditServer(key, missing), "no such destination"),
+            (EditServer(absent, existing), "no such destination"),
+            (DeleteServer(key, missing.endpoint), "no such destination"),
+            (DeleteServer(absent, existing.endpoint), "no such destination"),
+            (AddService(any_port), plane.any_port_error),
         ]
-        assert self.told(plane.apply(*(operation for operation, _ in wrong))) == wrong
+        assert self.rejections(plane.apply(*(operation for operation, _ in invalid))) == invalid
         assert self.service(plane, key) == before
-        assert self.told(plane.apply(wrong[0][0], AddServer(key, there), wrong[1][0])) == wrong[:2]
+        assert self.rejections(plane.apply(invalid[0][0], AddServer(key, missing), invalid[1][0])) == invalid[:2]
         assert self.names(self.open(plane, key, 2)) == "BA"

@@ -14,14 +14,23 @@ from typing import Any, TypeVar
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Sysctl
-from relevo.model.service_table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    DeleteService,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServiceState,
+    Trace,
+)
 from relevo.planes.ebpf import loopback_sysctls as forwarding
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.planes.interface import Refused
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
-from tests.conformance.selftest import DATA, SelftestSuite, Stage
+from tests.conformance.selftest import DATA, SelftestSuite, Topology
 from tests.conformance.suite import PlaneSuite
 from tests.ebpf.rig import SMALL, Network, Plane, Servers, running
 from tests.unit.planes.proxy.rig import wait_until
@@ -36,8 +45,8 @@ class EbpfAdapter(PacketAdapter):
         super().__init__(network, servers)
         self.plane = plane
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return self.plane.apply(*operations, spared=spared)
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self.plane.apply(*operations, retained=retained)
 
     def observe(self) -> list[ServiceState]:
         return self.plane.observe()
@@ -51,22 +60,22 @@ class EbpfAdapter(PacketAdapter):
     def set_sysctls(self, *wanted: Sysctl) -> None:
         self.plane.set_sysctls(wanted)
 
-    def forget(self, client: Endpoint) -> None:
+    def remove_connections(self, client: Endpoint) -> None:
         self.plane.drop(ConnectionFilter(client=client.address, client_port=client.port))
 
 
 @pytest.fixture(scope="module")
 def network(ebpf: None) -> Iterator[Network]:
-    made = Network()
-    yield made
-    made.close()
+    created = Network()
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
 def servers(network: Network) -> Iterator[Servers]:
-    made = Servers(network)
-    yield made
-    made.close()
+    created = Servers(network)
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
@@ -93,9 +102,9 @@ class TestEbpfPlane(PlaneSuite):
 class Director:
     """A data plane in the director namespace of a test network."""
 
-    def __init__(self, stage: Stage, path: Path | None = None) -> None:
+    def __init__(self, topology: Topology, path: Path | None = None) -> None:
         """If ``path`` is given, reuse the programs that are already loaded there."""
-        self._stage = stage
+        self._stage = topology
         if path is None:
             path = ROOT / "relevo" / f"selftest-{os.getpid()}"
             remove_pins(path)
@@ -109,14 +118,14 @@ class Director:
     def apply(self, *operations: Operation) -> list[Refused]:
         return self.run(lambda: self.plane.apply(operations))
 
-    def lo_forwards(self) -> list[str]:
+    def lo_forwarding(self) -> list[str]:
         """Return the IPv4 and the IPv6 forwarding sysctl of ``lo``."""
         with self._stage.inside("director"):
             return [Path(f"/proc/sys/net/ipv{family}/conf/lo/forwarding").read_text().strip() for family in (4, 6)]
 
     def events(self) -> list[str]:
         """Return the texts of the problem events since the last call."""
-        return [notice.text for notice in self.plane.events() if notice.about]
+        return [notice.text for notice in self.plane.events() if notice.subject]
 
 
 @pytest.fixture(scope="module")
@@ -134,11 +143,11 @@ class TestEbpfHosts(HostSuite):
     plane = "ebpf"
 
     @pytest.fixture
-    def host(self, stage: Stage, loaded_programs: Path) -> Iterator[Host]:
-        director = Director(stage, loaded_programs)
-        made = Host(stage, director.apply, packets=True, follow=lambda: director.run(director.plane.observe))
-        yield made
-        made.close()
+    def host(self, topology: Topology, loaded_programs: Path) -> Iterator[Host]:
+        director = Director(topology, loaded_programs)
+        created = Host(topology, director.apply, forwards_packets=True, refresh=lambda: director.run(director.plane.observe))
+        yield created
+        created.close()
         director.apply(*(DeleteService(state.service.key) for state in director.run(director.plane.observe)))
         director.run(lambda: director.plane.drop(ConnectionFilter()))
         director.run(director.plane.close)
@@ -149,10 +158,10 @@ class TestEbpfSelftest(SelftestSuite):
     """The kernel's selftest scenarios. This data plane needs IP forwarding for none of them."""
 
     @pytest.fixture
-    def director(self, stage: Stage) -> Iterator[Director]:
-        made = Director(stage)
-        yield made
-        made.run(made.plane.remove)
+    def director(self, topology: Topology) -> Iterator[Director]:
+        created = Director(topology)
+        yield created
+        created.run(created.plane.remove)
 
     @pytest.fixture
     def apply(self, director: Director) -> Callable[..., list[Refused]]:
@@ -160,45 +169,45 @@ class TestEbpfSelftest(SelftestSuite):
 
     @pytest.mark.parametrize("forwarding", [0, 1])
     def test_lo_forwarding_is_enabled_for_families_in_use_and_restored(
-        self, stage: Stage, director: Director, forwarding: int
+        self, topology: Topology, director: Director, forwarding: int
     ) -> None:
         before = [str(forwarding)] * 2
-        stage.forward(forwarding)
+        topology.set_forwarding(forwarding)
         self.serve(director.apply, 4, Forwarding.NAT)
-        assert director.lo_forwards() == ["1", before[1]]
+        assert director.lo_forwarding() == ["1", before[1]]
         self.serve(director.apply, 6, Forwarding.NAT)
-        assert director.lo_forwards() == ["1", "1"]
+        assert director.lo_forwarding() == ["1", "1"]
         director.run(director.plane.remove)
-        assert director.lo_forwards() == before
+        assert director.lo_forwarding() == before
 
-    def test_forwarding_turned_off_later_is_detected(self, stage: Stage, director: Director) -> None:
-        stage.forward(1)
-        stage.share_the_virtual_address()
+    def test_forwarding_turned_off_later_is_detected(self, topology: Topology, director: Director) -> None:
+        topology.set_forwarding(1)
+        topology.add_vip_to_server()
         self.serve(director.apply, 4, Forwarding.DR)
-        stage.forward(0)
+        topology.set_forwarding(0)
         director.run(director.plane.observe)  # as the daemon does every few seconds
-        assert stage.send(4) == DATA
+        assert topology.send(4) == DATA
 
-    def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(self, stage: Stage, director: Director) -> None:
+    def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(self, topology: Topology, director: Director) -> None:
         """The kernel deletes routes from router advertisements when any interface starts to forward IPv6."""
-        stage.forward(0)
-        with stage.inside("director"):
-            advertise("veth10", "fd00:a::9")
+        topology.set_forwarding(0)
+        with topology.inside("director"):
+            add_ra_route("veth10", "fd00:a::9")
         self.serve(director.apply, 6, Forwarding.NAT)
         (notice,) = director.events()
         assert "would delete the routes learned from router advertisements on veth10" in notice
-        assert director.lo_forwards() == ["0", "0"]
+        assert director.lo_forwarding() == ["0", "0"]
         director.run(director.plane.observe)
         assert director.events() == [notice], "the problem must be reported for as long as it lasts"
-        stage.switch("director", "ipv6/conf/veth10/accept_ra", 2)
+        topology.sysctl("director", "ipv6/conf/veth10/accept_ra", 2)
         director.run(director.plane.observe)
-        assert director.lo_forwards() == ["0", "1"]
-        with stage.inside("director"):
+        assert director.lo_forwarding() == ["0", "1"]
+        with topology.inside("director"):
             assert "veth10" in [line.split()[-1] for line in Path("/proc/thread-self/net/ipv6_route").read_text().splitlines()]
-            assert forwarding.advertised_route() == ""
+            assert forwarding.interface_with_ra_route() == ""
 
 
-def advertise(interface: str, gateway: str) -> None:
+def add_ra_route(interface: str, gateway: str) -> None:
     """Add a default route as if from a router advertisement. Netlink cannot set that flag, but the older ioctl can."""
     add_route, up, by_gateway = 0x890B, 0x1, 0x2
     flags = up | by_gateway | forwarding.RTF_DEFAULT | forwarding.RTF_ADDRCONF

@@ -19,17 +19,17 @@ import pytest
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, ConnectionFilter, DeleteService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.netfilter import LatePackets
+from relevo.planes.ebpf.netfilter import Reinjector
 from relevo.planes.ebpf.pins import ROOT, remove_pins
-from relevo.planes.ebpf.requirements import why_unfiltered
-from tests.conformance.host_setups import BAN_OF_CLIENT, PATIENCE_S, SECOND_CLIENT, SOME_RULE, TUN, Host
-from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Stage
+from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+from tests.conformance.host_setups import CLIENT_BAN, SECOND_CLIENT, TIMEOUT_S, TUN, UNRELATED_RULE, Host
+from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Topology
 from tests.conformance.test_ebpf import Director
 from tests.unit.planes.proxy.rig import wait_until
 
 pytestmark = [
     pytest.mark.usefixtures("ebpf"),
-    pytest.mark.skipif(bool(why_unfiltered()), reason="this kernel cannot run netfilter BPF programs"),
+    pytest.mark.skipif(bool(netfilter_unavailable_reason()), reason="this kernel cannot run netfilter BPF programs"),
 ]
 UDP_SEGMENT = 103
 MARKS = (f"ip daddr {VIRTUAL[4]} meta mark set 7", "")
@@ -43,29 +43,29 @@ def programs() -> Iterator[Path]:
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
-    with contextlib.closing(Stage()) as made:
-        yield made
+def topology() -> Iterator[Topology]:
+    with contextlib.closing(Topology()) as created:
+        yield created
 
 
 @pytest.fixture
-def director(stage: Stage, programs: Path) -> Iterator[Director]:
-    made = Director(stage, programs)
-    yield made
-    made.apply(*(DeleteService(state.service.key) for state in made.run(made.plane.observe)))
-    made.run(lambda: made.plane.drop(ConnectionFilter()))
-    made.run(made.plane.close)
+def director(topology: Topology, programs: Path) -> Iterator[Director]:
+    created = Director(topology, programs)
+    yield created
+    created.apply(*(DeleteService(state.service.key) for state in created.run(created.plane.observe)))
+    created.run(lambda: created.plane.drop(ConnectionFilter()))
+    created.run(created.plane.close)
 
 
 @pytest.fixture
-def host(stage: Stage, director: Director) -> Iterator[Host]:
+def host(topology: Topology, director: Director) -> Iterator[Host]:
     with contextlib.closing(
-        Host(stage, director.apply, packets=True, follow=lambda: director.run(director.plane.observe))
-    ) as made:
-        yield made
+        Host(topology, director.apply, forwards_packets=True, refresh=lambda: director.run(director.plane.observe))
+    ) as created:
+        yield created
 
 
-def counted(director: Director) -> Callable[[str], int]:
+def counter_deltas(director: Director) -> Callable[[str], int]:
     """Return a function that gives the increase of a counter since this call."""
     before = director.plane.drop_counters()
     return lambda name: director.plane.drop_counters().get(name, 0) - before.get(name, 0)
@@ -73,7 +73,7 @@ def counted(director: Director) -> Callable[[str], int]:
 
 def test_each_datagram_of_a_batch_has_its_own_verdict(host: Host) -> None:
     """A NIC delivers packets in batches, and all copies follow the batch. The segments of one send(2) behave the same way."""
-    client, server = host.datagrams(one_packet=True)
+    client, server = host.udp_service(one_packet=True)
     host.run("client", "ip", "link", "set", "br0", "gso_max_segs", "1")
     host.run("client", "tc", "qdisc", "add", "dev", "br0", "root", "pfifo")
     client.setsockopt(socket.SOL_UDP, UDP_SEGMENT, 1)
@@ -83,13 +83,13 @@ def test_each_datagram_of_a_batch_has_its_own_verdict(host: Host) -> None:
 
 
 def test_queued_packets_arrive_once_when_released(host: Host, director: Director) -> None:
-    client, server = host.datagrams()
-    grown = counted(director)
+    client, server = host.udp_service()
+    delta = counter_deltas(director)
     with host.queue(lambda packet: not packet.endswith(b"attack")) as queue:
         queue.flowing.clear()
         for text in (b"one", b"attack", b"two", b"three"):
             client.send(text)
-        wait_until(lambda: grown("pass_filters") == 4, "all datagrams are queued")
+        wait_until(lambda: delta("pass_filters") == 4, "all datagrams are queued")
         queue.flowing.set()
         assert [server.recv(99) for _ in range(3)] == [b"one", b"two", b"three"]
         client.send(b"last")
@@ -98,26 +98,26 @@ def test_queued_packets_arrive_once_when_released(host: Host, director: Director
 
 def test_packets_accepted_by_a_queue_are_not_counted_as_filtered(host: Host, director: Director) -> None:
     host.serve()
-    grown = counted(director)
+    delta = counter_deltas(director)
     with host.queue():
         assert host.serves()
-    assert grown("again_late") > 0
-    assert grown("drop_filtered") == 0
+    assert delta("again_late") > 0
+    assert delta("drop_filtered") == 0
 
 
 def test_reinjection_overflow_is_counted(host: Host, director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each datagram is reassembled from fragments and waits for a stalled daemon to reinject it."""
-    client, _ = host.datagrams(one_packet=True)
-    going_on, taken, sent = threading.Event(), [], 150
-    monkeypatch.setattr(LatePackets, "_send", lambda *_: taken.append(going_on.wait(PATIENCE_S)))
-    grown = counted(director)
-    with host.rules("input", SOME_RULE):
+    client, _ = host.udp_service(one_packet=True)
+    resume, taken, sent = threading.Event(), [], 150
+    monkeypatch.setattr(Reinjector, "_send", lambda *_: taken.append(resume.wait(TIMEOUT_S)))
+    delta = counter_deltas(director)
+    with host.rules("input", UNRELATED_RULE):
         for _ in range(sent):
             client.send(bytes(60_000))
-        wait_until(lambda: grown("again_from_stack") == sent, "the firewall has accepted all")
-        going_on.set()
-        wait_until(lambda: len(taken) + grown("drop_late") == sent, "each is reinjected or counted")
-    assert 0 < grown("drop_late") < sent
+        wait_until(lambda: delta("again_from_stack") == sent, "the firewall has accepted all")
+        resume.set()
+        wait_until(lambda: len(taken) + delta("drop_late") == sent, "each is reinjected or counted")
+    assert 0 < delta("drop_late") < sent
 
 
 @pytest.mark.full
@@ -125,19 +125,19 @@ def test_retransmission_passes_a_queue_without_a_daemon(host: Host, director: Di
     host.serve()
     with host.queue():
         director.run(director.plane.close)
-        assert host.ask(limit_s=PATIENCE_S) == "server"
+        assert host.request(limit_s=TIMEOUT_S) == "server"
 
 
 @pytest.mark.full
-def test_two_daemons_ignore_each_others_packet_copies(host: Host, stage: Stage) -> None:
+def test_two_daemons_ignore_each_others_packet_copies(host: Host, topology: Topology) -> None:
     host.serve()
-    other, key = Director(stage), ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT + 1))
+    other, key = Director(topology), ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT + 1))
     try:
         other.apply(AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=Endpoint(SERVER[4], PORT))))
-        with host.rules("input", BAN_OF_CLIENT):
+        with host.rules("input", CLIENT_BAN):
             other.run(other.plane.observe)
             assert [host.serves(port, (SECOND_CLIENT, 0)) for port in (PORT, PORT + 1)] == [True, True]
-            assert [host.ask(port, (CLIENT[4], 0), limit_s=0.3) for port in (PORT, PORT + 1)] == ["", ""]
+            assert [host.request(port, (CLIENT[4], 0), limit_s=0.3) for port in (PORT, PORT + 1)] == ["", ""]
     finally:
         other.run(other.plane.remove)
 
@@ -151,7 +151,7 @@ def test_fwmark_service_has_syn_challenge_and_access_lists(host: Host, director:
         assert state.shield.asked >= state.shield.proven >= 1
         director.run(lambda: director.plane.change_access(AccessChange(deny=(CLIENT[4],)), 1))
         try:
-            assert not host.ask(source=(CLIENT[4], 0), limit_s=0.3)
+            assert not host.request(source=(CLIENT[4], 0), limit_s=0.3)
         finally:
             director.run(lambda: director.plane.change_access(AccessChange(forget=(CLIENT[4],)), 1))
 
@@ -165,47 +165,47 @@ def test_fullnat_replies_are_not_treated_as_clients_of_a_fwmark_service(host: Ho
 def test_firewall_applies_to_large_datagrams_and_open_flows_on_a_vpn(host: Host) -> None:
     host.vpn("client", "10.99.0.1", "10.99.0.2")
     host.run("client", "ip", "route", "replace", f"{VIRTUAL[4]}/32", "via", "10.99.0.1", "dev", TUN)
-    client, server = host.datagrams()
-    with host.rules("input", SOME_RULE):
+    client, server = host.udp_service()
+    with host.rules("input", UNRELATED_RULE):
         client.send(bytes(3000))
         assert len(server.recv(4000)) == 3000
     with host.rules("input", (f"iifname {TUN} drop", "")):
-        assert host.falls_silent(client, server)
+        assert host.flow_stops(client, server)
 
 
-def test_client_is_served_on_an_interface_without_a_program(host: Host, stage: Stage) -> None:
+def test_client_is_served_on_an_interface_without_a_program(host: Host, topology: Topology) -> None:
     listener, client = host.socket("server"), host.socket("client")
     listener.bind(("", PORT + 1))
     listener.listen()
     host.serve(server_port=PORT + 1)
-    stage.cable("client", "unknown", "director", "unknown0")
-    stage.address("client", "unknown", "10.97.0.2", 24)
-    stage.address("director", "unknown0", "10.97.0.1", 24)
+    topology.add_veth("client", "unknown", "director", "unknown0")
+    topology.address("client", "unknown", "10.97.0.2", 24)
+    topology.address("director", "unknown0", "10.97.0.1", 24)
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
     client.connect((VIRTUAL[4], PORT))
     data = os.urandom(30_000)
     client.sendall(data)
     client.close()
     with listener.accept()[0] as server:
-        server.settimeout(PATIENCE_S)
+        server.settimeout(TIMEOUT_S)
         assert server.makefile("rb").read() == data
 
 
-def test_bridge_forwards_packets_of_known_connections_to_another_host(host: Host, stage: Stage) -> None:
+def test_bridge_forwards_packets_of_known_connections_to_another_host(host: Host, topology: Topology) -> None:
     """This happens on a backup that has the connections from connection sync and hosts the master as a guest."""
     if not Path("/proc/sys/net/bridge").exists():
         pytest.skip("br_netfilter is not loaded")
-    client, server = host.datagrams()
+    client, server = host.udp_service()
     client.send(b"balanced")
     assert server.recv(99) == b"balanced"
     host.run("director", "ip", "link", "add", "name", "guests", "up", "type", "bridge")
-    stage.switch("director", "bridge/bridge-nf-call-iptables", 1)
-    for space, address in (("client", "10.97.0.2"), ("server", "10.97.0.3")):
-        stage.cable(space, "bridged", "director", space)
-        stage.address(space, "bridged", address, 24)
-        host.run("director", "ip", "link", "set", "dev", space, "master", "guests")
-    stage.address("server", "lo", VIRTUAL[4], 32)
-    stage.switch("server", "ipv4/conf/all/rp_filter", 0)
+    topology.sysctl("director", "bridge/bridge-nf-call-iptables", 1)
+    for namespace, address in (("client", "10.97.0.2"), ("server", "10.97.0.3")):
+        topology.add_veth(namespace, "bridged", "director", namespace)
+        topology.address(namespace, "bridged", address, 24)
+        host.run("director", "ip", "link", "set", "dev", namespace, "master", "guests")
+    topology.address("server", "lo", VIRTUAL[4], 32)
+    topology.sysctl("server", "ipv4/conf/all/rp_filter", 0)
     guest = host.socket("server", socket.SOCK_DGRAM)
     guest.bind((VIRTUAL[4], PORT))
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.3".split())
@@ -215,18 +215,18 @@ def test_bridge_forwards_packets_of_known_connections_to_another_host(host: Host
 def test_new_rule_and_new_interface_take_effect_without_an_audit(host: Host, director: Director) -> None:
     host.serve()
 
-    async def soon(happened: Callable[[], bool]) -> None:
-        ends = time.monotonic() + PATIENCE_S
+    async def wait_for(happened: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
         while not happened():
-            assert time.monotonic() < ends
+            assert time.monotonic() < deadline
             await asyncio.sleep(0.02)
 
     async def change() -> None:
         await director.plane.observe()
         assert host.serves(source=(CLIENT[4], 0))
-        host.run("director", "nft", f"table ip t {{ chain c {{ type filter hook input priority 0; {BAN_OF_CLIENT[0]}; }}; }}")
-        await soon(lambda: not host.ask(source=(CLIENT[4], 0), limit_s=0.3))
+        host.run("director", "nft", f"table ip t {{ chain c {{ type filter hook input priority 0; {CLIENT_BAN[0]}; }}; }}")
+        await wait_for(lambda: not host.request(source=(CLIENT[4], 0), limit_s=0.3))
         host.run("director", "ip", "link", "add", "name", "fresh", "type", "veth", "peer", "name", "other")
-        await soon(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()))
+        await wait_for(lambda: any(line.startswith("fresh: tc") for line in director.plane.attachments()))
 
     director.run(change)

@@ -14,7 +14,16 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, PlaneTimeouts, Sysctl
-from relevo.model.service_table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    DeleteService,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServiceState,
+    Trace,
+)
 from relevo.planes.interface import Refused
 from relevo.planes.ipvs import unavailable_reason
 from relevo.planes.ipvs.convert import METHODS, PROTOCOLS
@@ -23,8 +32,8 @@ from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
-from tests.conformance.selftest import SelftestSuite, Stage
-from tests.conformance.suite import Lack, PlaneSuite
+from tests.conformance.selftest import SelftestSuite, Topology
+from tests.conformance.suite import OptionalFeature, PlaneSuite
 from tests.ebpf.rig import Network, Servers
 
 if unavailable_reason():
@@ -37,12 +46,12 @@ STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WA
 class IpvsAdapter(PacketAdapter):
     """Adapter for IPVS in the director's namespace."""
 
-    lacks: ClassVar[dict[Lack, str]] = {
-        Lack.REFUSAL_COUNTS: "the kernel does not count them",
-        Lack.OVERLOAD_FLAG: "the kernel checks thresholds when connections begin and end, and does not report overload",
-        Lack.BRIEF_TEMPLATES: "a template with open connections is extended by one minute",
-        Lack.FORGETTING: "templates remain until they expire",
-        Lack.SPARING: "expire_nodest_conn applies to all servers",
+    unsupported: ClassVar[dict[OptionalFeature, str]] = {
+        OptionalFeature.REFUSAL_COUNTS: "the kernel does not count them",
+        OptionalFeature.OVERLOAD_FLAG: "the kernel checks thresholds as connections open and close, and reports no overload",
+        OptionalFeature.SHORT_TEMPLATES: "a template with open connections is extended by one minute",
+        OptionalFeature.TEMPLATE_REMOVAL: "templates remain until they expire",
+        OptionalFeature.RETAINED_CONNECTIONS: "expire_nodest_conn applies to all servers",
     }
 
     def __init__(self, network: Network, plane: IpvsPlane, servers: Servers) -> None:
@@ -53,8 +62,8 @@ class IpvsAdapter(PacketAdapter):
         with self.network.inside("director"):
             return asyncio.run(call())
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return self._run(lambda: self.plane.apply(operations, spared))
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self._run(lambda: self.plane.apply(operations, retained))
 
     def observe(self) -> list[ServiceState]:
         return self._run(self.plane.observe)
@@ -68,26 +77,26 @@ class IpvsAdapter(PacketAdapter):
     def set_sysctls(self, *wanted: Sysctl) -> None:
         assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         time.sleep(2.2)  # the kernel updates its counters every two seconds, or later if it is busy
         before = None
         while before != (before := self.observe()):
             time.sleep(2.2)
 
-    def forget(self, client: Endpoint) -> None:
-        self.expel(lambda connection: connection.client == client)
+    def remove_connections(self, client: Endpoint) -> None:
+        self.expire(lambda connection: connection.client == client)
 
-    def expel(self, matches: Callable[[Connection], bool]) -> None:
+    def expire(self, matches: Callable[[Connection], bool]) -> None:
         """Expire the matching connections, and retry if a late packet has restarted their timeout."""
         for _ in range(5):
-            left = [connection for connection in self.connections() if matches(connection)]
-            if not left:
+            remaining = [connection for connection in self.connections() if matches(connection)]
+            if not remaining:
                 return
-            self.let_expire(left)
+            self.sync_as_expiring(remaining)
             time.sleep(1.2)
-        raise AssertionError(f"connections did not expire: {left}")
+        raise AssertionError(f"connections did not expire: {remaining}")
 
-    def let_expire(self, ended: list[Connection]) -> None:
+    def sync_as_expiring(self, ended: list[Connection]) -> None:
         """Sync the connections to the kernel's backup daemon with a timeout of 1 s. There is no other way to drop one."""
         entries = [ipvs_sync.encode(_expiring(connection)) for connection in ended]
         with self.network.inside("servers"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
@@ -113,16 +122,16 @@ def _expiring(connection: Connection) -> ipvs_sync.Entry:
 
 @pytest.fixture(scope="module")
 def network() -> Iterator[Network]:
-    made = Network()
-    yield made
-    made.close()
+    created = Network()
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
 def servers(network: Network) -> Iterator[Servers]:
-    made = Servers(network)
-    yield made
-    made.close()
+    created = Servers(network)
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
@@ -150,7 +159,7 @@ class TestIpvsPlane(PlaneSuite):
             link.socket.close()
         servers.release()
         adapter.apply(*(DeleteService(state.service.key) for state in adapter.observe()))
-        adapter.expel(lambda connection: True)
+        adapter.expire(lambda connection: True)
 
     def test_dropping_connections_raises_plane_error(self, plane: IpvsAdapter) -> None:
         with pytest.raises(PlaneError, match="cannot drop connections"):
@@ -159,12 +168,12 @@ class TestIpvsPlane(PlaneSuite):
     def test_sysctls_are_written_if_the_kernel_has_them(self, plane: IpvsAdapter) -> None:
         file = Path("/proc/sys/net/ipv4/vs/sync_threshold")
         wanted = [Sysctl("sync_threshold", (2, 90)), Sysctl("no_such", (1,))]
-        held = []
+        results = []
         for sysctls in (wanted, [Sysctl("sync_threshold", (4, 90))], []):
             refused = plane._run(lambda sysctls=sysctls: plane.plane.set_sysctls(sysctls))
             with plane.network.inside("director"):
-                held.append((file.read_text().split(), refused))
-        assert held == [
+                results.append((file.read_text().split(), refused))
+        assert results == [
             (["2", "90"], ["net.ipv4.vs.no_such does not exist in this kernel"]),
             (["4", "90"], []),
             (["3", "50"], []),
@@ -180,16 +189,16 @@ class TestIpvsPlane(PlaneSuite):
 
 
 @pytest.fixture
-def apply(stage: Stage) -> Iterator[Callable[..., list[Refused]]]:
+def apply(topology: Topology) -> Iterator[Callable[..., list[Refused]]]:
     """Yield a function that changes the IPVS table on the director."""
     plane = IpvsPlane()
 
     def change(*operations: Operation) -> list[Refused]:
-        with stage.inside("director"):
+        with topology.inside("director"):
             return asyncio.run(plane.apply(operations))
 
     yield change
-    with stage.inside("director"):
+    with topology.inside("director"):
         asyncio.run(plane.close())
 
 
@@ -200,10 +209,10 @@ class TestIpvsHosts(HostSuite):
     plane = "ipvs"
 
     @pytest.fixture
-    def host(self, stage: Stage, apply: Callable[..., list[Refused]]) -> Iterator[Host]:
-        made = Host(stage, apply, packets=True)
-        yield made
-        made.close()
+    def host(self, topology: Topology, apply: Callable[..., list[Refused]]) -> Iterator[Host]:
+        created = Host(topology, apply, forwards_packets=True)
+        yield created
+        created.close()
 
 
 class TestIpvsSelftest(SelftestSuite):

@@ -9,10 +9,10 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.service_table import Connection, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.interface import PickRefusal, Refused
+from relevo.model.service_table import Connection, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.memory import MemoryPlane
-from tests.conformance.suite import REFUSED, RESET, TCP, Lack, Link, PlaneSuite, source_hash
+from tests.conformance.suite import REFUSED, RESET, TCP, Link, OptionalFeature, PlaneSuite, source_hash
 
 
 class MemoryLink:
@@ -27,7 +27,7 @@ class MemoryLink:
     def was_reset(self) -> bool:
         return not self.alive()
 
-    def finish(self) -> None:
+    def half_close(self) -> None:
         self._plane.table.half_close(self._plane._open[self._handle][0])
 
     def close(self) -> None:
@@ -38,11 +38,11 @@ class MemoryLink:
 class MemoryAdapter:
     """Time passes only in ``elapse``."""
 
-    carries_bytes = False
+    transfers_data = False
     counts_headers = False
-    turned_away = RESET
-    any_port_refusal = "wildcard-port services require the ipvs or ebpf data plane"
-    lacks: ClassVar[dict[Lack, str]] = {}
+    no_server_result = RESET
+    any_port_error = "wildcard-port services require the ipvs or ebpf data plane"
+    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -60,8 +60,8 @@ class MemoryAdapter:
     def client(self, network: int, host: int) -> str:
         return f"10.7.{network}.{host}"
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return asyncio.run(self.plane.apply(operations, spared))
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return asyncio.run(self.plane.apply(operations, retained))
 
     def observe(self) -> list[ServiceState]:
         return asyncio.run(self.plane.observe())
@@ -77,7 +77,7 @@ class MemoryAdapter:
 
     def connect(self, key: ServiceKey, client: str) -> Link:
         found = self.plane.connect(key, Endpoint(client, next(self._ports)))
-        if isinstance(found, PickRefusal):
+        if isinstance(found, RejectReason):
             service = self.plane.table.services.get(key)
             return MemoryLink(self.plane, 0, RESET if service is not None and service.servers else REFUSED)
         handle, server = found
@@ -89,7 +89,7 @@ class MemoryAdapter:
     def elapse(self, seconds: float) -> None:
         self.now += seconds
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         """Do nothing: the counters are exact."""
 
 
@@ -103,24 +103,24 @@ class TestMemoryPlane(PlaneSuite):
     def test_sh_agrees_with_clients_recorded_from_a_kernel(self, plane: MemoryAdapter) -> None:
         recorded = {"192.0.2.1": "C", "192.0.2.2": "B", "198.51.100.7": "B", "203.0.113.99": "B", "10.1.0.2": "B"}
         servers = [("A", 1), ("B", 2), ("C", 3)]
-        key = self.make(plane, tuple(servers), scheduler="sh")
+        key = self.add_service(plane, tuple(servers), scheduler="sh")
         assert {client: plane.connect(key, client).server for client in recorded} == recorded
         assert {client: source_hash(client, servers) for client in recorded} == recorded
 
     def test_sh_port_agrees_with_clients_recorded_from_a_kernel(self, plane: MemoryAdapter) -> None:
         recorded = {"192.0.2.1": "B", "192.0.2.2": "C", "198.51.100.7": "C", "203.0.113.99": "C", "10.1.0.2": "A"}
-        key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="sh", flags=("sh-port",))
+        key = self.add_service(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="sh", flags=("sh-port",))
         for client, server in recorded.items():
             found = plane.plane.connect(key, Endpoint(client, 40_000))
-            assert not isinstance(found, PickRefusal)
+            assert not isinstance(found, RejectReason)
             assert chr(found[1].port) == server
 
     def test_a_connection_that_was_reset_cannot_be_closed_again(self, plane: MemoryAdapter) -> None:
-        key = self.make(plane, "A")
+        key = self.add_service(plane, "A")
         found = plane.plane.connect(key, Endpoint("10.7.0.1", 1))
-        assert not isinstance(found, PickRefusal)
+        assert not isinstance(found, RejectReason)
         assert plane.plane.disconnect(found[0])
         assert not plane.plane.disconnect(found[0])
 
     def test_a_connection_without_a_service_is_refused_with_the_reason(self, plane: MemoryAdapter) -> None:
-        assert plane.plane.connect(plane.key(), Endpoint("10.7.0.1", 1)) is PickRefusal.NO_SERVICE
+        assert plane.plane.connect(plane.key(), Endpoint("10.7.0.1", 1)) is RejectReason.NO_SERVICE

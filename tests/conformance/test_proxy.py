@@ -12,17 +12,17 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.service_table import Connection, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import Connection, Flow, Operation, RetainedServers, ServiceState, Trace
 from relevo.planes.interface import Refused
 from tests.conformance.host_setups import Host, HostSuite
-from tests.conformance.selftest import Stage
-from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Lack, Link, PlaneSuite
+from tests.conformance.selftest import Topology
+from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature, PlaneSuite
 from tests.unit.planes.proxy.rig import (
     RELAYS,
     VIRTUAL,
     Backend,
     DatagramBackend,
-    Process,
+    ProxyProcess,
     free_port,
     proxy_process,
     read_line,
@@ -83,11 +83,11 @@ class SocketLink:
             self.server = RESET
             return
         try:
-            self.server = self._ask_name()
+            self.server = self._read_name()
         except ConnectionResetError:
             self.server = RESET
 
-    def _ask_name(self) -> str:
+    def _read_name(self) -> str:
         if self._key.protocol is UDP:
             return self._exchange().split(b"\n")[0].decode()
         return read_line(self.socket).decode().rstrip("\n")
@@ -106,7 +106,7 @@ class SocketLink:
             return True
         return False
 
-    def finish(self) -> None:
+    def half_close(self) -> None:
         self.socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
@@ -122,13 +122,13 @@ class SocketLink:
 class ProxyAdapter:
     """Adapter with real time and real sockets."""
 
-    carries_bytes = True
+    transfers_data = True
     counts_headers = False
-    turned_away = RESET
-    any_port_refusal = "wildcard-port services require the ipvs or ebpf data plane"
-    lacks: ClassVar[dict[Lack, str]] = {}
+    no_server_result = RESET
+    any_port_error = "wildcard-port services require the ipvs or ebpf data plane"
+    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
 
-    def __init__(self, process: Process, servers: Servers) -> None:
+    def __init__(self, process: ProxyProcess, servers: Servers) -> None:
         self.process, self.servers = process, servers
         self.links: list[SocketLink] = []
 
@@ -142,8 +142,8 @@ class ProxyAdapter:
     def client(self, network: int, host: int) -> str:
         return f"127.7.{network}.{host}"
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return self.process.apply(*operations, spared=spared)
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self.process.apply(*operations, retained=retained)
 
     def observe(self) -> list[ServiceState]:
         return self.process.observe()
@@ -166,24 +166,24 @@ class ProxyAdapter:
         assert isinstance(link, SocketLink)
         sender = threading.Thread(target=link.socket.sendall, args=(bytes(size),))
         sender.start()
-        left = size
-        while left:
-            left -= len(link.socket.recv(1 << 16))
+        remaining = size
+        while remaining:
+            remaining -= len(link.socket.recv(1 << 16))
         sender.join()
         return size + len(f"{link.server}\n")
 
     def elapse(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         """Do nothing: the counters are exact."""
 
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[Servers]:
-    made = Servers()
-    yield made
-    made.close()
+    created = Servers()
+    yield created
+    created.close()
 
 
 class TestProxyPlane(PlaneSuite):
@@ -207,8 +207,8 @@ class TestProxyHosts(HostSuite):
     plane = "proxy"
 
     @pytest.fixture
-    def host(self, stage: Stage) -> Iterator[Host]:
-        with stage.inside("director"), proxy_process() as process:
-            made = Host(stage, process.apply, packets=False)
-            yield made
-            made.close()
+    def host(self, topology: Topology) -> Iterator[Host]:
+        with topology.inside("director"), proxy_process() as process:
+            created = Host(topology, process.apply, forwards_packets=False)
+            yield created
+            created.close()

@@ -14,23 +14,23 @@ from tests.ebpf.rig import Network, Plane, running
 
 @pytest.fixture(scope="package")
 def loaded_director(ebpf: None) -> Iterator[Director]:
-    made = Director()
-    yield made
-    made.close()
+    created = Director()
+    yield created
+    created.close()
 
 
 @pytest.fixture
 def director(loaded_director: Director) -> Iterator[Director]:
     """The director with an empty table."""
-    with loaded_director.at_work():
+    with loaded_director.activate():
         yield loaded_director
 
 
 @pytest.fixture(scope="module")
 def network(ebpf: None) -> Iterator[Network]:
-    made = Network()
-    yield made
-    made.close()
+    created = Network()
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")

@@ -44,8 +44,8 @@ from relevo.planes.ebpf.layout import (
     ServiceValue,
     TcpState,
     packed,
-    port_from,
-    port_to,
+    port_from_network,
+    port_to_network,
 )
 from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
@@ -63,17 +63,17 @@ SMALL = Sizes(connections=2048, services=64, servers=256, server_lists=1 << 19, 
 VIRTUAL = {4: "10.1.0.240", 6: "fd00:1::240"}
 GATEWAY = {4: "10.1.0.2", 6: "fd00:1::2"}
 CLIENT = {4: "10.7.0.2", 6: "fd00:7::2"}
-NARROW_CLIENT = {4: "10.8.0.2", 6: "fd00:8::2"}
+LOW_MTU_CLIENT = {4: "10.8.0.2", 6: "fd00:8::2"}
 SERVER = {4: "10.2.0.11", 6: "fd00:2::11"}
 SECOND = {4: "10.2.0.12", 6: "fd00:2::12"}
-NARROW = {4: "10.2.0.14", 6: "fd00:2::14"}
-SILENT = {4: "10.2.0.99", 6: "fd00:2::99"}
+LOW_MTU_SERVER = {4: "10.2.0.14", 6: "fd00:2::14"}
+UNRESOLVED = {4: "10.2.0.99", 6: "fd00:2::99"}
 UNREACHABLE = {4: "10.3.0.1", 6: "fd00:3::1"}
 LOCAL = {4: "10.2.0.1", 6: "fd00:2::1"}
-NARROW_MTU = 1280
+LOW_MTU = 1280
 PORT, SERVER_PORT, CLIENT_PORT = 80, 8080, 40_000
 
-TESTED = (1).to_bytes(4, "little")  # index of the interface that XDP test runs use
+TEST_RUN_INTERFACE = (1).to_bytes(4, "little")  # index of the interface that XDP test runs use
 OUTSIDE_MAC, INSIDE_MAC = "02:00:00:00:01:01", "02:00:00:00:02:01"
 GATEWAY_MAC, SERVER_MAC = "02:00:00:00:01:02", "02:00:00:00:02:0b"
 
@@ -101,16 +101,16 @@ class Director:
     """An unattached data plane in a namespace with interfaces ``outside`` and ``inside``. Each test run selects its ingress."""
 
     def __init__(self) -> None:
-        self._spaces = NetworkNamespaces()
+        self._namespaces = NetworkNamespaces()
         for name in ("director", "elsewhere"):
-            self._spaces.make(name)
-        with self._spaces.inside("director"), netlink() as ip:
+            self._namespaces.create(name)
+        with self._namespaces.inside("director"), netlink() as ip:
             bring_up(ip, "lo")
-            self.outside, self.inside = (self._cable(ip, name) for name in ("outside", "inside"))
-        with self._spaces.inside("elsewhere"), netlink() as ip:
+            self.outside, self.inside = (self._add_veth(ip, name) for name in ("outside", "inside"))
+        with self._namespaces.inside("elsewhere"), netlink() as ip:
             for name in ("outside", "inside"):
                 bring_up(ip, name)
-        with self._spaces.inside("director"), netlink() as ip:
+        with self._namespaces.inside("director"), netlink() as ip:
             for interface, mac in ((self.outside, OUTSIDE_MAC), (self.inside, INSIDE_MAC)):
                 ip.link("set", index=interface, address=mac)
                 ip.link("set", index=interface, state="up")
@@ -120,15 +120,15 @@ class Director:
             shutil.rmtree(self.path, ignore_errors=True)
             self.plane = EbpfPlane(self.path, SMALL, attach=False)
             self.instance, self.table = self.plane.open()
-        self.instance.maps["devices"].update(TESTED, b"\0" + bytes.fromhex(OUTSIDE_MAC[9:].replace(":", "")))
+        self.instance.maps["devices"].update(TEST_RUN_INTERFACE, b"\0" + bytes.fromhex(OUTSIDE_MAC[9:].replace(":", "")))
         self.settings = self.instance.settings
         self.settings.replies_per_second = 1 << 30
-        self._usual = bytes(self.settings)
+        self._default_settings = bytes(self.settings)
         self._neighbours_kept = False
         self._tc, self._xdp = (self.instance.programs[f"relevo_{hook}"] for hook in ("tc", "xdp"))
 
-    def _cable(self, ip: Any, name: str) -> int:
-        ip.link("add", ifname=name, kind="veth", peer={"ifname": name, "net_ns_fd": self._spaces.descriptor("elsewhere")})
+    def _add_veth(self, ip: Any, name: str) -> int:
+        ip.link("add", ifname=name, kind="veth", peer={"ifname": name, "net_ns_fd": self._namespaces.descriptor("elsewhere")})
         return index_of(ip, name)
 
     def _address(self, ip: Any) -> None:
@@ -149,16 +149,16 @@ class Director:
             for last in range(4):
                 self._neighbour(ip, self.inside, f"{SERVER[family][:-2]}{11 + last}", f"02:00:00:00:02:{11 + last:02x}")
             plain: dict[str, Any] = {"gateway": GATEWAY[family], "family": 2 if family == 4 else 10}
-            clients, narrow, away = ("10.7.0.0/16", "10.8.0.0/16", "10.3.0.0/16") if family == 4 else NETWORKS_6
+            clients, narrow, unreachable = ("10.7.0.0/16", "10.8.0.0/16", "10.3.0.0/16") if family == 4 else NETWORKS_6
             ip.route("add", dst=clients, **plain)
-            ip.route("add", dst=narrow, metrics={"mtu": NARROW_MTU, "lock": 1 << 2}, **plain)
+            ip.route("add", dst=narrow, metrics={"mtu": LOW_MTU, "lock": 1 << 2}, **plain)
             ip.route(
                 "add",
-                dst=f"{NARROW[family]}/{32 if family == 4 else 128}",
+                dst=f"{LOW_MTU_SERVER[family]}/{32 if family == 4 else 128}",
                 oif=self.inside,
-                metrics={"mtu": NARROW_MTU, "lock": 1 << 2},
+                metrics={"mtu": LOW_MTU, "lock": 1 << 2},
             )
-            ip.route("add", dst=away, type="unreachable", family=plain["family"])
+            ip.route("add", dst=unreachable, type="unreachable", family=plain["family"])
 
     @staticmethod
     def _neighbour(ip: Any, interface: int, address: str, mac: str) -> None:
@@ -167,27 +167,27 @@ class Director:
     # -- setup and clean-up --------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def at_work(self) -> Iterator[None]:
+    def activate(self) -> Iterator[None]:
         """Enter the director's namespace, pinned to one CPU. Afterwards, reset everything and check for leaked counts."""
         cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, {min(cpus)})
         try:
-            with self._spaces.inside("director"):
+            with self._namespaces.inside("director"):
                 try:
                     yield
                     self.delete_all()
-                    left = self.leftovers()
+                    left = self.leaked_counts()
                 finally:
-                    self._tidy()
+                    self._reset()
                 assert not left, left
         finally:
             os.sched_setaffinity(0, cpus)
 
-    def _tidy(self) -> None:
+    def _reset(self) -> None:
         self.delete_all()
         for key in self._keys("translations"):
             self.instance.maps["translations"].delete(key)
-        ctypes.memmove(ctypes.byref(self.settings), self._usual, len(self._usual))
+        ctypes.memmove(ctypes.byref(self.settings), self._default_settings, len(self._default_settings))
         asyncio.run(self.plane.set_local(frozenset(), frozenset()))
         self.apply(*(DeleteService(key) for key in list(self.table.services)))
         for name in ("fragments", "held", "proofs", "listings", "sources"):
@@ -195,12 +195,12 @@ class Director:
                 self.instance.maps[name].delete(key)
         self.plane._access = None  # its cached counts are stale
         if self._neighbours_kept:
-            self.forget_neighbours()
+            self.clear_neighbours()
 
     def _keys(self, name: str) -> list[bytes]:
         return [*self.instance.maps[name].keys()]
 
-    def leftovers(self) -> list[str]:
+    def leaked_counts(self) -> list[str]:
         """Return the counts that remain although the connection table is empty."""
         left = ["translations" for _ in self._keys("translations")]
         for first, memory in self.instance.maps["buckets"].chunks(self.instance.maps["buckets"].max_entries):
@@ -209,16 +209,16 @@ class Director:
             left += [f"bucket {first + i} has spilled" for i, data in enumerate(spilled) if data[4:] != bytes(4)]
         for service in self.table.services.values():
             for server in service.servers:
-                held = (server.value.active, server.value.inactive, server.value.templates)
-                if any(held):
-                    left.append(f"{server.entry.endpoint} has (active, inactive, templates) = {held}")
+                counts = (server.value.active, server.value.inactive, server.value.templates)
+                if any(counts):
+                    left.append(f"{server.entry.endpoint} has (active, inactive, templates) = {counts}")
         return left
 
     def close(self) -> None:
-        with self._spaces.inside("director"):
+        with self._namespaces.inside("director"):
             asyncio.run(self.plane.remove())
         shutil.rmtree(self.path, ignore_errors=True)
-        self._spaces.close()
+        self._namespaces.close()
 
     # -- the table -----------------------------------------------------------------------------------------------------
 
@@ -303,27 +303,27 @@ class Director:
         entry = Connection()
         entry.client.bytes[:] = packed(client or CLIENT[family])
         entry.virtual.bytes[:] = packed(key.endpoint.address)
-        entry.client_port, entry.virtual_port = port_to(client_port), port_to(key.endpoint.port)
+        entry.client_port, entry.virtual_port = port_to_network(client_port), port_to_network(key.endpoint.port)
         entry.packets = packets
         entry.protocol, entry.state = TRANSPORTS[protocol], state
         entry.flags = flags | (ConnectionFlag.ACTIVE if state in ACTIVE else 0)
         entry.server, entry.generation = self.number(key, address), self.server(key, address).generation
         entry.expires = int(expires_s * self.settings.hz) & 0xFFFFFFFF
-        ((_, place),) = self.instance.insert([bytes(entry)])
-        return place
+        ((_, position),) = self.instance.insert([bytes(entry)])
+        return position
 
     def delete_all_but_templates(self) -> None:
         """Delete everything except templates."""
-        for place, entry in self.entries():
+        for position, entry in self.entries():
             if not entry.flags & ConnectionFlag.TEMPLATE:
-                assert self.instance.delete(place, entry.client_port)
+                assert self.instance.delete(position, entry.client_port)
 
     def delete_all(self) -> None:
         """Delete every entry."""
-        for place, entry in self.entries():
-            assert self.instance.delete(place, entry.client_port)
+        for position, entry in self.entries():
+            assert self.instance.delete(position, entry.client_port)
 
-    def let_pass(self, seconds: float, *, idle: bool = False, templates_only: bool = False) -> None:
+    def advance_time(self, seconds: float, *, idle: bool = False, templates_only: bool = False) -> None:
         """Move the last sync time of every entry ``seconds`` into the past; with ``idle``, also the time of its last packet."""
         jiffies = int(seconds * self.settings.hz)
         ticks = jiffies >> self.settings.tick_shift
@@ -352,8 +352,8 @@ class Director:
         if gso_size:
             context[_GSO_SEGS : _GSO_SEGS + 4] = (2).to_bytes(4, "little")
             context[_GSO_SIZE : _GSO_SIZE + 4] = gso_size.to_bytes(4, "little")
-        ran = syscall.test_run(self._tc, bytes(packet), context=bytes(context))
-        return ran.value, ran.data
+        result = syscall.test_run(self._tc, bytes(packet), context=bytes(context))
+        return result.value, result.data
 
     def tc(self, packet: Packet | bytes, interface: int = 0, *, gso_size: int = 0) -> Outcome:
         """Run the TC program on a frame, which by default arrives on the outside interface."""
@@ -365,8 +365,8 @@ class Director:
         context = struct.pack("<6I", metadata, len(data), 0, interface, 0, 0) if interface or metadata else b""
 
         def run() -> tuple[int, bytes]:
-            ran = syscall.test_run(self._xdp, data, context=context)
-            return ran.value, ran.data
+            result = syscall.test_run(self._xdp, data, context=context)
+            return result.value, result.data
 
         return self._counted(run)
 
@@ -375,7 +375,7 @@ class Director:
         """Attach XDP to the outside interface, which then has the queue that test runs need."""
         devices, index = self.instance.maps["devices"], self.outside.to_bytes(4, "little")
         link = syscall.link_create(self._xdp, self.outside, XDP, XDP_FLAGS_DRV_MODE)
-        devices.update(index, devices.lookup(TESTED) or b"")
+        devices.update(index, devices.lookup(TEST_RUN_INTERFACE) or b"")
         try:
             yield
         finally:
@@ -389,12 +389,15 @@ class Director:
         return Outcome(verdict, frame, {Reason(i): after[i] - before[i] for i in range(len(after)) if after[i] != before[i]})
 
     @contextlib.contextmanager
-    def returning(self, interface: int = 0) -> Iterator[Callable[[], list[bytes]]]:
+    def capture_reinjected(self, interface: int = 0) -> Iterator[Callable[[], list[bytes]]]:
         """Yield a function that returns the frames that test runs have reinjected at an interface's ingress since its last call.
         No program is attached to that interface.
         """
-        with listening(socket.if_indextoname(interface or self.outside), ETH_P_ALL) as returned, listening("lo", MARKER) as last:
-            returned.setblocking(False)
+        with (
+            packet_socket(socket.if_indextoname(interface or self.outside), ETH_P_ALL) as reinjected,
+            packet_socket("lo", MARKER) as last,
+        ):
+            reinjected.setblocking(False)
 
             def read() -> list[bytes]:
                 last.send(bytes(12) + MARKER.to_bytes(2, "big") + bytes(46))
@@ -403,14 +406,14 @@ class Director:
                 found = []
                 with contextlib.suppress(BlockingIOError):
                     while True:
-                        frame, (_, _, direction, *_) = returned.recvfrom(1 << 16)
+                        frame, (_, _, direction, *_) = reinjected.recvfrom(1 << 16)
                         if direction == socket.PACKET_HOST:
                             found.append(frame)
                 return found
 
             yield read
 
-    def forget_neighbours(self) -> None:
+    def clear_neighbours(self) -> None:
         """Clear the neighbour cache."""
         self._neighbours_kept = False
         neighbours = self.instance.maps["neighbours"]
@@ -432,13 +435,13 @@ class Director:
         self._neighbours_kept = True
 
 
-def listening(interface: str, protocol: int) -> socket.socket:
+def packet_socket(interface: str, protocol: int) -> socket.socket:
     """Open a packet socket on an interface of the current namespace."""
-    made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(protocol))
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
-    made.bind((interface, protocol))
-    made.settimeout(5)
-    return made
+    created = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(protocol))
+    created.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+    created.bind((interface, protocol))
+    created.settimeout(5)
+    return created
 
 
 NETWORKS_6 = ("fd00:7::/64", "fd00:8::/64", "fd00:3::/64")
@@ -470,7 +473,7 @@ def ip(source: str, destination: str, ttl: int = 64, **fields: Any) -> Packet:
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class PacketKind:
     """A transport protocol variant for parametrised tests, with a function that builds its packets."""
 
     name: str
@@ -490,11 +493,11 @@ def _segment(source: int, destination: int) -> Packet:
 
 
 KINDS = (
-    Kind("TCP", Protocol.TCP, _syn),
-    Kind("UDP", Protocol.UDP, lambda source, destination: UDP(sport=source, dport=destination) / Raw(b"datagram")),
-    Kind("UDP-without-checksum", Protocol.UDP, lambda s, d: UDP(sport=s, dport=d, chksum=0) / Raw(b"datagram")),
+    PacketKind("TCP", Protocol.TCP, _syn),
+    PacketKind("UDP", Protocol.UDP, lambda source, destination: UDP(sport=source, dport=destination) / Raw(b"datagram")),
+    PacketKind("UDP-without-checksum", Protocol.UDP, lambda s, d: UDP(sport=s, dport=d, chksum=0) / Raw(b"datagram")),
 )
-SEGMENT = Kind("segment", Protocol.TCP, _segment)
+SEGMENT = PacketKind("segment", Protocol.TCP, _segment)
 
 
 def syn(family: int = 4, port: int = CLIENT_PORT, *, client: str = "", flags: str = "S", ttl: int = 64) -> Packet:
@@ -514,7 +517,7 @@ BIG = bytes(range(256)) * 10
 """A UDP payload that requires three fragments."""
 
 
-def pieces(packet: Packet) -> list[Packet]:
+def split_fragments(packet: Packet) -> list[Packet]:
     """Split a packet into fragments."""
     if isinstance(packet, IP):
         return list(fragment(packet, 1000))
@@ -524,10 +527,10 @@ def pieces(packet: Packet) -> list[Packet]:
 
 def local_port(entry: Connection) -> int:
     """The local port of a FULLNAT connection."""
-    return port_from(entry.local_port)
+    return port_from_network(entry.local_port)
 
 
-def checksums_are_right(packet: bytes) -> bool:
+def checksums_are_valid(packet: bytes) -> bool:
     """Whether all checksums of an IP packet equal those that scapy computes. A packet quoted in an ICMP error is not checked."""
     wanted = (IPv6 if packet[0] >> 4 == 6 else IP)(packet)
     each = wanted

@@ -15,7 +15,7 @@ from typing import Any
 
 from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Protocol, Sysctl
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
@@ -33,76 +33,78 @@ class Network:
     """Namespaces ``client``, ``director``, ``servers``, and ``neighbour`` on the servers' LAN; addresses of both families."""
 
     def __init__(self) -> None:
-        self._spaces = NetworkNamespaces()
+        self._namespaces = NetworkNamespaces()
         for name in ("client", "director", "servers", "neighbour", "lan"):
-            self._spaces.make(name)
-            with self._spaces.inside(name), netlink() as ip:
+            self._namespaces.create(name)
+            with self._namespaces.inside(name), netlink() as ip:
                 bring_up(ip, "lo")
-        self._cable("client", "eth0", "director", "outside")
-        with self._spaces.inside("lan"), netlink() as ip:
+        self._add_veth("client", "eth0", "director", "outside")
+        with self._namespaces.inside("lan"), netlink() as ip:
             ip.link("add", ifname="br0", kind="bridge")
             bring_up(ip, "br0")
         for name, interface in (("servers", "eth0"), ("director", "inside"), ("neighbour", "eth0")):
-            self._cable(name, interface, "lan", f"p-{name}")
-            with self._spaces.inside("lan"), netlink() as ip:
+            self._add_veth(name, interface, "lan", f"p-{name}")
+            with self._namespaces.inside("lan"), netlink() as ip:
                 ip.link("set", index=index_of(ip, f"p-{name}"), master=index_of(ip, "br0"))
-        self._cable("servers", "side", "client", "flank")
-        self._give("servers", "side", "10.3.0.2/24")
-        self._give("client", "flank", "10.3.0.1/24")
-        self._give("neighbour", "eth0", "10.2.0.99/24")
-        self._give("director", "outside", "10.1.0.1/24", "10.1.0.240/32", "fd00:1::1/64", "fd00:1::240/128")
-        self._give("director", "inside", "10.2.0.1/24", "fd00:2::1/64")
-        self._give("client", "eth0", "10.1.0.2/24", "fd00:1::2/64")
-        self._give("servers", "eth0", *(f"10.2.0.{11 + i}/24" for i in range(4)), *(f"fd00:2::{11 + i}/64" for i in range(4)))
-        with self._spaces.inside("director"), netlink() as ip:
+        self._add_veth("servers", "side", "client", "flank")
+        self._add_addresses("servers", "side", "10.3.0.2/24")
+        self._add_addresses("client", "flank", "10.3.0.1/24")
+        self._add_addresses("neighbour", "eth0", "10.2.0.99/24")
+        self._add_addresses("director", "outside", "10.1.0.1/24", "10.1.0.240/32", "fd00:1::1/64", "fd00:1::240/128")
+        self._add_addresses("director", "inside", "10.2.0.1/24", "fd00:2::1/64")
+        self._add_addresses("client", "eth0", "10.1.0.2/24", "fd00:1::2/64")
+        self._add_addresses(
+            "servers", "eth0", *(f"10.2.0.{11 + i}/24" for i in range(4)), *(f"fd00:2::{11 + i}/64" for i in range(4))
+        )
+        with self._namespaces.inside("director"), netlink() as ip:
             ip.route("add", dst="10.7.0.0/16", gateway="10.1.0.2")
             Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
             Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1")
         for name, gateway in (("client", "10.1.0.1"), ("servers", "10.2.0.1")):
-            with self._spaces.inside(name), netlink() as ip:
+            with self._namespaces.inside(name), netlink() as ip:
                 ip.route("add", dst="default", gateway=gateway)
                 ip.route(
                     "add", dst="default", gateway=gateway.replace("10.1.0.", "fd00:1::").replace("10.2.0.", "fd00:2::"), family=10
                 )
-        with self._spaces.inside("client"), netlink() as ip:
+        with self._namespaces.inside("client"), netlink() as ip:
             ip.route("add", dst="10.7.0.0/16", oif=index_of(ip, "lo"), type="local", table=255, scope=254)
 
-    def _cable(self, first: str, name: str, second: str, other: str) -> None:
-        with self._spaces.inside(first), netlink() as ip:
+    def _add_veth(self, first: str, name: str, second: str, other: str) -> None:
+        with self._namespaces.inside(first), netlink() as ip:
             ip.link("add", ifname=name, kind="veth", peer={"ifname": other})
-            ip.link("set", index=index_of(ip, other), net_ns_fd=self._spaces.descriptor(second))
+            ip.link("set", index=index_of(ip, other), net_ns_fd=self._namespaces.descriptor(second))
             bring_up(ip, name)
-        with self._spaces.inside(second), netlink() as ip:
+        with self._namespaces.inside(second), netlink() as ip:
             bring_up(ip, other)
             await_carrier(ip, other)
 
-    def _give(self, space: str, interface: str, *addresses: str) -> None:
-        with self._spaces.inside(space), netlink() as ip:
+    def _add_addresses(self, namespace: str, interface: str, *addresses: str) -> None:
+        with self._namespaces.inside(namespace), netlink() as ip:
             for address in addresses:
                 text, length = address.split("/")
                 extra: dict[str, Any] = {"flags": 2} if ":" in text else {}  # IFA_F_NODAD
                 ip.addr("add", index=index_of(ip, interface), address=text, prefixlen=int(length), **extra)
 
     def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
-        return self._spaces.inside(name)
+        return self._namespaces.inside(name)
 
-    def socket(self, space: str, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET) -> socket.socket:
+    def socket(self, namespace: str, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET) -> socket.socket:
         """Create a socket in a namespace."""
-        with self.inside(space):
-            made = socket.socket(family, kind)
-        made.settimeout(5.0)
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        return made
+        with self.inside(namespace):
+            created = socket.socket(family, kind)
+        created.settimeout(5.0)
+        created.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return created
 
     def close(self) -> None:
-        self._spaces.close()
+        self._namespaces.close()
 
 
 class Servers:
     """The TCP and UDP servers A, B, C and D. Each sends its name, echoes data, and stays open after a client's half-close."""
 
-    def __init__(self, network: Network, space: str = "servers", addresses: dict[str, str] | None = None) -> None:
-        self._network, self._space = network, space
+    def __init__(self, network: Network, namespace: str = "servers", addresses: dict[str, str] | None = None) -> None:
+        self._network, self._namespace = network, namespace
         self._lock = threading.Lock()
         self._held: list[socket.socket] = []
         self._listening: list[socket.socket] = []
@@ -112,11 +114,11 @@ class Servers:
 
     def serve(self, name: str, endpoint: Endpoint) -> None:
         family = socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET
-        stream = self._network.socket(self._space, socket.SOCK_STREAM, family)
+        stream = self._network.socket(self._namespace, socket.SOCK_STREAM, family)
         stream.settimeout(None)
         stream.bind((endpoint.address, endpoint.port))
         stream.listen(512)
-        datagram = self._network.socket(self._space, socket.SOCK_DGRAM, family)
+        datagram = self._network.socket(self._namespace, socket.SOCK_DGRAM, family)
         datagram.settimeout(None)
         datagram.bind((endpoint.address, endpoint.port))
         self._listening += [stream, datagram]
@@ -168,8 +170,8 @@ class Plane:
         with self.network.inside("director"):
             return asyncio.run(call())
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        refused: list[Refused] = self._run(lambda: self.plane.apply(operations, spared))
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        refused: list[Refused] = self._run(lambda: self.plane.apply(operations, retained))
         return refused
 
     def observe(self) -> list[ServiceState]:
@@ -211,15 +213,15 @@ def running(network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks
         plane.remove()
 
 
-def protocol_kind(protocol: Protocol) -> int:
+def socket_type(protocol: Protocol) -> int:
     """Return the socket type for a protocol."""
     return socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
 
 
-def marker(mark: int) -> int:
+def marking_program(mark: int) -> int:
     """Load a TC program that sets a firewall mark on every packet and continues with the next filter."""
     steps = ((0xB4, 0x02, 0, mark), (0x63, 0x21, 8, 0), (0xB4, 0x00, 0, -1), (0x95, 0x00, 0, 0))
-    return classifier(b"".join(struct.pack("<BBhi", *step) for step in steps))
+    return load_classifier(b"".join(struct.pack("<BBhi", *step) for step in steps))
 
 
 class ProgramLoadAttr(ctypes.Structure):
@@ -231,7 +233,7 @@ class ProgramLoadAttr(ctypes.Structure):
     ]
 
 
-def classifier(code: bytes) -> int:
+def load_classifier(code: bytes) -> int:
     """Load the instructions of a TC program."""
     prog_load, sched_cls = 5, 3
     return syscall.bpf(prog_load, ProgramLoadAttr(sched_cls, len(code) // 8, code, b"GPL"), "program")

@@ -10,8 +10,16 @@ import pytest
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Protocol, Shield
-from relevo.model.access_lists import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
-from relevo.model.service_table import Flow, Traced
+from relevo.model.access_lists import (
+    Access,
+    AccessChange,
+    AccessEntry,
+    AccessListSummary,
+    AccessPart,
+    ListRead,
+    TerminatedConnections,
+)
+from relevo.model.service_table import Flow, TraceDecision
 from relevo.planes.ebpf.access_lists import AccessLists
 from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.ebpf.layout import SettingFlag, packed
@@ -31,16 +39,16 @@ from tests.ebpf.packets import (
 )
 
 families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
-AROUND = {4: "10.7.0.0/16", 6: "fd00:7::/32"}
+CLIENT_NETWORK = {4: "10.7.0.0/16", 6: "fd00:7::/32"}
 
 
-def change(director: Director, limit: int = 9, **wanted: tuple[str, ...]) -> Listings:
+def change(director: Director, limit: int = 9, **wanted: tuple[str, ...]) -> AccessListSummary:
     return asyncio.run(director.plane.change_access(AccessChange(**wanted), limit))
 
 
 def read(director: Director, text: str, access: Access = Access.DENY, **part: bool) -> str:
-    told = asyncio.run(director.plane.read_access(AccessPart(access=access, file="list", lines=text.encode(), **part)))
-    return "; ".join(filter(None, (told.summary, told.mistakes)))
+    result = asyncio.run(director.plane.read_access(AccessPart(access=access, file="list", lines=text.encode(), **part)))
+    return "; ".join(filter(None, (result.summary, result.mistakes)))
 
 
 @families
@@ -49,14 +57,14 @@ def test_denied_client_is_dropped_and_loses_its_connections(director: Director, 
     director.serve(family, Protocol.UDP)
     for packet in (syn(family), datagram(family), syn(family, client=VIRTUAL[family][:-3] + "77")):
         assert director.run(packet)[0] == REDIRECT
-    assert change(director, deny=(AROUND[family],)).ended == Ended(clients=1, connections=2)
+    assert change(director, deny=(CLIENT_NETWORK[family],)).ended == TerminatedConnections(clients=1, connections=2)
     assert len(director.connections()) == 1
     for packet in (syn(family), syn(family, flags="A"), datagram(family)):
         assert director.tc(packet).reasons == {Reason.DROP_DENIED: 1}
         outcome = director.xdp(packet)
         assert (outcome.verdict, outcome.reasons) == (XDP_DROP, {Reason.DROP_DENIED: 1})
-    assert change(director).first == (Listing(prefix=AROUND[family], access=Access.DENY, packets=6),)
-    assert change(director, forget=(AROUND[family],)) == Listings()
+    assert change(director).first == (AccessEntry(prefix=CLIENT_NETWORK[family], access=Access.DENY, packets=6),)
+    assert change(director, forget=(CLIENT_NETWORK[family],)) == AccessListSummary()
     assert director.xdp(syn(family)).verdict == XDP_PASS
     assert director.run(syn(family))[0] == REDIRECT
     assert not director.settings.flags & SettingFlag.LISTINGS
@@ -66,11 +74,11 @@ def test_denied_client_is_dropped_and_loses_its_connections(director: Director, 
 def test_longest_prefix_wins_and_allowed_client_skips_the_syn_challenge(director: Director, family: int) -> None:
     director.serve(family, shield=Shield(syn_proof=0))
     assert director.tc(syn(family)).reasons == {Reason.REFUSED_STRANGER: 1}
-    found = change(director, deny=(AROUND[family],), allow=(CLIENT[family],))
+    found = change(director, deny=(CLIENT_NETWORK[family],), allow=(CLIENT[family],))
     assert (found.denied, found.allowed) == (1, 1)
     assert director.run(syn(family))[0] == REDIRECT
     assert len(director.connections()) == 1
-    assert change(director, 1).first == (Listing(prefix=CLIENT[family], access=Access.ALLOW, packets=1),)
+    assert change(director, 1).first == (AccessEntry(prefix=CLIENT[family], access=Access.ALLOW, packets=1),)
 
 
 def test_prefix_is_listed_once_and_removed_by_exact_match(director: Director) -> None:
@@ -82,17 +90,18 @@ def test_prefix_is_listed_once_and_removed_by_exact_match(director: Director) ->
     ):
         found = change(director, **wanted)
         assert (found.denied, found.allowed) == left
-    for wrong in ("10.0.0.0/33", "10.0.0", "::/129", "", "a", "10.0.0.1/x"):
+    for invalid in ("10.0.0.0/33", "10.0.0", "::/129", "", "a", "10.0.0.1/x"):
         with pytest.raises(PlaneError, match="invalid address or prefix"):
-            change(director, deny=("10.5.0.0/16", wrong))
+            change(director, deny=("10.5.0.0/16", invalid))
     assert change(director).denied == 1
 
 
 def test_rereading_a_file_keeps_entries_added_by_command(director: Director) -> None:
     change(director, deny=("192.0.2.1",))
-    said = read(director, "# bad ones\n10.7.0.0/16 ; why\n\n2001:db8::/32\nnonsense\n10.8.0.0/99\n")
+    summary = read(director, "# bad ones\n10.7.0.0/16 ; why\n\n2001:db8::/32\nnonsense\n10.8.0.0/99\n")
     assert (
-        said == "list: 2 prefixes are denied; 2 lines have no valid address or prefix, starting at line 5; the other lines are "
+        summary
+        == "list: 2 prefixes are denied; 2 lines have no valid address or prefix, starting at line 5; the other lines are "
         "in effect"
     )
     assert read(director, "10.7.0.2\n", Access.ALLOW) == "list: 1 prefixes are always allowed"
@@ -113,32 +122,32 @@ def test_access_lists_survive_a_daemon_restart(director: Director) -> None:
 def test_trace_reports_a_denied_client(director: Director) -> None:
     director.serve()
     flow = Flow(Endpoint(CLIENT[4], CLIENT_PORT), Endpoint(VIRTUAL[4], PORT))
-    assert asyncio.run(director.plane.trace(flow)).by is Traced.SCHEDULER
-    change(director, deny=(AROUND[4],))
-    assert asyncio.run(director.plane.trace(flow)).by is Traced.DENIED
+    assert asyncio.run(director.plane.trace(flow)).by is TraceDecision.SCHEDULER
+    change(director, deny=(CLIENT_NETWORK[4],))
+    assert asyncio.run(director.plane.trace(flow)).by is TraceDecision.DENIED
 
 
 def test_deny_lookup_matches_a_python_model(director: Director) -> None:
     """Prefixes and clients are chosen at random from a small IPv4 range and a small IPv6 range."""
-    chosen = random.Random(5)
+    rng = random.Random(5)
 
     def address() -> str:
-        low = chosen.randrange(1 << 12)
-        return f"10.7.{low >> 8}.{low & 255}" if chosen.random() < 0.5 else f"fd00:7::{low:x}"
+        low = rng.randrange(1 << 12)
+        return f"10.7.{low >> 8}.{low & 255}" if rng.random() < 0.5 else f"fd00:7::{low:x}"
 
     wanted = {}
     for _ in range(300):
         where = address()
         longest = 128 if ":" in where else 32
-        prefix = str(ip_network(f"{where}/{chosen.randrange(longest - 12, longest + 1)}", strict=False))
-        wanted[prefix] = chosen.choice(list(Access))
+        prefix = str(ip_network(f"{where}/{rng.randrange(longest - 12, longest + 1)}", strict=False))
+        wanted[prefix] = rng.choice(list(Access))
         change(director, 0, **{wanted[prefix].value: (prefix,)})
     lists = director.plane._lists()
     for _ in range(500):
         client = ip_address(address())
-        around = [ip_network(prefix) for prefix in wanted if client in ip_network(prefix)]
-        right = around and wanted[str(max(around, key=lambda network: network.prefixlen))] is Access.DENY
-        assert lists.is_denied(packed(str(client))) is bool(right), client
+        matching = [ip_network(prefix) for prefix in wanted if client in ip_network(prefix)]
+        denied = matching and wanted[str(max(matching, key=lambda network: network.prefixlen))] is Access.DENY
+        assert lists.is_denied(packed(str(client))) is bool(denied), client
 
 
 @pytest.mark.parametrize("prefix", ["0.0.0.0/0", "192.0.2.1", "192.0.2.0/25", "::/0", "2001:db8::/33", "2001:db8::1"])
@@ -161,7 +170,7 @@ def test_denying_a_whole_address_family_is_detected(
     director: Director, deny: tuple[str, ...], allow: tuple[str, ...], versions: tuple[str, ...]
 ) -> None:
     director.serve()
-    assert change(director, deny=deny, allow=allow).everybody_denied == director.plane.everybody_denied() == versions
+    assert change(director, deny=deny, allow=allow).everybody_denied == director.plane.fully_denied_families() == versions
     assert AccessLists(director.instance).listings(0).everybody_denied == versions, "a restarted daemon must detect it too"
     assert "IPv4" not in versions or director.tc(syn(4)).reasons == {Reason.DROP_DENIED: 1}
     assert change(director, forget=deny).everybody_denied == ()

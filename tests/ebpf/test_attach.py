@@ -28,7 +28,7 @@ ADDRESS = "02:00:00:00:00:99"
 FRAME = bytes(Ether(dst=ADDRESS) / IP(dst="10.99.0.1") / UDP(dport=9))
 
 
-def make(network: Network, name: str, index: int = 0) -> int:
+def add_interface(network: Network, name: str, index: int = 0) -> int:
     """Create a veth pair, optionally with a given index, bring it up and return its index."""
     with network.inside("director"), netlink() as ip:
         ip.link(
@@ -49,7 +49,7 @@ def remove(network: Network, name: str) -> None:
         ip.link("del", index=index_of(ip, name))
 
 
-def sees(plane: Plane, name: str) -> bool:
+def is_attached(plane: Plane, name: str) -> bool:
     """Whether the programs count the frames that arrive on an interface."""
     before = sum(plane.reasons().values())
     with plane.network.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as far:
@@ -62,16 +62,16 @@ def sees(plane: Plane, name: str) -> bool:
 @pytest.mark.parametrize("restarted", [False, True], ids=["daemon-running", "daemon-stopped"])
 def test_interface_recreated_with_the_same_index_gets_the_programs(network: Network, restarted: bool) -> None:
     with running(network, "recreated") as plane:
-        index = make(network, "recreated")
+        index = add_interface(network, "recreated")
         plane.observe()
-        assert sees(plane, "recreated")
+        assert is_attached(plane, "recreated")
         if restarted:
             plane._run(plane.plane.close)
         remove(network, "recreated")
-        assert make(network, "recreated", index) == index
-        assert not sees(plane, "recreated")
+        assert add_interface(network, "recreated", index) == index
+        assert not is_attached(plane, "recreated")
         plane.observe()
-        assert sees(plane, "recreated")
+        assert is_attached(plane, "recreated")
         remove(network, "recreated")
 
 
@@ -89,22 +89,22 @@ def test_failed_interface_dump_keeps_the_programs_attached(network: Network, mon
 def test_interfaces_beyond_the_map_capacity_are_served(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     """A container host may have thousands of veth interfaces whose peers are in other namespaces."""
     with running(network, "many") as plane:
-        assert plane.plane._surroundings is not None
-        attacher = plane.plane._surroundings.attacher
+        assert plane.plane._host is not None
+        attacher = plane.plane._host.attacher
 
         def full(*_: object) -> None:
             raise OSError(7, "Argument list too long")
 
-        for table in (attacher._devices, attacher._exits):
+        for table in (attacher._devices, attacher._redirect_targets):
             monkeypatch.setattr(table, "update", full)
-        make(network, "one-more")
+        add_interface(network, "one-more")
         plane.observe()
-        assert sees(plane, "one-more")
+        assert is_attached(plane, "one-more")
         remove(network, "one-more")
 
 
 def test_mac_address_of_an_xdp_interface_is_kept_up_to_date(network: Network) -> None:
-    def known(plane: Plane) -> bytes:
+    def stored_mac(plane: Plane) -> bytes:
         return plane.plane.open()[0].maps["devices"].lookup(index.to_bytes(4, "little"))[1:]
 
     with running(network, "addressed", hooks="xdp") as plane:
@@ -114,7 +114,7 @@ def test_mac_address_of_an_xdp_interface_is_kept_up_to_date(network: Network) ->
             with network.inside("director"), netlink() as ip:
                 ip.link("set", index=index, address=address)
             plane.observe()
-            assert known(plane) == bytes.fromhex(address[9:].replace(":", ""))
+            assert stored_mac(plane) == bytes.fromhex(address[9:].replace(":", ""))
 
 
 def test_xdp_passes_container_traffic_to_tc(network: Network) -> None:
@@ -138,7 +138,7 @@ def test_xdp_passes_container_traffic_to_tc(network: Network) -> None:
 
 def test_nic_keeps_a_pass_through_xdp_program_until_the_next_start(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     """Some NICs reset their link when a program is detached, so a restart would interrupt traffic twice."""
-    monkeypatch.setattr(attach, "is_card", lambda name: True)
+    monkeypatch.setattr(attach, "is_nic", lambda name: True)
 
     def programs() -> dict[str, int]:
         with network.inside("director"):
@@ -153,7 +153,7 @@ def test_nic_keeps_a_pass_through_xdp_program_until_the_next_start(network: Netw
         assert not (plane.path / "maps").exists()
         plane.observe()
         assert programs()["outside"] not in (0, passing)
-        monkeypatch.setattr(attach, "is_card", lambda name: False)
+        monkeypatch.setattr(attach, "is_nic", lambda name: False)
         plane._run(plane.plane.remove)
         assert programs()["outside"] == 0
 
@@ -181,13 +181,13 @@ def without_tcx(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def is_filtered(network: Network, index: int) -> bool:
     with network.inside("director"):
-        return clsact.PRIORITY in clsact.filters(index)
+        return clsact.PRIORITY in clsact.filter_priorities(index)
 
 
 @pytest.mark.usefixtures("without_tcx")
 def test_interface_added_to_a_bridge_loses_its_filter(network: Network) -> None:
     with running(network, "port") as plane:
-        index = make(network, "port")
+        index = add_interface(network, "port")
         plane.observe()
         assert is_filtered(network, index)
         with network.inside("director"), netlink() as ip:
@@ -203,16 +203,16 @@ def test_interface_added_to_a_bridge_loses_its_filter(network: Network) -> None:
 def test_stop_without_a_daemon_removes_only_its_own_filters(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     def stop_without_daemon(plane: Plane) -> None:
         plane._run(plane.plane.close)
-        monkeypatch.setattr(registry, "pin_folder", lambda _: plane.path)
+        monkeypatch.setattr(registry, "pin_directory", lambda _: plane.path)
         with network.inside("director"):
             assert stop._remove_kept_connections(plane.path)
 
-    with running(network, "previous") as former, running(network, "current") as latter:
+    with running(network, "previous") as previous, running(network, "current") as current:
         with network.inside("director"), netlink() as ip:
             index = index_of(ip, "outside")
-        former.observe()
-        latter.observe()  # its filter replaces that of the first data plane
-        stop_without_daemon(former)
+        previous.observe()
+        current.observe()  # its filter replaces that of the first data plane
+        stop_without_daemon(previous)
         assert is_filtered(network, index)
-        stop_without_daemon(latter)
+        stop_without_daemon(current)
         assert not is_filtered(network, index)

@@ -29,7 +29,7 @@ from tests.ebpf.packets import (
     XDP_PASS,
     XDP_REDIRECT,
     Director,
-    checksums_are_right,
+    checksums_are_valid,
     from_client,
     ip,
     server,
@@ -51,7 +51,7 @@ def ones_sum(data: bytes) -> int:
 
 
 @dataclass(frozen=True)
-class Plain:
+class PacketFields:
     """A packet's fields."""
 
     family: int
@@ -63,7 +63,7 @@ class Plain:
     ttl: int = 64
     flags: int = 0
     payload: bytes = b""
-    between: bytes = b""
+    options: bytes = b""
     without_checksum: bool = False
 
     def transport(self) -> bytes:
@@ -84,22 +84,22 @@ class Plain:
         elif self.protocol == UDP_NUMBER and not self.without_checksum:
             transport = transport[:6] + (checksum or 0xFFFF).to_bytes(2, "big") + transport[8:]
         if self.family == 6:
-            following = 60 if self.between else self.protocol
-            begin = struct.pack("!IHBB", 6 << 28, len(self.between) + len(transport), following, self.ttl)
-            return begin + source + destination + self.between + transport
-        words = 5 + len(self.between) // 4
+            following = 60 if self.options else self.protocol
+            begin = struct.pack("!IHBB", 6 << 28, len(self.options) + len(transport), following, self.ttl)
+            return begin + source + destination + self.options + transport
+        words = 5 + len(self.options) // 4
         total = words * 4 + len(transport)
         begin = struct.pack("!BBHHHBBH", 0x40 | words, 0, total, 99, 0x4000, self.ttl, self.protocol, 0)
-        header = begin + source + destination + self.between
+        header = begin + source + destination + self.options
         return header[:10] + (ones_sum(header) ^ 0xFFFF).to_bytes(2, "big") + header[12:] + transport
 
-    def but(self, source: str, source_port: int, destination: str, destination_port: int) -> bytes:
+    def translated(self, source: str, source_port: int, destination: str, destination_port: int) -> bytes:
         """The packet with other addresses and ports, and the TTL decremented."""
         changed = {"source": source, "destination": destination, "source_port": source_port, "destination_port": destination_port}
-        return Plain(**{**self.__dict__, **changed, "ttl": self.ttl - 1}).packet()
+        return PacketFields(**{**self.__dict__, **changed, "ttl": self.ttl - 1}).packet()
 
 
-Tuple = tuple[int, int, str, int, str, int]
+FlowKey = tuple[int, int, str, int, str, int]
 ANSWERED = b""
 
 
@@ -107,9 +107,9 @@ ANSWERED = b""
 class Model:
     """Services of one server each, by NAT."""
 
-    connections: set[Tuple] = field(default_factory=set)
+    connections: set[FlowKey] = field(default_factory=set)
 
-    def meets(self, p: Plain) -> tuple[int, bytes | None]:
+    def predict(self, p: PacketFields) -> tuple[int, bytes | None]:
         """Return the expected verdict and packet: ``ANSWERED`` for a reply from the director, ``None`` if it is unchanged."""
         if p.protocol not in (TCP_NUMBER, UDP_NUMBER) or p.source in ("127.0.0.1", "::1", "224.0.0.5", "ff02::1"):
             return PASS, None
@@ -122,61 +122,63 @@ class Model:
             else:
                 self.connections.add(forward)
         if served:
-            return REDIRECT, p.but(p.source, p.source_port, SERVER[p.family], server_port) if p.ttl > 1 else ANSWERED
+            return REDIRECT, p.translated(p.source, p.source_port, SERVER[p.family], server_port) if p.ttl > 1 else ANSWERED
         answered = (p.family, p.protocol, p.destination, p.destination_port, VIRTUAL[p.family], port)
         if (p.source, p.source_port) == (SERVER[p.family], server_port) and answered in self.connections:
-            return REDIRECT, p.but(VIRTUAL[p.family], port, p.destination, p.destination_port) if p.ttl > 1 else ANSWERED
+            return REDIRECT, p.translated(VIRTUAL[p.family], port, p.destination, p.destination_port) if p.ttl > 1 else ANSWERED
         return PASS, None
 
 
-def random_packet(chance: random.Random) -> tuple[Plain, bool]:
+def random_packet(rng: random.Random) -> tuple[PacketFields, bool]:
     """A packet, and whether it comes from the servers' side."""
-    family = chance.choice(FAMILIES)
-    protocol = chance.choice((TCP_NUMBER, UDP_NUMBER) * 6 + (GRE,))
+    family = rng.choice(FAMILIES)
+    protocol = rng.choice((TCP_NUMBER, UDP_NUMBER) * 6 + (GRE,))
     port, server_port = PORTS[family, protocol if protocol != GRE else TCP_NUMBER]
     clients = [f"{CLIENT[family][:-1]}{i}" for i in range(2, 7)]
-    odd = ["127.0.0.1", "224.0.0.5", "203.0.113.9"] if family == 4 else ["::1", "ff02::1", "2001:db8::9"]
-    client, client_port = chance.choice(clients * 3 + odd), chance.choice((20, 1024, 1025, 1026, 40_000, 65_535))
-    inside = chance.random() < 0.4
-    virtual = chance.choice([VIRTUAL[family]] * 6 + [f"{SERVER[family]}"])
-    ends = (client, client_port, virtual, chance.choice([port] * 6 + [port + 1]))
+    unusual = ["127.0.0.1", "224.0.0.5", "203.0.113.9"] if family == 4 else ["::1", "ff02::1", "2001:db8::9"]
+    client, client_port = rng.choice(clients * 3 + unusual), rng.choice((20, 1024, 1025, 1026, 40_000, 65_535))
+    inside = rng.random() < 0.4
+    virtual = rng.choice([VIRTUAL[family]] * 6 + [f"{SERVER[family]}"])
+    ends = (client, client_port, virtual, rng.choice([port] * 6 + [port + 1]))
     if inside:
-        behind = chance.choice([SERVER[family]] * 6 + [VIRTUAL[family]])
-        ends = (behind, chance.choice([server_port] * 6 + [port]), chance.choice(clients), client_port)
-    packet = Plain(
+        behind = rng.choice([SERVER[family]] * 6 + [VIRTUAL[family]])
+        ends = (behind, rng.choice([server_port] * 6 + [port]), rng.choice(clients), client_port)
+    packet = PacketFields(
         family,
         protocol,
         ends[0],
         ends[2],
         ends[1],
         ends[3],
-        ttl=chance.choice((0, 1, 2, 63, 64, 64, 64, 255)),
-        flags=chance.choice((0x02, 0x02, 0x10, 0x18, 0x11, 0x12)),
-        payload=chance.randbytes(chance.choice((0, 1, 2, 3, 17, 64, chance.randint(0, 600)))),
-        between=between(chance, family, protocol) if chance.random() < 0.15 else b"",
-        without_checksum=chance.random() < 0.2,
+        ttl=rng.choice((0, 1, 2, 63, 64, 64, 64, 255)),
+        flags=rng.choice((0x02, 0x02, 0x10, 0x18, 0x11, 0x12)),
+        payload=rng.randbytes(rng.choice((0, 1, 2, 3, 17, 64, rng.randint(0, 600)))),
+        options=random_options(rng, family, protocol) if rng.random() < 0.15 else b"",
+        without_checksum=rng.random() < 0.2,
     )
     return packet, inside
 
 
-def between(chance: random.Random, family: int, protocol: int) -> bytes:
+def random_options(rng: random.Random, family: int, protocol: int) -> bytes:
     """Return random IPv4 options or an IPv6 destination options header."""
     if family == 4:
-        return b"\x01" * 4 * chance.randint(1, 10)
-    words = chance.randint(0, 6)
+        return b"\x01" * 4 * rng.randint(1, 10)
+    words = rng.randint(0, 6)
     return bytes([protocol, words, 1, 4 + 8 * words]) + bytes(4 + 8 * words)
 
 
 def test_model_builds_the_same_packets_as_scapy() -> None:
     for family in FAMILIES:
         header = ip(CLIENT[family], VIRTUAL[family], **({"id": 99, "flags": "DF"} if family == 4 else {}))
-        tcp = Plain(family, TCP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 80, flags=0x12, payload=b"odd")
+        tcp = PacketFields(family, TCP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 80, flags=0x12, payload=b"odd")
         segment = TCP(sport=7, dport=80, seq=1, ack=2, flags="SA", window=512)
         assert tcp.packet() == bytes(header / segment / b"odd")
-        udp = Plain(family, UDP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 53, payload=b"even")
+        udp = PacketFields(family, UDP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 53, payload=b"even")
         assert udp.packet() == bytes(header / UDP(sport=7, dport=53) / b"even")
-        longer = Plain(family, UDP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 53, between=between(random.Random(1), family, 17))
-        assert checksums_are_right(longer.packet())
+        longer = PacketFields(
+            family, UDP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 53, options=random_options(random.Random(1), family, 17)
+        )
+        assert checksums_are_valid(longer.packet())
     assert bytes(from_client(header))[:6] == bytes.fromhex(OUTSIDE_MAC.replace(":", ""))
 
 
@@ -188,26 +190,26 @@ def test_random_packets_match_the_model(director: Director, seed: int) -> None:
     for (family, number), (port, server_port) in PORTS.items():
         protocol = Protocol.TCP if number == TCP_NUMBER else Protocol.UDP
         director.serve(family, protocol, server(SERVER[family], server_port), port=port)
-    chance, model, seen = random.Random(seed), Model(), Counter[str]()
+    rng, model, seen = random.Random(seed), Model(), Counter[str]()
     for index in range(1500):
-        plain, inside = random_packet(chance)
+        plain, inside = random_packet(rng)
         to, came_from = (bytes.fromhex(mac.replace(":", "")) for mac in ETHERNETS[inside])
         frame = to + came_from + (b"\x08\x00" if plain.family == 4 else b"\x86\xdd") + plain.packet()
         padding = bytes(max(0, 60 - len(frame)))
-        verdict, left = director.run(frame + padding, director.inside if inside else director.outside)
-        wanted, packet = model.meets(plain)
-        what = f"packet {index} of seed {seed}: {plain}"
-        assert verdict == wanted, what
+        verdict, output = director.run(frame + padding, director.inside if inside else director.outside)
+        expected, packet = model.predict(plain)
+        context = f"packet {index} of seed {seed}: {plain}"
+        assert verdict == expected, context
         if packet is None:
             seen["left"] += 1
-            assert left == frame + padding, what
+            assert output == frame + padding, context
         elif packet is ANSWERED:
             seen["answered"] += 1
-            assert left[:12] == came_from + to, what
-            assert checksums_are_right(left[ETHERNET:]), what
+            assert output[:12] == came_from + to, context
+            assert checksums_are_valid(output[ETHERNET:]), context
         else:
             seen["to client" if inside else "to server"] += 1
-            assert left[ETHERNET:] == packet + padding, what
+            assert output[ETHERNET:] == packet + padding, context
     assert min(seen[name] for name in ("left", "answered", "to client", "to server")) > 10, seen
     assert len(director.connections()) == len(model.connections)
 
@@ -217,18 +219,18 @@ def test_a_corrupted_packet_is_changed_only_when_it_is_forwarded(director: Direc
     for (family, number), (port, server_port) in PORTS.items():
         protocol = Protocol.TCP if number == TCP_NUMBER else Protocol.UDP
         director.serve(family, protocol, server(SERVER[family], server_port), port=port)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     to, came_from = (bytes.fromhex(mac.replace(":", "")) for mac in ETHERNETS[False])
     for _ in range(1500):
-        plain, _ = random_packet(chance)
+        plain, _ = random_packet(rng)
         frame = bytearray(to + came_from + (b"\x08\x00" if plain.family == 4 else b"\x86\xdd") + plain.packet())
-        for _ in range(chance.randint(1, 4)):
-            frame[chance.randrange(12, min(len(frame), 80))] = chance.randrange(256)
+        for _ in range(rng.randint(1, 4)):
+            frame[rng.randrange(12, min(len(frame), 80))] = rng.randrange(256)
         shortest = min(len(frame), ETHERNET + 40)
-        data = bytes(frame[: chance.choice((len(frame), len(frame), chance.randint(shortest, len(frame))))])
-        verdict, left = director.run(data)
+        data = bytes(frame[: rng.choice((len(frame), len(frame), rng.randint(shortest, len(frame))))])
+        verdict, output = director.run(data)
         assert verdict in (PASS, SHOT, REDIRECT)
-        assert verdict != PASS or left == data, data.hex()
-        ran = director.xdp(data)
-        assert ran.verdict in (XDP_PASS, XDP_DROP, XDP_REDIRECT)
-        assert ran.verdict != XDP_PASS or ran.frame == data, data.hex()
+        assert verdict != PASS or output == data, data.hex()
+        result = director.xdp(data)
+        assert result.verdict in (XDP_PASS, XDP_DROP, XDP_REDIRECT)
+        assert result.verdict != XDP_PASS or result.frame == data, data.hex()

@@ -26,7 +26,7 @@ from tests.ebpf.packets import (
     syn,
 )
 
-ANSWER_LIFE_S = 10
+REPLY_TIMEOUT_S = 10
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def receiver(director: Director) -> str:
     return ".".join(map(str, frame[ETHERNET + 16 : ETHERNET + 20]))
 
 
-def answer(director: Director, address: str) -> None:
+def reply(director: Director, address: str) -> None:
     packet = from_server(ip(address, CLIENT[4]) / UDP(sport=SERVER_PORT, dport=CLIENT_PORT) / b"answer")
     assert director.run(packet, director.inside)[0] == REDIRECT
 
@@ -53,32 +53,32 @@ def drain(director: Director, key: ServiceKey, address: str) -> None:
 
 
 def test_unanswered_udp_flow_moves_immediately(director: Director, service: ServiceKey) -> None:
-    former = receiver(director)
-    assert receiver(director) == former
-    drain(director, service, former)
-    assert receiver(director) != former
+    previous = receiver(director)
+    assert receiver(director) == previous
+    drain(director, service, previous)
+    assert receiver(director) != previous
 
 
 def test_udp_flow_stays_while_its_server_replies(director: Director, service: ServiceKey) -> None:
-    former = receiver(director)
-    answer(director, former)
-    drain(director, service, former)
+    previous = receiver(director)
+    reply(director, previous)
+    drain(director, service, previous)
     for _ in range(3):
-        director.let_pass(ANSWER_LIFE_S - 1, idle=True)
-        assert receiver(director) == former
-        answer(director, former)
-    director.let_pass(ANSWER_LIFE_S - 1, idle=True)
-    assert receiver(director) == former
-    director.let_pass(2, idle=True)
-    assert receiver(director) != former
+        director.advance_time(REPLY_TIMEOUT_S - 1, idle=True)
+        assert receiver(director) == previous
+        reply(director, previous)
+    director.advance_time(REPLY_TIMEOUT_S - 1, idle=True)
+    assert receiver(director) == previous
+    director.advance_time(2, idle=True)
+    assert receiver(director) != previous
 
 
 def test_udp_flow_stays_without_expire_quiescent_as_in_ipvs(director: Director, service: ServiceKey) -> None:
     director.settings.flags &= ~SettingFlag.EXPIRE_QUIESCENT
-    former = receiver(director)
-    drain(director, service, former)
-    director.let_pass(ANSWER_LIFE_S * 2, idle=True)
-    assert receiver(director) == former
+    previous = receiver(director)
+    drain(director, service, previous)
+    director.advance_time(REPLY_TIMEOUT_S * 2, idle=True)
+    assert receiver(director) == previous
 
 
 def test_dr_udp_flow_moves_because_replies_are_not_visible(director: Director) -> None:
@@ -86,10 +86,10 @@ def test_dr_udp_flow_moves_because_replies_are_not_visible(director: Director) -
     servers = [server(address, forwarding=Forwarding.DR) for address in (SERVER[4], SECOND[4])]
     key = director.serve(4, Protocol.UDP, *servers, scheduler="rr")
     receiver(director)
-    (former,) = (number for number in (SERVER[4], SECOND[4]) if director.server(key, number).inactive)
-    director.apply(EditServer(key, server(former, weight=0, forwarding=Forwarding.DR)))
+    (previous,) = (number for number in (SERVER[4], SECOND[4]) if director.server(key, number).inactive)
+    director.apply(EditServer(key, server(previous, weight=0, forwarding=Forwarding.DR)))
     receiver(director)
-    assert director.server(key, former).inactive == 0
+    assert director.server(key, previous).inactive == 0
 
 
 @pytest.mark.parametrize(("flags", "moves"), [(("S", "A", "FA"), True), (("S", "A"), False), (("S",), False)], ids=str)

@@ -24,7 +24,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServiceEntry
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import BUCKET_SLOTS, SettingFlag, TcpState, packed, port_from
+from relevo.planes.ebpf.layout import BUCKET_SLOTS, SettingFlag, TcpState, packed, port_from_network
 from tests.ebpf.packets import (
     BIG,
     CLIENT,
@@ -33,7 +33,7 @@ from tests.ebpf.packets import (
     FAMILIES,
     GATEWAY_MAC,
     LOCAL,
-    NARROW,
+    LOW_MTU_SERVER,
     NOWHERE,
     OUTSIDE_MAC,
     PASS,
@@ -51,8 +51,8 @@ from tests.ebpf.packets import (
     from_server,
     ip,
     local_port,
-    pieces,
     server,
+    split_fragments,
     syn,
 )
 
@@ -65,46 +65,46 @@ families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{
 ENTRY_BYTES = 48
 """Size of an IPv4 sync entry, including the ring buffer's header and padding."""
 
-Provocation = Callable[[Director], tuple[int, dict[Reason, int]]]
+Trigger = Callable[[Director], tuple[int, dict[Reason, int]]]
 
 
-def said(director: Director, packet: Packet | bytes, interface: int = 0) -> tuple[int, dict[Reason, int]]:
-    ran = director.tc(packet, interface)
-    return ran.verdict, ran.reasons
+def run_tc(director: Director, packet: Packet | bytes, interface: int = 0) -> tuple[int, dict[Reason, int]]:
+    result = director.tc(packet, interface)
+    return result.verdict, result.reasons
 
 
 def to_address(director: Director, address: str) -> tuple[int, dict[Reason, int]]:
     """Send a first packet to a service whose server has this address."""
-    director.forget_neighbours()
+    director.clear_neighbours()
     director.serve(4, Protocol.TCP, server(address))
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
-def of_a_moved_service(director: Director, address: str) -> tuple[int, dict[Reason, int]]:
+def to_a_moved_service(director: Director, address: str) -> tuple[int, dict[Reason, int]]:
     key = ServiceKey(Protocol.TCP, Endpoint(address, PORT))
     director.apply(AddService(ServiceEntry(key=key)), AddServer(key, server(SERVER[4])))
     asyncio.run(director.plane.set_local(frozenset(), frozenset((address,))))
-    return said(director, from_client(ip(CLIENT[4], address) / TCP(sport=CLIENT_PORT, dport=PORT, flags="S")))
+    return run_tc(director, from_client(ip(CLIENT[4], address) / TCP(sport=CLIENT_PORT, dport=PORT, flags="S")))
 
 
 @contextlib.contextmanager
-def switched_off(family: str, *interfaces: str) -> Iterator[None]:
+def forwarding_off(family: str, *interfaces: str) -> Iterator[None]:
     """Turn off forwarding on these interfaces temporarily."""
-    switches = [Path(f"/proc/sys/net/{family}/conf/{interface}/forwarding") for interface in interfaces]
-    for switch in switches:
-        switch.write_text("0")
+    sysctls = [Path(f"/proc/sys/net/{family}/conf/{interface}/forwarding") for interface in interfaces]
+    for sysctl in sysctls:
+        sysctl.write_text("0")
     try:
         yield
     finally:
-        for switch in switches:
-            switch.write_text("1")
+        for sysctl in sysctls:
+            sysctl.write_text("1")
 
 
 def without_forwarding(director: Director) -> tuple[int, dict[Reason, int]]:
     director.serve()
-    director.forget_neighbours()
-    with switched_off("ipv4", "outside", "lo"):
-        return said(director, syn())
+    director.clear_neighbours()
+    with forwarding_off("ipv4", "outside", "lo"):
+        return run_tc(director, syn())
 
 
 def fill(director: Director, key: ServiceKey, state: TcpState = TcpState.ESTABLISHED) -> None:
@@ -118,26 +118,26 @@ def fill(director: Director, key: ServiceKey, state: TcpState = TcpState.ESTABLI
 
 def with_a_full_table(director: Director) -> tuple[int, dict[Reason, int]]:
     fill(director, director.serve())
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
 def without_a_slot_for_a_template(director: Director) -> tuple[int, dict[Reason, int]]:
     fill(director, director.serve(persistence_timeout_s=60))
-    verdict, reasons = said(director, syn())
+    verdict, reasons = run_tc(director, syn())
     reasons.pop(Reason.DROP_TABLE_FULL)
     return verdict, reasons
 
 
-def with_half_open_ones(director: Director) -> tuple[int, dict[Reason, int]]:
+def with_half_open_connections(director: Director) -> tuple[int, dict[Reason, int]]:
     fill(director, director.serve(), TcpState.SYN_RECV)
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
 def without_a_local_port(director: Director) -> tuple[int, dict[Reason, int]]:
     director.settings.local_port_count = 1
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     assert director.run(syn())[0] == REDIRECT
-    return said(director, syn(port=CLIENT_PORT + 1))
+    return run_tc(director, syn(port=CLIENT_PORT + 1))
 
 
 def with_filters(director: Director, interface: int) -> tuple[int, dict[Reason, int]]:
@@ -145,7 +145,7 @@ def with_filters(director: Director, interface: int) -> tuple[int, dict[Reason, 
     director.settings.flags |= SettingFlag.FILTERS
     director.serve()
     director.instance.maps["admissions"].update(bytes(4), bytes(8))  # a test run has the hash 0
-    return said(director, syn(), interface)
+    return run_tc(director, syn(), interface)
 
 
 def orphan(director: Director, flags: int) -> tuple[int, dict[Reason, int]]:
@@ -153,13 +153,13 @@ def orphan(director: Director, flags: int) -> tuple[int, dict[Reason, int]]:
     key = director.serve()
     director.run(syn())
     director.apply(DeleteServer(key, server(SERVER[4]).endpoint))
-    return said(director, syn(flags="A"))
+    return run_tc(director, syn(flags="A"))
 
 
-def beyond_the_limit(director: Director) -> tuple[int, dict[Reason, int]]:
+def above_the_reply_limit(director: Director) -> tuple[int, dict[Reason, int]]:
     director.settings.replies_per_second = 0
     director.serve()
-    verdict, reasons = said(director, syn(ttl=1))
+    verdict, reasons = run_tc(director, syn(ttl=1))
     assert reasons.pop(Reason.REFUSED_TTL) == 1
     return verdict, reasons
 
@@ -167,83 +167,83 @@ def beyond_the_limit(director: Director) -> tuple[int, dict[Reason, int]]:
 def with_a_full_sync_ring(director: Director) -> tuple[int, dict[Reason, int]]:
     director.settings.flags |= SettingFlag.SYNC
     director.serve()
-    turn = [bytes(syn(flags=flags)) for flags in ("S", "A", "FA")]
+    sequence = [bytes(syn(flags=flags)) for flags in ("S", "A", "FA")]
     for _ in range(director.instance.maps["sync_ring"].max_entries // ENTRY_BYTES + 1):
-        for packet in turn:
+        for packet in sequence:
             director.run(packet)
-    for packet in turn[:-1]:
+    for packet in sequence[:-1]:
         director.run(packet)
-    return said(director, turn[-1])
+    return run_tc(director, sequence[-1])
 
 
-def served(packet: Packet | bytes, **fields: str) -> Provocation:
-    def provoke(director: Director) -> tuple[int, dict[Reason, int]]:
+def served(packet: Packet | bytes, **fields: str) -> Trigger:
+    def trigger(director: Director) -> tuple[int, dict[Reason, int]]:
         director.serve(4, Protocol.TCP, server(**({"address": SERVER[4]} | fields)))
-        return said(director, packet)
+        return run_tc(director, packet)
 
-    return provoke
+    return trigger
 
 
 def refused(director: Director) -> tuple[int, dict[Reason, int]]:
     key = director.serve()
     director.apply(DeleteServer(key, server(SERVER[4]).endpoint))
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
 def refused_by_reset(director: Director) -> tuple[int, dict[Reason, int]]:
     director.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT)), refuses_by_reset=True)))
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
-def by_a_stranger(director: Director) -> tuple[int, dict[Reason, int]]:
+def from_an_unverified_client(director: Director) -> tuple[int, dict[Reason, int]]:
     director.serve(shield=Shield(syn_proof=0))
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
-def proven(director: Director) -> tuple[int, dict[Reason, int]]:
+def with_a_challenge_response(director: Director) -> tuple[int, dict[Reason, int]]:
     director.serve(shield=Shield(syn_proof=0))
     number = IP(director.tc(syn()).packet)[TCP].ack
-    return said(director, from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=PORT, flags="R", seq=number)))
+    return run_tc(director, from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=PORT, flags="R", seq=number)))
 
 
-def by_a_denied_client(director: Director) -> tuple[int, dict[Reason, int]]:
+def from_a_denied_client(director: Director) -> tuple[int, dict[Reason, int]]:
     director.serve()
     asyncio.run(director.plane.change_access(AccessChange(deny=("10.7.0.0/16",)), 0))
-    return said(director, syn())
+    return run_tc(director, syn())
 
 
-def above_a_limit(limit: Shield) -> Provocation:
-    def provoke(director: Director) -> tuple[int, dict[Reason, int]]:
+def above_a_limit(limit: Shield) -> Trigger:
+    def trigger(director: Director) -> tuple[int, dict[Reason, int]]:
         director.serve(shield=limit)
         director.instance.sweep()
         director.run(syn())
-        return said(director, syn(port=CLIENT_PORT + 1))
+        return run_tc(director, syn(port=CLIENT_PORT + 1))
 
-    return provoke
+    return trigger
 
 
 def too_big_later_fragment_with_options(director: Director) -> tuple[int, dict[Reason, int]]:
-    director.serve(4, Protocol.TCP, server(NARROW[4]))
+    director.serve(4, Protocol.TCP, server(LOW_MTU_SERVER[4]))
     header: dict[str, Any] = {"src": CLIENT[4], "dst": VIRTUAL[4], "id": 7}
     director.run(from_client(IP(**header, flags="MF") / TCP(sport=CLIENT_PORT, dport=PORT, flags="S") / bytes(1200)))
-    return said(director, from_client(IP(**header, frag=152, proto=6, options=[IPOption_NOP()] * 4) / bytes(1300)))
+    return run_tc(director, from_client(IP(**header, frag=152, proto=6, options=[IPOption_NOP()] * 4) / bytes(1300)))
 
 
 def first_after_later(director: Director) -> tuple[int, dict[Reason, int]]:
     director.serve(4, Protocol.UDP)
-    first, later, *_ = pieces(ip(CLIENT[4], VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT) / BIG)
+    first, later, *_ = split_fragments(ip(CLIENT[4], VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT) / BIG)
     director.run(from_client(later))
-    return said(director, from_client(first))
+    return run_tc(director, from_client(first))
 
 
-PROVOCATIONS: dict[Reason, tuple[int, Provocation]] = {
+TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.PASS_NOT_IP: (PASS, served(Ether(src=GATEWAY_MAC, dst=OUTSIDE_MAC) / ARP() / Raw(bytes(20)))),
     Reason.PASS_NOT_OURS: (PASS, served(from_client(ip(CLIENT[4], "10.1.0.9") / TCP(dport=PORT, flags="S")))),
     Reason.PASS_MALFORMED: (PASS, served(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4], version=5) / TCP(dport=PORT)))),
     Reason.PASS_MARTIAN: (PASS, served(syn(client="127.0.0.2"))),
     Reason.PASS_PROTOCOL: (PASS, served(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4], proto=47) / bytes(20)))),
     Reason.PASS_NO_CONNECTION: (PASS, served(syn(flags="A"))),
-    Reason.PASS_CLOSED: (PASS, lambda director: of_a_moved_service(director, "10.1.0.241")),
+    Reason.PASS_CLOSED: (PASS, lambda director: to_a_moved_service(director, "10.1.0.241")),
     Reason.PASS_FTP_DATA: (PASS, served(syn(port=20))),
     Reason.PASS_LOCAL: (PASS, lambda director: to_address(director, LOCAL[4])),
     Reason.PASS_FILTERS: (PASS, lambda director: with_filters(director, 0)),
@@ -255,34 +255,34 @@ PROVOCATIONS: dict[Reason, tuple[int, Provocation]] = {
             from_client(
                 IP(src=CLIENT[4], dst=VIRTUAL[4], flags="DF") / TCP(sport=CLIENT_PORT, dport=PORT, flags="S") / bytes(1400)
             ),
-            address=NARROW[4],
+            address=LOW_MTU_SERVER[4],
         ),
     ),
     Reason.REFUSED_ORPHAN: (REDIRECT, lambda director: orphan(director, 0)),
     Reason.REFUSED_WITH_RESET: (REDIRECT, refused_by_reset),
-    Reason.REFUSED_STRANGER: (REDIRECT, by_a_stranger),
+    Reason.REFUSED_STRANGER: (REDIRECT, from_an_unverified_client),
     Reason.DROP_TABLE_FULL: (SHOT, with_a_full_table),
     Reason.DROP_NO_LOCAL_PORT: (SHOT, without_a_local_port),
     Reason.DROP_NO_ROUTE: (SHOT, lambda director: to_address(director, UNREACHABLE[4])),
     Reason.DROP_FORWARDING_OFF: (SHOT, without_forwarding),
     Reason.DROP_FRAGMENT: (SHOT, served(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4], flags="MF", proto=6) / bytes(8)))),
     Reason.DROP_ORPHAN: (SHOT, lambda director: orphan(director, SettingFlag.KEEP_ORPHANS)),
-    Reason.DROP_REPLY_LIMIT: (SHOT, beyond_the_limit),
+    Reason.DROP_REPLY_LIMIT: (SHOT, above_the_reply_limit),
     Reason.DROP_TOO_BIG: (SHOT, too_big_later_fragment_with_options),
     Reason.DROP_FILTERED: (PASS, lambda director: with_filters(director, LOOPBACK)),
-    Reason.DROP_NOT_YET: (SHOT, lambda director: of_a_moved_service(director, VIRTUAL[4])),
-    Reason.DROP_PROOF: (SHOT, proven),
-    Reason.DROP_DENIED: (SHOT, by_a_denied_client),
+    Reason.DROP_NOT_YET: (SHOT, lambda director: to_a_moved_service(director, VIRTUAL[4])),
+    Reason.DROP_PROOF: (SHOT, with_a_challenge_response),
+    Reason.DROP_DENIED: (SHOT, from_a_denied_client),
     Reason.DROP_SOURCE_RATE: (SHOT, above_a_limit(Shield(src_conn_rate=1, src_conn_burst=1))),
     Reason.DROP_SOURCE_OPEN: (SHOT, above_a_limit(Shield(src_conn_cur=1))),
     Reason.AGAIN_HELD: (SHOT, served(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4], frag=3, proto=6) / bytes(20)))),
     Reason.AGAIN_RELEASED: (SHOT, first_after_later),
-    Reason.AGAIN_CUT: (SHOT, served(syn() / bytes(1400), address=NARROW[4])),
-    Reason.COUNT_EVICTED: (REDIRECT, with_half_open_ones),
+    Reason.AGAIN_CUT: (SHOT, served(syn() / bytes(1400), address=LOW_MTU_SERVER[4])),
+    Reason.COUNT_EVICTED: (REDIRECT, with_half_open_connections),
     Reason.COUNT_SYNC_LOST: (REDIRECT, with_a_full_sync_ring),
     Reason.COUNT_TEMPLATE_FULL: (SHOT, without_a_slot_for_a_template),
 }
-NOT_OF_A_PACKET_AT_TC = {
+NOT_TRIGGERED_BY_A_TC_RUN = {
     Reason.GO_ON,
     Reason.PASS_SLOW,
     Reason.DROP_REWRITE,
@@ -293,19 +293,19 @@ NOT_OF_A_PACKET_AT_TC = {
 
 
 def test_every_reason_has_a_trigger() -> None:
-    assert set(PROVOCATIONS) == set(Reason) - NOT_OF_A_PACKET_AT_TC
+    assert set(TRIGGERS) == set(Reason) - NOT_TRIGGERED_BY_A_TC_RUN
 
 
-@pytest.mark.parametrize("reason", PROVOCATIONS, ids=lambda reason: reason.name)
+@pytest.mark.parametrize("reason", TRIGGERS, ids=lambda reason: reason.name)
 def test_a_reason_is_counted_once(director: Director, reason: Reason) -> None:
-    verdict, provoke = PROVOCATIONS[reason]
-    assert provoke(director) == (verdict, {reason: 1})
+    verdict, trigger = TRIGGERS[reason]
+    assert trigger(director) == (verdict, {reason: 1})
 
 
 @families
 def test_packets_to_a_server_with_an_unreachable_route_are_dropped(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(UNREACHABLE[family]))
-    assert said(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
+    assert run_tc(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
 @families
@@ -317,7 +317,7 @@ def test_packets_to_a_local_server_are_passed_to_the_stack(director: Director, f
 @families
 def test_packets_to_a_server_without_a_route_are_dropped(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server({4: "192.0.2.1", 6: "2001:db8::1"}[family]))
-    assert said(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
+    assert run_tc(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
 # -- without forwarding ------------------------------------------------------------------------------------------------
@@ -329,14 +329,14 @@ def test_forwarding_on_lo_alone_is_sufficient(director: Director, family: int, m
     director.serve(family, Protocol.UDP, server(SERVER[family], forwarding=method))
     fields = {"flags": "DF"} if family == 4 else {}  # without DF, the tunnel header has a random IP ID
     packet = from_client(ip(CLIENT[family], VIRTUAL[family], **fields) / UDP(sport=CLIENT_PORT, dport=PORT) / b"datagram")
-    director.forget_neighbours()
+    director.clear_neighbours()
     expected = director.tc(packet)
     assert expected.verdict == REDIRECT
     client, port = (LOCAL[family], local_port(director.connection())) if method is FULLNAT else (CLIENT[family], CLIENT_PORT)
     answer = from_server(ip(SERVER[family], client) / UDP(sport=SERVER_PORT, dport=port) / b"answer")
     answered = director.tc(answer, director.inside)
-    director.forget_neighbours()
-    with switched_off(f"ipv{family}", "outside", "inside"):
+    director.clear_neighbours()
+    with forwarding_off(f"ipv{family}", "outside", "inside"):
         assert director.tc(packet) == expected
         assert director.tc(answer, director.inside) == answered
 
@@ -344,31 +344,31 @@ def test_forwarding_on_lo_alone_is_sufficient(director: Director, family: int, m
 @families
 def test_unreachable_routes_apply_without_interface_forwarding(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(UNREACHABLE[family]))
-    director.forget_neighbours()
-    with switched_off(f"ipv{family}", "outside", "inside"):
-        assert said(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
+    director.clear_neighbours()
+    with forwarding_off(f"ipv{family}", "outside", "inside"):
+        assert run_tc(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
 def test_packets_to_a_just_acquired_vip_are_dropped_without_interface_forwarding(director: Director) -> None:
-    director.forget_neighbours()
-    with switched_off("ipv4", "outside", "inside"):
-        assert of_a_moved_service(director, VIRTUAL[4]) == (SHOT, {Reason.DROP_NOT_YET: 1})
+    director.clear_neighbours()
+    with forwarding_off("ipv4", "outside", "inside"):
+        assert to_a_moved_service(director, VIRTUAL[4]) == (SHOT, {Reason.DROP_NOT_YET: 1})
 
 
 # -- frames and headers ------------------------------------------------------------------------------------------------
 
-PASSED_UNSEEN = {
+IGNORED_FRAMES = {
     "another host": Ether(src=GATEWAY_MAC, dst="02:00:00:00:09:09") / syn()[IP],
     "multicast": Ether(src=GATEWAY_MAC, dst="01:00:5e:00:00:12") / syn()[IP],
     "broadcast": Ether(src=GATEWAY_MAC, dst="ff:ff:ff:ff:ff:ff") / syn()[IP],
 }
 
 
-@pytest.mark.parametrize("packet", PASSED_UNSEEN.values(), ids=PASSED_UNSEEN.keys())
+@pytest.mark.parametrize("packet", IGNORED_FRAMES.values(), ids=IGNORED_FRAMES.keys())
 def test_multicast_and_broadcast_frames_are_ignored(director: Director, packet: Packet) -> None:
     director.serve()
-    ran = director.tc(packet)
-    assert (ran.verdict, ran.frame, ran.reasons) == (PASS, bytes(packet), {})
+    result = director.tc(packet)
+    assert (result.verdict, result.frame, result.reasons) == (PASS, bytes(packet), {})
 
 
 def test_a_tagged_frame_is_left_for_the_interface_of_its_vlan(director: Director) -> None:
@@ -379,20 +379,23 @@ def test_a_tagged_frame_is_left_for_the_interface_of_its_vlan(director: Director
 
 
 MARTIANS = {4: ("0.1.2.3", "127.0.0.1", "224.0.0.1", "240.0.0.1", "255.255.255.255"), 6: ("::", "::1", "ff02::1")}
-HONEST = {4: ("1.0.0.1", "126.255.255.255", "128.0.0.1", "223.255.255.255"), 6: ("::2", "2001:db8::1", "fe7f::1", "::1:0:0:1")}
+VALID_SOURCES = {
+    4: ("1.0.0.1", "126.255.255.255", "128.0.0.1", "223.255.255.255"),
+    6: ("::2", "2001:db8::1", "fe7f::1", "::1:0:0:1"),
+}
 
 
-def of_both(addresses: dict[int, tuple[str, ...]]) -> list[tuple[int, str]]:
+def for_both_families(addresses: dict[int, tuple[str, ...]]) -> list[tuple[int, str]]:
     return [(family, address) for family in FAMILIES for address in addresses[family]]
 
 
-@pytest.mark.parametrize(("family", "client"), of_both(MARTIANS))
+@pytest.mark.parametrize(("family", "client"), for_both_families(MARTIANS))
 def test_martian_source_is_passed_to_the_stack(director: Director, family: int, client: str) -> None:
     director.serve(family)
-    assert said(director, syn(family, client=client)) == (PASS, {Reason.PASS_MARTIAN: 1})
+    assert run_tc(director, syn(family, client=client)) == (PASS, {Reason.PASS_MARTIAN: 1})
 
 
-@pytest.mark.parametrize(("family", "client"), of_both(HONEST))
+@pytest.mark.parametrize(("family", "client"), for_both_families(VALID_SOURCES))
 def test_source_next_to_a_martian_range_is_served(director: Director, family: int, client: str) -> None:
     director.serve(family)
     assert director.run(syn(family, client=client))[0] == REDIRECT
@@ -415,7 +418,7 @@ def test_an_ipv6_packet_from_a_mapped_address_opens_nothing(director: Director) 
     assert director.run(packet) == (PASS, bytes(packet))
 
 
-CROOKED = {
+MALFORMED = {
     "version 6 in IPv4": IP(src=CLIENT[4], dst=VIRTUAL[4], version=6) / TCP(dport=PORT, flags="S"),
     "header of 16 bytes": IP(src=CLIENT[4], dst=VIRTUAL[4], ihl=4) / TCP(dport=PORT, flags="S"),
     "longer than the frame": IP(src=CLIENT[4], dst=VIRTUAL[4], len=41) / TCP(dport=PORT, flags="S"),
@@ -428,12 +431,12 @@ CROOKED = {
 }
 
 
-@pytest.mark.parametrize("packet", CROOKED.values(), ids=CROOKED.keys())
+@pytest.mark.parametrize("packet", MALFORMED.values(), ids=MALFORMED.keys())
 def test_a_malformed_packet_is_passed_to_the_stack(director: Director, packet: Packet) -> None:
     director.serve(4)
     director.serve(6)
-    ran = director.tc(from_client(packet))
-    assert (ran.verdict, ran.packet, ran.reasons) == (PASS, bytes(packet), {Reason.PASS_MALFORMED: 1})
+    result = director.tc(from_client(packet))
+    assert (result.verdict, result.packet, result.reasons) == (PASS, bytes(packet), {Reason.PASS_MALFORMED: 1})
 
 
 def test_too_many_extension_headers_are_passed_to_the_stack(director: Director) -> None:
@@ -465,7 +468,7 @@ def test_decoy_header_inside_a_long_extension_header_is_not_parsed(director: Dir
 def test_ftp_data_source_port_is_never_scheduled(director: Director, family: int, protocol: Protocol) -> None:
     director.serve(family, protocol)
     packet = syn(family, 20) if protocol is Protocol.TCP else datagram(family, 20)
-    assert said(director, packet) == (PASS, {Reason.PASS_FTP_DATA: 1})
+    assert run_tc(director, packet) == (PASS, {Reason.PASS_FTP_DATA: 1})
 
 
 # -- truncated frames --------------------------------------------------------------------------------------------------
@@ -478,14 +481,14 @@ def error(family: int) -> Packet:
     return from_client(header / (ICMP(type=3, code=3) if family == 4 else ICMPv6DestUnreach(code=4)) / answer)
 
 
-WHOLE: dict[str, Callable[[int], Packet]] = {
+COMPLETE_FRAMES: dict[str, Callable[[int], Packet]] = {
     "SYN": syn,
     "segment": lambda family: syn(family, flags="A") / b"stream",
     "datagram": datagram,
     "error": error,
 }
 HEADERS = {"SYN": 20, "segment": 20, "datagram": 8}
-cut = pytest.mark.parametrize("make", WHOLE.values(), ids=WHOLE.keys())
+frame_builders = pytest.mark.parametrize("make", COMPLETE_FRAMES.values(), ids=COMPLETE_FRAMES.keys())
 
 
 def with_connections(director: Director, family: int) -> None:
@@ -501,7 +504,7 @@ def shortest(family: int) -> int:
 
 
 @families
-@cut
+@frame_builders
 def test_a_frame_truncated_anywhere_is_passed_to_the_stack(
     director: Director, family: int, make: Callable[[int], Packet]
 ) -> None:
@@ -511,8 +514,8 @@ def test_a_frame_truncated_anywhere_is_passed_to_the_stack(
     for length in range(ETHERNET, len(whole)):
         if length >= shortest(family):
             assert director.run(whole[:length]) == (PASS, whole[:length]), length
-        ran = director.xdp(whole[:length])
-        assert (ran.verdict, ran.frame) == (XDP_PASS, whole[:length]), length
+        result = director.xdp(whole[:length])
+        assert (result.verdict, result.frame) == (XDP_PASS, whole[:length]), length
 
 
 def with_length(frame: bytes, family: int, length: int) -> bytes:
@@ -532,23 +535,23 @@ def test_a_packet_that_ends_within_its_transport_header_is_passed_to_the_stack(
     director: Director, family: int, name: str
 ) -> None:
     with_connections(director, family)
-    whole = bytes(WHOLE[name](family))
+    whole = bytes(COMPLETE_FRAMES[name](family))
     for length in range(shortest(family), len(whole)):
         frame = with_length(whole[:length], family, length - ETHERNET)
-        verdict, left = director.run(frame)
+        verdict, output = director.run(frame)
         payload = length - shortest(family) - HEADERS[name]
         if payload < 0:
-            assert (verdict, left) == (PASS, frame), length
+            assert (verdict, output) == (PASS, frame), length
         else:
             assert verdict == REDIRECT
-            assert left[len(left) - payload :] == frame[len(frame) - payload :]
+            assert output[len(output) - payload :] == frame[len(frame) - payload :]
 
 
 @families
 @pytest.mark.parametrize("name", HEADERS)
 def test_frame_padding_is_not_parsed_as_a_transport_header(director: Director, family: int, name: str) -> None:
     with_connections(director, family)
-    whole = bytes(WHOLE[name](family))
+    whole = bytes(COMPLETE_FRAMES[name](family))
     for size in range(1, HEADERS[name]):
         frame = with_length(whole, family, shortest(family) - ETHERNET + size)
         assert director.run(frame) == (PASS, frame), size
@@ -583,10 +586,10 @@ def test_closed_connection_is_evicted_before_a_half_open_one(director: Director,
     while len(director.entries()) < 16:
         director.insert(key, TcpState.SYN_RECV if port % 2 else state, client_port=port, expires_s=5)
         port += 1
-    before = {place: entry.state for place, entry in director.entries()}
-    assert said(director, syn()) == (REDIRECT, {Reason.COUNT_EVICTED: 1})
-    (taken,) = (place for place, entry in director.entries() if port_from(entry.client_port) == CLIENT_PORT)
-    same_bucket = {each for place, each in before.items() if place // BUCKET_SLOTS == taken // BUCKET_SLOTS}
+    before = {position: entry.state for position, entry in director.entries()}
+    assert run_tc(director, syn()) == (REDIRECT, {Reason.COUNT_EVICTED: 1})
+    (taken,) = (position for position, entry in director.entries() if port_from_network(entry.client_port) == CLIENT_PORT)
+    same_bucket = {each for position, each in before.items() if position // BUCKET_SLOTS == taken // BUCKET_SLOTS}
     assert before[taken] == state or state not in same_bucket
 
 
@@ -594,7 +597,7 @@ def test_closed_connection_is_evicted_before_a_half_open_one(director: Director,
 def test_open_connections_are_never_evicted(director: Director, state: TcpState) -> None:
     fill(director, director.serve(), state)
     before = {bytes(entry) for _, entry in director.entries()}
-    assert said(director, syn()) == (SHOT, {Reason.DROP_TABLE_FULL: 1})
+    assert run_tc(director, syn()) == (SHOT, {Reason.DROP_TABLE_FULL: 1})
     assert {bytes(entry) for _, entry in director.entries()} == before
 
 
@@ -608,7 +611,7 @@ def test_expired_connection_is_replaced_first(director: Director) -> None:
     while len(director.entries()) < 16:
         director.insert(key, client_port=port, expires_s=-1)
         port += 1
-    assert said(director, syn()) == (REDIRECT, {})
+    assert run_tc(director, syn()) == (REDIRECT, {})
     assert sum(entry.state == TcpState.SYN_RECV for _, entry in director.entries()) == 16
     assert director.server(key).active == 16
 
@@ -625,7 +628,7 @@ def test_insert_into_a_full_table_returns_no_slot(director: Director) -> None:
 
 def warnings(director: Director) -> list[str]:
     asyncio.run(director.plane.observe())
-    return [notice.text for notice in director.plane.events() if notice.about]
+    return [notice.text for notice in director.plane.events() if notice.subject]
 
 
 def test_full_table_is_reported_while_it_causes_drops(director: Director) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.layout import Connection, TcpState, packed, port_to
+from relevo.planes.ebpf.layout import Connection, TcpState, packed, port_to_network
 from relevo.planes.ebpf.loading import RENAMED
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
@@ -23,9 +23,9 @@ SERVER = Endpoint("10.0.0.11", 8080)
 
 @pytest.fixture
 def path(ebpf: None) -> Iterator[Path]:
-    folder = ROOT / "relevo" / f"legacy-{os.getpid()}"
-    yield folder
-    remove_pins(folder)
+    directory = ROOT / "relevo" / f"legacy-{os.getpid()}"
+    yield directory
+    remove_pins(directory)
 
 
 def with_a_connection(path: Path) -> None:
@@ -34,7 +34,7 @@ def with_a_connection(path: Path) -> None:
     instance, table = plane.open()
     entry = Connection()
     entry.client.bytes[:], entry.virtual.bytes[:] = packed("198.51.100.7"), packed(KEY.endpoint.address)
-    entry.client_port, entry.virtual_port = port_to(40_000), port_to(80)
+    entry.client_port, entry.virtual_port = port_to_network(40_000), port_to_network(80)
     entry.protocol, entry.state, entry.expires = 6, TcpState.ESTABLISHED, 1000 * instance.settings.hz
     server = table.services[KEY].servers[0]
     entry.server, entry.generation = server.number, server.value.generation
@@ -49,14 +49,14 @@ def test_previous_layout_keeps_services_and_connections(path: Path, version: int
     instance, _ = plane.open()
     instance.settings.version = version
     asyncio.run(plane.close())
-    for former, name in RENAMED[version].items():
-        (path / "maps" / name).rename(path / "maps" / former)
-    asked = EbpfPlane(path, SMALL, attach=False)
-    (state,) = asyncio.run(asked.observe())
-    (found,) = asyncio.run(asked.connections())
+    for previous, name in RENAMED[version].items():
+        (path / "maps" / name).rename(path / "maps" / previous)
+    restarted = EbpfPlane(path, SMALL, attach=False)
+    (state,) = asyncio.run(restarted.observe())
+    (found,) = asyncio.run(restarted.connections())
     assert (state.service.key, state.servers[0].server.endpoint) == (KEY, SERVER)
     assert (str(found.client), found.server) == ("198.51.100.7:40000", SERVER)
-    asyncio.run(asked.remove())
+    asyncio.run(restarted.remove())
 
 
 def test_unknown_layout_is_recreated(path: Path) -> None:
@@ -65,6 +65,6 @@ def test_unknown_layout_is_recreated(path: Path) -> None:
     instance, _ = plane.open()
     instance.settings.version = 3
     asyncio.run(plane.close())
-    asked = EbpfPlane(path, SMALL, attach=False)
-    assert asyncio.run(asked.observe()) == []
-    asyncio.run(asked.remove())
+    restarted = EbpfPlane(path, SMALL, attach=False)
+    assert asyncio.run(restarted.observe()) == []
+    asyncio.run(restarted.remove())

@@ -33,36 +33,36 @@ def backup(director: Director) -> Director:
     return director
 
 
-def sent(director: Director, flags: str) -> tuple[int, dict[Reason, int]]:
+def send_segment(director: Director, flags: str) -> tuple[int, dict[Reason, int]]:
     packet = from_client(ip(CLIENT[4], VIRTUAL[4]) / TCP(sport=CLIENT_PORT, dport=PORT, flags=flags))
-    ran = director.tc(packet)
-    return ran.verdict, ran.reasons
+    result = director.tc(packet)
+    return result.verdict, result.reasons
 
 
 def test_backup_serves_packets_forwarded_by_the_master(backup: Director) -> None:
     assert backup.settings.flags & SettingFlag.SERVES_ITSELF
     with listening():
-        assert sent(backup, "S") == (PASS, {Reason.PASS_CLOSED: 1})
+        assert send_segment(backup, "S") == (PASS, {Reason.PASS_CLOSED: 1})
 
 
 @pytest.mark.parametrize("flags", ["S", "A"])
 def test_packet_without_a_matching_socket_is_dropped_until_takeover(backup: Director, flags: str) -> None:
     """These packets arrive just before the data plane opens the service. The kernel would reset another server's connection."""
     with listening() if flags == "A" else contextlib.nullcontext():
-        assert sent(backup, flags) == (SHOT, {Reason.DROP_NOT_YET: 1})
+        assert send_segment(backup, flags) == (SHOT, {Reason.DROP_NOT_YET: 1})
 
 
 def test_backup_without_a_local_server_drops_all_packets(backup: Director) -> None:
     backup.settings.flags &= ~SettingFlag.SERVES_ITSELF
     with listening():
-        assert sent(backup, "S") == (SHOT, {Reason.DROP_NOT_YET: 1})
+        assert send_segment(backup, "S") == (SHOT, {Reason.DROP_NOT_YET: 1})
 
 
 def test_snat_source_follows_the_node_address(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.FULLNAT))
     before = director.server(key).snat_first
     monkeypatch.setattr(director.table, "_source_towards", lambda address: "10.2.0.77")
-    director.table.follow_addresses()
+    director.table.refresh_addresses()
     value = director.server(key)
     assert value.snat_first != before
-    assert director.table._snat_addresses.row(value.snat_first, 1) == ("10.2.0.77",)
+    assert director.table._snat_addresses.read_range(value.snat_first, 1) == ("10.2.0.77",)

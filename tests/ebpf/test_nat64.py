@@ -27,15 +27,15 @@ from relevo.planes.ebpf.drop_counters import Reason
 from relevo.planes.errors import Kind
 from tests.ebpf import packets as p
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, LOCAL, PORT, SERVER, SERVER_PORT, VIRTUAL, from_client, from_server
-from tests.ebpf.rig import Network, Plane, Servers, protocol_kind
-from tests.ebpf.test_oversized import KIND, PAYLOAD
+from tests.ebpf.rig import Network, Plane, Servers, socket_type
+from tests.ebpf.test_oversized import ADDRESS_FAMILY, PAYLOAD
 
 pytestmark = pytest.mark.parametrize(("front", "back"), [(6, 4), (4, 6)], ids=["IPv6-to-IPv4", "IPv4-to-IPv6"])
 
 ports = count(21_000)
 
 
-def of_version(version, source, destination, ttl=64, traffic_class=0):
+def ip_header(version, source, destination, ttl=64, traffic_class=0):
     if version == 6:
         return IPv6(src=source, dst=destination, hlim=ttl, tc=traffic_class)
     return IP(src=source, dst=destination, ttl=ttl, tos=traffic_class, id=0)
@@ -48,7 +48,7 @@ def assert_sent(outcome, expected):
     assert outcome.frame[12:] == struct.pack("!H", 0x0800 if isinstance(expected, IP) else 0x86DD) + bytes(expected)
 
 
-def opened(director, front, back, address=SERVER):
+def open_flow(director, front, back, address=SERVER):
     """Open a UDP flow and return the source port that the server sees."""
     director.serve(front, Protocol.UDP, p.server(address[back], forwarding=Forwarding.FULLNAT))
     assert director.tc(p.datagram(front)).verdict == p.REDIRECT
@@ -60,39 +60,39 @@ def opened(director, front, back, address=SERVER):
 
 def test_a_segment_keeps_its_traffic_class_and_loses_its_options(director, front, back):
     director.serve(front, Protocol.TCP, p.server(SERVER[back], forwarding=Forwarding.FULLNAT))
-    header = of_version(front, CLIENT[front], VIRTUAL[front], traffic_class=0xB9)
+    header = ip_header(front, CLIENT[front], VIRTUAL[front], traffic_class=0xB9)
     if front == 4:
         header.options = [IPOption_Router_Alert()]
     else:
         header /= IPv6ExtHdrDestOpt()
-    there = director.tc(from_client(header / TCP(sport=CLIENT_PORT, dport=PORT)))
+    forwarded = director.tc(from_client(header / TCP(sport=CLIENT_PORT, dport=PORT)))
     port = p.local_port(director.connection())
-    assert_sent(there, of_version(back, LOCAL[back], SERVER[back], 63, 0xB9) / TCP(sport=port, dport=SERVER_PORT))
-    answer = of_version(back, SERVER[back], LOCAL[back], 9, 0x21) / TCP(sport=SERVER_PORT, dport=port, flags="SA")
+    assert_sent(forwarded, ip_header(back, LOCAL[back], SERVER[back], 63, 0xB9) / TCP(sport=port, dport=SERVER_PORT))
+    reply = ip_header(back, SERVER[back], LOCAL[back], 9, 0x21) / TCP(sport=SERVER_PORT, dport=port, flags="SA")
     assert_sent(
-        director.tc(from_server(answer), director.inside),
-        of_version(front, VIRTUAL[front], CLIENT[front], 8, 0x21) / TCP(sport=PORT, dport=CLIENT_PORT, flags="SA"),
+        director.tc(from_server(reply), director.inside),
+        ip_header(front, VIRTUAL[front], CLIENT[front], 8, 0x21) / TCP(sport=PORT, dport=CLIENT_PORT, flags="SA"),
     )
 
 
 @pytest.mark.parametrize("size", [1, 504, 1201])
 def test_a_datagram_without_a_checksum_gets_one_for_ipv6(director, front, back, size):
-    port, payload = opened(director, front, back), PAYLOAD[7 : 7 + size]
+    port, payload = open_flow(director, front, back), PAYLOAD[7 : 7 + size]
     if front == 4:
-        came = from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT, chksum=0) / payload)
+        incoming = from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT, chksum=0) / payload)
         expected = IPv6(src=LOCAL[6], dst=SERVER[6], hlim=63) / UDP(sport=port, dport=SERVER_PORT) / payload
     else:
-        came = from_server(IP(src=SERVER[4], dst=LOCAL[4]) / UDP(sport=SERVER_PORT, dport=port, chksum=0) / payload)
+        incoming = from_server(IP(src=SERVER[4], dst=LOCAL[4]) / UDP(sport=SERVER_PORT, dport=port, chksum=0) / payload)
         expected = IPv6(src=VIRTUAL[6], dst=CLIENT[6], hlim=63) / UDP(sport=PORT, dport=CLIENT_PORT) / payload
-    assert_sent(director.tc(came, director.outside if front == 4 else director.inside), expected)
+    assert_sent(director.tc(incoming, director.outside if front == 4 else director.inside), expected)
 
 
 def test_too_big_error_has_the_mtu_for_the_senders_ip_version(director, front, back):
-    opened(director, front, back, p.NARROW)
-    mtu = p.NARROW_MTU + (20 if front == 6 else -20)
+    open_flow(director, front, back, p.LOW_MTU_SERVER)
+    mtu = p.LOW_MTU + (20 if front == 6 else -20)
     header = IPv6(src=CLIENT[6], dst=VIRTUAL[6]) if front == 6 else IP(src=CLIENT[4], dst=VIRTUAL[4], flags="DF")
     largest = header / UDP(sport=CLIENT_PORT, dport=PORT) / bytes(mtu - len(header) - 8)
-    assert len(director.tc(from_client(largest)).packet) == p.NARROW_MTU
+    assert len(director.tc(from_client(largest)).packet) == p.LOW_MTU
     refused = director.tc(from_client(largest / b"x"))
     assert refused.reasons == {Reason.REFUSED_TOO_BIG: 1}
     assert (IPv6(refused.packet).mtu if front == 6 else IP(refused.packet)[ICMP].nexthopmtu) == mtu
@@ -109,38 +109,36 @@ ERRORS = {
 
 @pytest.mark.parametrize("name", ERRORS)
 def test_icmp_error_is_translated_to_the_senders_ip_version(director, front, back, name):
-    port = opened(director, front, back)
+    port = open_flow(director, front, back)
 
     def error(version, sender, ttl, source, destination, source_port, destination_port, payload=b""):
-        quoted = (
-            of_version(version, source, destination, 5) / UDP(sport=source_port, dport=destination_port, chksum=7) / bytes(90)
-        )
-        return of_version(version, sender, source, ttl) / ERRORS[name][version] / (bytes(quoted)[:-90] + payload)
+        quoted = ip_header(version, source, destination, 5) / UDP(sport=source_port, dport=destination_port, chksum=7) / bytes(90)
+        return ip_header(version, sender, source, ttl) / ERRORS[name][version] / (bytes(quoted)[:-90] + payload)
 
-    came = error(front, p.GATEWAY[front], 64, VIRTUAL[front], CLIENT[front], PORT, CLIENT_PORT, bytes(90))
-    assert_sent(director.tc(from_client(came)), error(back, LOCAL[back], 63, SERVER[back], LOCAL[back], SERVER_PORT, port))
-    came = error(back, p.SECOND[back], 64, LOCAL[back], SERVER[back], port, SERVER_PORT)
+    incoming = error(front, p.GATEWAY[front], 64, VIRTUAL[front], CLIENT[front], PORT, CLIENT_PORT, bytes(90))
+    assert_sent(director.tc(from_client(incoming)), error(back, LOCAL[back], 63, SERVER[back], LOCAL[back], SERVER_PORT, port))
+    incoming = error(back, p.SECOND[back], 64, LOCAL[back], SERVER[back], port, SERVER_PORT)
     expected = error(front, VIRTUAL[front], 63, CLIENT[front], VIRTUAL[front], CLIENT_PORT, PORT)
-    assert_sent(director.tc(from_server(came), director.inside), expected)
+    assert_sent(director.tc(from_server(incoming), director.inside), expected)
 
 
 def test_parameter_problem_error_is_passed_to_the_stack(director, front, back):
-    opened(director, front, back)
-    quoted = of_version(front, VIRTUAL[front], CLIENT[front]) / UDP(sport=PORT, dport=CLIENT_PORT)
+    open_flow(director, front, back)
+    quoted = ip_header(front, VIRTUAL[front], CLIENT[front]) / UDP(sport=PORT, dport=CLIENT_PORT)
     problem = ICMP(type=12) if front == 4 else ICMPv6ParamProblem()
-    came = from_client(of_version(front, p.GATEWAY[front], VIRTUAL[front]) / problem / bytes(quoted))
-    outcome = director.tc(came)
-    assert (outcome.verdict, outcome.frame) == (p.PASS, bytes(came))
+    incoming = from_client(ip_header(front, p.GATEWAY[front], VIRTUAL[front]) / problem / bytes(quoted))
+    outcome = director.tc(incoming)
+    assert (outcome.verdict, outcome.frame) == (p.PASS, bytes(incoming))
 
 
 def test_one_packet_datagram_has_the_directors_source_address(director, front, back):
     director.serve(front, Protocol.UDP, p.server(SERVER[back], forwarding=Forwarding.FULLNAT), one_packet=True)
-    expected = of_version(back, LOCAL[back], SERVER[back], 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram"
+    expected = ip_header(back, LOCAL[back], SERVER[back], 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram"
     assert_sent(director.tc(p.datagram(front)), expected)
 
 
 def test_xdp_leaves_the_packet_to_tc(director, front, back):
-    opened(director, front, back)
+    open_flow(director, front, back)
     outcome = director.xdp(p.datagram(front))
     assert (outcome.verdict, outcome.frame) == (p.XDP_PASS, bytes(p.datagram(front)))
 
@@ -159,7 +157,7 @@ def connected(
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
     with (
         contextlib.closing(Servers(network, server or "servers", {})) as servers,
-        network.socket(client, protocol_kind(protocol), KIND[front]) as sock,
+        network.socket(client, socket_type(protocol), ADDRESS_FAMILY[front]) as sock,
     ):
         if server:
             servers.serve("A", endpoint)

@@ -38,7 +38,7 @@ from relevo.planes.ebpf.layout import (
     TcpState,
     address_text,
     packed,
-    port_from,
+    port_from_network,
 )
 from relevo.planes.ebpf.table import Table
 from relevo.schedulers import destination_hash
@@ -76,21 +76,21 @@ def client_address(entry: Connection) -> str:
     return address_text(bytes(entry.client.bytes))
 
 
-def picked(director: Director, packet: Packet | bytes) -> str:
+def selected_server(director: Director, packet: Packet | bytes) -> str:
     """The server that a packet is sent to by NAT, or an empty string."""
     verdict, frame = director.run(packet)
     if verdict != REDIRECT or (frame[ETHERNET] >> 4 == 4 and frame[ETHERNET + 9] == 1):
         return ""
-    six = frame[ETHERNET] >> 4 == 6
-    data = frame[ETHERNET + 24 : ETHERNET + 40] if six else frame[ETHERNET + 16 : ETHERNET + 20]
+    is_ipv6 = frame[ETHERNET] >> 4 == 6
+    data = frame[ETHERNET + 24 : ETHERNET + 40] if is_ipv6 else frame[ETHERNET + 16 : ETHERNET + 20]
     found = str(ip_address(data))
     return found if found.startswith(("10.2.", "fd00:2:")) else ""
 
 
 def destination(frame: bytes) -> str:
     """Return the destination address of a frame."""
-    six = frame[ETHERNET] >> 4 == 6
-    return str(ip_address(frame[ETHERNET + 24 : ETHERNET + 40] if six else frame[ETHERNET + 16 : ETHERNET + 20]))
+    is_ipv6 = frame[ETHERNET] >> 4 == 6
+    return str(ip_address(frame[ETHERNET + 24 : ETHERNET + 40] if is_ipv6 else frame[ETHERNET + 16 : ETHERNET + 20]))
 
 
 # -- the entry ---------------------------------------------------------------------------------------------------------
@@ -102,8 +102,8 @@ def test_new_connection_entry_has_the_expected_fields(director: Director, family
     key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method))
     director.run(syn(family))
     entry = director.connection()
-    assert (client_address(entry), port_from(entry.client_port)) == (CLIENT[family], CLIENT_PORT)
-    assert (bytes(entry.virtual.bytes), port_from(entry.virtual_port)) == (packed(VIRTUAL[family]), PORT)
+    assert (client_address(entry), port_from_network(entry.client_port)) == (CLIENT[family], CLIENT_PORT)
+    assert (bytes(entry.virtual.bytes), port_from_network(entry.virtual_port)) == (packed(VIRTUAL[family]), PORT)
     assert (entry.protocol, entry.state, entry.packets, entry.master) == (6, TcpState.SYN_RECV, 1, 0)
     assert (entry.server, entry.generation) == (director.number(key), director.server(key).generation)
     wanted = ConnectionFlag.ACTIVE
@@ -117,7 +117,10 @@ def test_service_with_an_exact_port_wins_over_a_wildcard_port(director: Director
     director.serve(family, Protocol.TCP, server(SERVER[family]), port=0, persistence_timeout_s=60)
     director.serve(family, Protocol.TCP, server(SECOND[family]))
     header = ip(CLIENT[family], VIRTUAL[family])
-    to = {port: picked(director, from_client(header / TCP(sport=CLIENT_PORT, dport=port, flags="S"))) for port in (PORT, 79, 81)}
+    to = {
+        port: selected_server(director, from_client(header / TCP(sport=CLIENT_PORT, dport=port, flags="S")))
+        for port in (PORT, 79, 81)
+    }
     assert to == {PORT: SECOND[family], 79: SERVER[family], 81: SERVER[family]}
     assert director.run(datagram(family))[0] == PASS
 
@@ -133,8 +136,8 @@ def test_an_expired_connection_is_not_found(director: Director) -> None:
     key = director.serve()
     director.insert(key, expires_s=-1)
     assert director.run(syn(flags="A"))[0] == PASS
-    answer = from_server(IP(src=SERVER[4], dst=CLIENT[4]) / TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags="A"))
-    assert director.run(answer, director.inside) == (PASS, bytes(answer))
+    reply = from_server(IP(src=SERVER[4], dst=CLIENT[4]) / TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags="A"))
+    assert director.run(reply, director.inside) == (PASS, bytes(reply))
 
 
 def test_an_expired_fullnat_connection_is_not_found_by_a_reply(director: Director) -> None:
@@ -142,8 +145,8 @@ def test_an_expired_fullnat_connection_is_not_found_by_a_reply(director: Directo
     director.settings.timeout[TcpState.SYN_RECV] = 0
     director.run(syn())
     port = local_port(director.connection())
-    answer = from_server(IP(src=SERVER[4], dst=LOCAL[4]) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
-    assert director.run(answer, director.inside) == (PASS, bytes(answer))
+    reply = from_server(IP(src=SERVER[4], dst=LOCAL[4]) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
+    assert director.run(reply, director.inside) == (PASS, bytes(reply))
 
 
 # -- one-packet scheduling ---------------------------------------------------------------------------------------------
@@ -165,7 +168,7 @@ def test_one_packet_scheduling_makes_no_connection(director: Director, family: i
     assert [verdict for verdict, _ in seen] == [REDIRECT] * 4
     assert not director.entries()
     if method is NAT:
-        assert Counter(picked(director, datagram(family)) for _ in range(4)) == {SERVER[family]: 2, SECOND[family]: 2}
+        assert Counter(selected_server(director, datagram(family)) for _ in range(4)) == {SERVER[family]: 2, SECOND[family]: 2}
 
 
 def test_one_packet_scheduling_does_not_hold_a_template(director: Director) -> None:
@@ -206,7 +209,7 @@ def test_a_firewall_mark_service_serves_any_address_port_and_protocol(director: 
     for packet in (syn(), from_client(ip(CLIENT[4], "10.9.9.9") / TCP(sport=77, dport=88, flags="S")), datagram()):
         verdict, frame = director.run(packet, mark=7)
         assert (verdict, destination(frame)) == (REDIRECT, SERVER[4])
-    assert sorted(port_from(entry.virtual_port) for entry in director.connections()) == [PORT, PORT, 88]
+    assert sorted(port_from_network(entry.virtual_port) for entry in director.connections()) == [PORT, PORT, 88]
 
 
 @pytest.mark.parametrize(("persistence_s", "port"), [(0, SERVER_PORT), (60, PORT)])
@@ -228,8 +231,8 @@ def test_marked_reply_opens_no_connection(director: Director, method: Forwarding
     serve_mark(director, 4, server(SERVER[4], forwarding=method))
     director.run(syn(), mark=7)
     address, port = (LOCAL[4], local_port(director.connection())) if method is FULLNAT else (CLIENT[4], CLIENT_PORT)
-    answer = from_server(IP(src=SERVER[4], dst=address) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
-    verdict, frame = director.run(answer, director.inside, mark=7)
+    reply = from_server(IP(src=SERVER[4], dst=address) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
+    verdict, frame = director.run(reply, director.inside, mark=7)
     assert (verdict, destination(frame), len(director.connections())) == (REDIRECT, CLIENT[4], 1)
 
 
@@ -244,8 +247,8 @@ def test_fwmark_template_applies_to_every_port(director: Director, family: int) 
     assert len(seen) == 1
     (template,) = director.templates()
     assert (address_text(bytes(template.virtual.bytes)), template.virtual_port, template.protocol) == ("0.0.0.7", 0, 0)
-    (shown,) = [each for each in asyncio.run(director.plane.connections()) if each.template]
-    assert (shown.mark, shown.state) == (7, "NONE")
+    (observed,) = [each for each in asyncio.run(director.plane.connections()) if each.template]
+    assert (observed.mark, observed.state) == (7, "NONE")
 
 
 def test_templates_of_a_firewall_mark_are_deleted_when_persistence_ends(director: Director) -> None:
@@ -299,7 +302,7 @@ def test_template_is_keyed_by_masked_client_and_service(
     (template,) = director.templates()
     assert client_address(template) == masked
     assert (template.client_port, template.protocol) == (0, 6 if protocol is Protocol.TCP else 17)
-    assert (bytes(template.virtual.bytes), port_from(template.virtual_port)) == (packed(VIRTUAL[family]), port)
+    assert (bytes(template.virtual.bytes), port_from_network(template.virtual_port)) == (packed(VIRTUAL[family]), port)
     assert template.master == 1
     assert director.connection().master != 0
     assert director.server(key).templates == 1
@@ -321,9 +324,12 @@ def test_a_network_of_clients_stays_with_one_server(director: Director, family: 
         persistence_timeout_s=60,
         persistence_granularity=prefix,
     )
-    assert len({picked(director, syn(family, client=client)) for client in clients}) == 1
+    assert len({selected_server(director, syn(family, client=client)) for client in clients}) == 1
     assert len(director.templates()) == 1
-    assert Counter(picked(director, syn(family, client=client)) for client in others) == {SERVER[family]: 4, SECOND[family]: 4}
+    assert Counter(selected_server(director, syn(family, client=client)) for client in others) == {
+        SERVER[family]: 4,
+        SECOND[family]: 4,
+    }
 
 
 def persistent(director: Director) -> ServiceKey:
@@ -338,16 +344,16 @@ def other(address: str) -> str:
 def test_template_of_a_weight_0_server_is_used_unless_expire_quiescent(director: Director, expire: bool) -> None:
     director.settings.flags |= SettingFlag.EXPIRE_QUIESCENT if expire else 0
     key = persistent(director)
-    first = picked(director, syn(port=1001))
+    first = selected_server(director, syn(port=1001))
     director.apply(EditServer(key, server(first, weight=0)))
-    assert picked(director, syn(port=1002)) == (other(first) if expire else first)
+    assert selected_server(director, syn(port=1002)) == (other(first) if expire else first)
 
 
 def test_a_template_of_a_removed_server_is_replaced(director: Director) -> None:
     key = persistent(director)
-    first = picked(director, syn(port=1001))
+    first = selected_server(director, syn(port=1001))
     director.apply(DeleteServer(key, server(first).endpoint))
-    assert picked(director, syn(port=1002)) == other(first)
+    assert selected_server(director, syn(port=1002)) == other(first)
     (template,) = director.templates()
     assert template.server == director.number(key)
 
@@ -357,18 +363,18 @@ def test_a_template_counts_its_connections_and_is_freed_with_the_last(director: 
     for port in (1001, 1002, 1003):
         director.run(syn(port=port))
     assert [template.master for template in director.templates()] == [3]
-    for port, flags, held in ((1001, "A", 3), (1001, "R", 2), (1002, "A", 2), (1002, "FA", 2), (1003, "R", 2)):
+    for port, flags, count in ((1001, "A", 3), (1001, "R", 2), (1002, "A", 2), (1002, "FA", 2), (1003, "R", 2)):
         director.run(syn(port=port, flags=flags))
         (template,) = director.templates()
-        assert template.master == held, (port, flags)
-    (shown,) = [each for each in asyncio.run(director.plane.connections()) if each.template]
-    assert shown.state == "ASSURED"
+        assert template.master == count, (port, flags)
+    (observed,) = [each for each in asyncio.run(director.plane.connections()) if each.template]
+    assert observed.state == "ASSURED"
 
 
 def test_udp_template_is_assured_by_a_reply(director: Director) -> None:
     director.serve(4, Protocol.UDP, server(SERVER[4]), persistence_timeout_s=60)
-    answer = from_server(ip(SERVER[4], CLIENT[4]) / UDP(sport=SERVER_PORT, dport=CLIENT_PORT) / Raw(b"answer"))
-    for packet, interface, assured in ((datagram(), director.outside, 0), (answer, director.inside, ConnectionFlag.ASSURED)):
+    reply = from_server(ip(SERVER[4], CLIENT[4]) / UDP(sport=SERVER_PORT, dport=CLIENT_PORT) / Raw(b"answer"))
+    for packet, interface, assured in ((datagram(), director.outside, 0), (reply, director.inside, ConnectionFlag.ASSURED)):
         director.run(packet, interface)
         (template,) = director.templates()
         assert template.flags & ConnectionFlag.ASSURED == assured
@@ -410,22 +416,22 @@ def test_a_server_takes_connections_up_to_the_upper_and_again_below_the_lower_th
     for port in range(1000, 1000 + upper):
         assert director.run(syn(port=port))[0] == REDIRECT
     assert director.server(key).overloaded
-    assert picked(director, syn(port=999)) == ""
+    assert selected_server(director, syn(port=999)) == ""
     assert director.service(key).refused == 1
     assert director.run(syn(port=1000, flags="A"))[0] == REDIRECT
-    held = upper
+    count = upper
     for place, entry in director.entries():
-        assert bool(director.server(key).overloaded) == (held >= limit)
+        assert bool(director.server(key).overloaded) == (count >= limit)
         director.instance.delete(place, entry.client_port)
-        held -= 1
+        count -= 1
     assert not director.server(key).overloaded
-    assert picked(director, syn(port=999)) == SERVER[4]
+    assert selected_server(director, syn(port=999)) == SERVER[4]
 
 
 def test_client_with_a_template_may_exceed_the_threshold(director: Director) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], upper_threshold=1), persistence_timeout_s=60)
-    assert [picked(director, syn(port=port)) for port in (1001, 1002)] == [SERVER[4]] * 2
-    assert picked(director, syn(client="10.7.0.3")) == ""
+    assert [selected_server(director, syn(port=port)) for port in (1001, 1002)] == [SERVER[4]] * 2
+    assert selected_server(director, syn(client="10.7.0.3")) == ""
 
 
 # -- long lists --------------------------------------------------------------------------------------------------------
@@ -442,20 +448,20 @@ def long_list(director: Director, scheduler: str, heavier: int = -1) -> tuple[li
     return addresses[::-1], key
 
 
-def many_picked(director: Director, number: int) -> list[str]:
+def select_many(director: Director, number: int) -> list[str]:
     template = bytearray(bytes(syn()))
-    return [picked(director, flow(template, client, port)) for client, port in random_clients(4, number, 5)]
+    return [selected_server(director, syn_from(template, client, port)) for client, port in random_clients(4, number, 5)]
 
 
 def test_rr_cycles_through_a_long_list(director: Director) -> None:
     servers, _ = long_list(director, "rr")
-    assert many_picked(director, 2 * LONG) == servers * 2
+    assert select_many(director, 2 * LONG) == servers * 2
 
 
 @pytest.mark.parametrize("heavier", [0, 70, LONG - 1])
 def test_wrr_cycles_through_a_long_list_by_weight(director: Director, heavier: int) -> None:
     _, key = long_list(director, "wrr", heavier)
-    counted = Counter(many_picked(director, LONG + 2))
+    counted = Counter(select_many(director, LONG + 2))
     assert counted.pop(f"10.2.0.{11 + heavier}") == 3
     assert set(counted.values()) == {1}
     assert len(counted) == LONG - 1
@@ -468,7 +474,7 @@ def test_least_loaded_server_of_a_long_list_is_selected(director: Director, sche
     _, key = long_list(director, scheduler)
     for i in range(LONG):
         director.server(key, f"10.2.0.{11 + i}").active = 0 if i == idle else 5
-    assert picked(director, syn()) == f"10.2.0.{11 + idle}"
+    assert selected_server(director, syn()) == f"10.2.0.{11 + idle}"
     for i in range(LONG):
         director.server(key, f"10.2.0.{11 + i}").active -= 0 if i == idle else 5
 
@@ -476,7 +482,7 @@ def test_least_loaded_server_of_a_long_list_is_selected(director: Director, sche
 @pytest.mark.parametrize("scheduler", ["fo", "ovf"])
 def test_highest_weight_server_of_a_long_list_is_selected(director: Director, scheduler: str) -> None:
     long_list(director, scheduler, 3)
-    assert picked(director, syn()) == "10.2.0.14"
+    assert selected_server(director, syn()) == "10.2.0.14"
 
 
 # -- hash schedulers ---------------------------------------------------------------------------------------------------
@@ -494,7 +500,7 @@ class Candidate:
     overloaded: bool = False
 
     @property
-    def place(self) -> tuple[int, int]:
+    def hash_key(self) -> tuple[int, int]:
         return folded(self.address), SERVER_PORT
 
 
@@ -507,7 +513,7 @@ def folded(address: str) -> int:
     return total
 
 
-def flow(template: bytearray, client: bytes, port: int) -> bytes:
+def syn_from(template: bytearray, client: bytes, port: int) -> bytes:
     """Return the SYN with another source. Its checksum is then wrong, but the programs do not verify it."""
     at = ETHERNET + (8 if len(client) == 16 else 12)
     template[at : at + len(client)] = client
@@ -517,11 +523,11 @@ def flow(template: bytearray, client: bytes, port: int) -> bytes:
 
 
 def random_clients(family: int, number: int, seed: int) -> list[tuple[bytes, int]]:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     prefix = bytes([0x20, 0x01]) if family == 6 else b""
     return [
-        (prefix + chance.randbytes(14) if family == 6 else bytes([chance.randint(1, 126)]) + chance.randbytes(3), port)
-        for port in (chance.randint(1024, 65535) for _ in range(number))
+        (prefix + rng.randbytes(14) if family == 6 else bytes([rng.randint(1, 126)]) + rng.randbytes(3), port)
+        for port in (rng.randint(1024, 65535) for _ in range(number))
     ]
 
 
@@ -571,7 +577,10 @@ def test_hash_schedulers_match_the_python_implementation(
     template = bytearray(bytes(syn(family)))
     for client, port in random_clients(family, 100, 7):
         pick = scheduler.pick(newest_first, folded(str(ip_address(client))), port)
-        assert picked(director, flow(template, client, port)) == (pick.address if pick else ""), (ip_address(client), port)
+        assert selected_server(director, syn_from(template, client, port)) == (pick.address if pick else ""), (
+            ip_address(client),
+            port,
+        )
 
 
 def test_mh_matches_the_python_implementation_at_the_default_table_size(director: Director) -> None:
@@ -583,7 +592,7 @@ def test_mh_matches_the_python_implementation_at_the_default_table_size(director
     template = bytearray(bytes(syn()))
     for client, port in random_clients(4, 300, 11):
         pick = scheduler.pick(newest_first, folded(str(ip_address(client))), port)
-        assert picked(director, flow(template, client, port)) == (pick.address if pick else "")
+        assert selected_server(director, syn_from(template, client, port)) == (pick.address if pick else "")
 
 
 @families
@@ -592,7 +601,9 @@ def test_dh_selects_by_vip(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, *(server(address) for address in addresses), scheduler="dh")
     wanted = destination_hash.fill(addresses[::-1])[hash32(folded(VIRTUAL[family]), 8)]
     template = bytearray(bytes(syn(family)))
-    assert {picked(director, flow(template, client, port)) for client, port in random_clients(family, 20, 3)} == {wanted}
+    assert {selected_server(director, syn_from(template, client, port)) for client, port in random_clients(family, 20, 3)} == {
+        wanted
+    }
 
 
 # -- FULLNAT -----------------------------------------------------------------------------------------------------------
@@ -616,7 +627,7 @@ def test_fullnat_uses_exactly_its_port_range(director: Director) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     verdicts = [director.tc(syn(port=port)) for port in range(2000, 2060)]
     assert {local_port(entry) for entry in director.connections()} == {30_000, 30_001, 30_002, 30_003}
-    assert all(ran.reasons == ({} if ran.verdict == REDIRECT else {Reason.DROP_NO_LOCAL_PORT: 1}) for ran in verdicts)
+    assert all(result.reasons == ({} if result.verdict == REDIRECT else {Reason.DROP_NO_LOCAL_PORT: 1}) for result in verdicts)
     assert director.server(key).active == 4
 
 
@@ -687,28 +698,28 @@ def test_the_sweep_deletes_expired_entries_only(director: Director) -> None:
     for port in range(1000, 1100):
         director.insert(key, client_port=port, expires_s=-1 if port % 2 else 60)
     assert director.instance.sweep() == 50
-    assert {port_from(entry.client_port) % 2 for entry in director.connections()} == {0}
+    assert {port_from_network(entry.client_port) % 2 for entry in director.connections()} == {0}
     assert director.server(key).active == 50
 
 
-@pytest.mark.parametrize("held", [0, 1])
-def test_the_sweep_leaves_a_template_that_controls_a_connection(director: Director, held: int) -> None:
+@pytest.mark.parametrize("count", [0, 1])
+def test_the_sweep_leaves_a_template_that_controls_a_connection(director: Director, count: int) -> None:
     director.serve(persistence_timeout_s=60)
     director.run(syn(port=1001))
-    if not held:
+    if not count:
         director.run(syn(port=1001, flags="R"))
         director.run(syn(port=1001, flags="A"))
         director.run(syn(port=1001, flags="R"))
     place, template = next(each for each in director.entries() if each[1].flags & ConnectionFlag.TEMPLATE)
-    assert template.master == held
+    assert template.master == count
     buckets = director.instance.maps["buckets"]
     number, slot = divmod(place, 8)
     data = bytearray(buckets.lookup(number.to_bytes(4, "little")) or b"")
     at = 16 + slot * ctypes.sizeof(Connection) + Connection.expires.offset
     data[at : at + 4] = (director.instance.jiffies() - 1 & 0xFFFFFFFF).to_bytes(4, "little")
     buckets.update(number.to_bytes(4, "little"), bytes(data))
-    assert director.instance.sweep() == 1 - held
-    assert len(director.templates()) == held
+    assert director.instance.sweep() == 1 - count
+    assert len(director.templates()) == count
 
 
 def test_spilled_connections_are_found_and_deleted(director: Director) -> None:
@@ -721,8 +732,8 @@ def test_spilled_connections_are_found_and_deleted(director: Director) -> None:
             ports.append(port)
         port += 1
     assert [director.run(syn(port=port, flags="A"))[0] for port in ports] == [REDIRECT] * 16
-    answers = (IP(src=SERVER[4], dst=CLIENT[4]) / TCP(sport=SERVER_PORT, dport=port, flags="A") for port in ports)
-    assert [director.run(from_server(answer), director.inside)[0] for answer in answers] == [REDIRECT] * 16
+    replies = (IP(src=SERVER[4], dst=CLIENT[4]) / TCP(sport=SERVER_PORT, dport=port, flags="A") for port in ports)
+    assert [director.run(from_server(reply), director.inside)[0] for reply in replies] == [REDIRECT] * 16
 
 
 def test_an_edit_that_ends_persistence_deletes_templates(director: Director) -> None:
@@ -781,7 +792,7 @@ def test_removing_several_servers_publishes_one_list_before_ending_connections(
 # -- configured table --------------------------------------------------------------------------------------------------
 
 GUE = Tunnel(TunnelKind.GUE, 6080)
-EVERYTHING = [
+SAMPLE_TABLE = [
     (ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], 1)), scheduler="wrr"), [server(SERVER[4], weight=9)]),
     (
         ServiceEntry(
@@ -812,18 +823,18 @@ EVERYTHING = [
 ]
 
 
-def declare(director: Director) -> None:
-    for service, servers in EVERYTHING:
+def add_sample_table(director: Director) -> None:
+    for service, servers in SAMPLE_TABLE:
         director.apply(AddService(service), *(AddServer(service.key, entry) for entry in servers))
 
 
 def test_configured_table_is_read_back_and_adopted(director: Director) -> None:
-    declare(director)
-    shown = asyncio.run(director.plane.observe())
-    assert [[each.server for each in state.servers] for state in shown] == [servers for _, servers in EVERYTHING]
-    assert reconcile([Desired(state.service, tuple(s.server for s in state.servers)) for state in shown], shown) == []
+    add_sample_table(director)
+    observed = asyncio.run(director.plane.observe())
+    assert [[each.server for each in state.servers] for state in observed] == [servers for _, servers in SAMPLE_TABLE]
+    assert reconcile([Desired(state.service, tuple(s.server for s in state.servers)) for state in observed], observed) == []
     adopted = Table(director.instance, local_address_towards).observe()
-    assert sorted(adopted, key=str) == sorted(shown, key=str)
+    assert sorted(adopted, key=str) == sorted(observed, key=str)
 
 
 @pytest.mark.parametrize(
@@ -862,7 +873,7 @@ def test_servers_with_the_same_source_addresses_share_them(director: Director) -
     assert (first.snat_first, first.snat_count) == (second.snat_first, second.snat_count)
     assert first.snat_count == 2
     template = bytearray(bytes(syn()))
-    frames = [director.run(flow(template, client, port))[1] for client, port in random_clients(4, 60, 3)]
+    frames = [director.run(syn_from(template, client, port))[1] for client, port in random_clients(4, 60, 3)]
     assert {str(ip_address(frame[ETHERNET + 12 : ETHERNET + 16])) for frame in frames} == set(pool)
 
 
@@ -870,7 +881,7 @@ def test_template_kept_alive_for_weeks_expires_with_its_connection(director: Dir
     director.serve(persistence_timeout_s=60)
     director.run(syn())
     for _ in range(4):  # ten days each at 1000 Hz
-        director.let_pass(864_000_000 / director.settings.hz, idle=True, templates_only=True)
+        director.advance_time(864_000_000 / director.settings.hz, idle=True, templates_only=True)
         director.instance.sweep()
     director.delete_all_but_templates()
     director.instance.sweep()

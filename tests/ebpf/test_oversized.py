@@ -31,11 +31,11 @@ NAT, TUN, FULLNAT = Forwarding.NAT, Forwarding.TUN, Forwarding.FULLNAT
 SERVICE = {4: VIRTUAL, 6: VIRTUAL_6}
 SERVER = {4: "10.2.0.11", 6: "fd00:2::11"}
 CLIENT = {4: "10.1.0.2", 6: "fd00:1::2"}
-KIND = {4: socket.AF_INET, 6: socket.AF_INET6}
+ADDRESS_FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
 SERVER_PORT = 8099
 PAYLOAD = bytes(range(251)) * 15
 IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IP_PMTUDISC_DO = 10, 0, 2
-NOTHING_S = 0.2
+CAPTURE_TIMEOUT_S = 0.2
 """Time to wait after later traffic has arrived. A frame that has not arrived by then was not sent."""
 
 ports = count(20_000)
@@ -43,7 +43,7 @@ orders = pytest.mark.parametrize("order", list(permutations(range(3))), ids=lamb
 families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{family}")
 
 
-class Bound:
+class UdpFlow:
     """A UDP service with one server, a socket at each end, and a flow that a small datagram has opened."""
 
     def __init__(self, network: Network, plane: Plane, family: int, method: Forwarding = NAT, address: str = "") -> None:
@@ -53,16 +53,16 @@ class Bound:
         endpoint = Endpoint(address or SERVER[family], self.port if method is TUN else SERVER_PORT)
         entry = ServerEntry(endpoint=endpoint, forwarding=method)
         assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, entry)) == []
-        self.server = network.socket("servers", socket.SOCK_DGRAM, KIND[family])
+        self.server = network.socket("servers", socket.SOCK_DGRAM, ADDRESS_FAMILY[family])
         self.server.bind((SERVICE[family] if method is TUN else SERVER[family], endpoint.port))
-        self.client = network.socket("client", socket.SOCK_DGRAM, KIND[family])
+        self.client = network.socket("client", socket.SOCK_DGRAM, ADDRESS_FAMILY[family])
         self.client.bind((CLIENT[family], self.client_port))
         self.client.connect((SERVICE[family], self.port))
         self.client.send(b"open")
         opened, self.peer = self.server.recvfrom(100)
         assert opened == b"open"
 
-    def __enter__(self) -> Bound:
+    def __enter__(self) -> UdpFlow:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -74,7 +74,7 @@ class Bound:
         transport = UDP(sport=self.client_port, dport=self.port) / payload
         return header(CLIENT[self.family], SERVICE[self.family]) / transport
 
-    def answer(self, payload: bytes = PAYLOAD) -> Packet:
+    def reply(self, payload: bytes = PAYLOAD) -> Packet:
         """Build a reply from the server."""
         return header(SERVER[self.family], self.peer[0]) / UDP(sport=SERVER_PORT, dport=self.peer[1]) / payload
 
@@ -88,31 +88,31 @@ def header(source: str, destination: str) -> Packet:
     return IP(src=source, dst=destination, id=next(identifications))
 
 
-def in_pieces(packet: Packet) -> list[Packet]:
+def split_fragments(packet: Packet) -> list[Packet]:
     return list(fragment(packet, 1400) if isinstance(packet, IP) else fragment6(packet, 1450))
 
 
-def mac(network: Network, space: str, interface: str) -> str:
-    with network.inside(space), netlink() as ip:
+def mac(network: Network, namespace: str, interface: str) -> str:
+    with network.inside(namespace), netlink() as ip:
         return str(ip.get_links(index_of(ip, interface))[0].get_attr("IFLA_ADDRESS"))
 
 
-def put_on_the_wire(network: Network, space: str, packets: Sequence[Packet]) -> None:
+def send_frames(network: Network, namespace: str, packets: Sequence[Packet]) -> None:
     """Send raw frames with complete checksums to the director."""
-    director = mac(network, "director", {"client": "outside", "servers": "inside"}[space])
-    with network.inside(space), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
+    director = mac(network, "director", {"client": "outside", "servers": "inside"}[namespace])
+    with network.inside(namespace), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
         wire.bind(("eth0", 0))
         for packet in packets:
-            wire.send(bytes(Ether(dst=director, src=mac(network, space, "eth0")) / packet))
+            wire.send(bytes(Ether(dst=director, src=mac(network, namespace, "eth0")) / packet))
 
 
 @contextlib.contextmanager
-def seen_by_client(network: Network) -> Iterator[socket.socket]:
+def capture_at_client(network: Network) -> Iterator[socket.socket]:
     """Yield a packet socket that captures every frame that reaches the client."""
     with network.inside("client"):
         wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
     wire.bind(("eth0", ETH_P_ALL))
-    wire.settimeout(NOTHING_S)
+    wire.settimeout(CAPTURE_TIMEOUT_S)
     with wire:
         yield wire
 
@@ -137,23 +137,23 @@ def sources(wire: socket.socket) -> set[str]:
 def test_fragments_arrive_in_any_order(
     network: Network, plane: Plane, family: int, method: Forwarding, order: tuple[int, ...]
 ) -> None:
-    with Bound(network, plane, family, method) as bound, seen_by_client(network) as wire:
-        parts = in_pieces(bound.datagram())
-        put_on_the_wire(network, "client", [parts[place] for place in order])
-        assert bound.server.recv(1 << 16) == PAYLOAD
-        parts = in_pieces(bound.answer())
-        put_on_the_wire(network, "servers", [parts[place] for place in order])
-        assert bound.client.recv(1 << 16) == PAYLOAD
+    with UdpFlow(network, plane, family, method) as flow, capture_at_client(network) as wire:
+        parts = split_fragments(flow.datagram())
+        send_frames(network, "client", [parts[position] for position in order])
+        assert flow.server.recv(1 << 16) == PAYLOAD
+        parts = split_fragments(flow.reply())
+        send_frames(network, "servers", [parts[position] for position in order])
+        assert flow.client.recv(1 << 16) == PAYLOAD
         assert SERVER[family] not in sources(wire)
 
 
 @families
 def test_server_fragments_without_the_first_do_not_leak_its_address(network: Network, plane: Plane, family: int) -> None:
-    with Bound(network, plane, family) as bound, seen_by_client(network) as wire:
+    with UdpFlow(network, plane, family) as flow, capture_at_client(network) as wire:
         before = plane.reasons().get("again_held", 0)
-        put_on_the_wire(network, "servers", in_pieces(bound.answer())[1:])
-        bound.server.sendto(b"afterwards", bound.peer)
-        assert bound.client.recv(100) == b"afterwards"
+        send_frames(network, "servers", split_fragments(flow.reply())[1:])
+        flow.server.sendto(b"afterwards", flow.peer)
+        assert flow.client.recv(100) == b"afterwards"
         assert SERVER[family] not in sources(wire)
         wait_until(lambda: plane.reasons().get("again_held", 0) == before + 2, "both fragments are held")
 
@@ -162,7 +162,7 @@ def test_server_fragments_without_the_first_do_not_leak_its_address(network: Net
 
 
 @contextlib.contextmanager
-def unwrapping(network: Network, address: str) -> Iterator[None]:
+def decapsulating(network: Network, address: str) -> Iterator[None]:
     """Run a tunnel endpoint on a server, which passes inner packets to the server's stack. The kernel does not complete a partial
     checksum of the inner packet, so the checksum is cleared.
     """
@@ -172,14 +172,14 @@ def unwrapping(network: Network, address: str) -> Iterator[None]:
         inner = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
     outer.bind((address, 0))
 
-    def unwrap() -> None:
+    def decapsulate() -> None:
         with contextlib.suppress(OSError):
             while packet := bytearray(outer.recv(1 << 16)[20:]):
                 if IP(bytes(packet)).frag == 0:
                     packet[26:28] = bytes(2)
                 inner.sendto(packet, (VIRTUAL, 0))
 
-    worker = threading.Thread(target=unwrap, daemon=True)
+    worker = threading.Thread(target=decapsulate, daemon=True)
     worker.start()
     try:
         yield
@@ -193,21 +193,21 @@ def unwrapping(network: Network, address: str) -> Iterator[None]:
 @pytest.mark.parametrize("length", [1472, 4000], ids=["whole", "fragments"])
 def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(network: Network, plane: Plane, length: int) -> None:
     payload = (PAYLOAD * 2)[:length]
-    with unwrapping(network, "10.2.0.14"), Bound(network, plane, 4, TUN, "10.2.0.14") as bound:
-        packet = bound.datagram(payload)
-        put_on_the_wire(network, "client", [packet] if length == 1472 else list(fragment(packet, 1480)))
-        assert bound.server.recv(1 << 16) == payload
+    with decapsulating(network, "10.2.0.14"), UdpFlow(network, plane, 4, TUN, "10.2.0.14") as flow:
+        packet = flow.datagram(payload)
+        send_frames(network, "client", [packet] if length == 1472 else list(fragment(packet, 1480)))
+        assert flow.server.recv(1 << 16) == payload
 
 
 def test_a_datagram_with_a_partial_checksum_gets_an_error_and_is_then_sent_in_fragments(network: Network, plane: Plane) -> None:
     """The sender is on the same host. No program can complete its checksum, and the kernel would sum only one fragment."""
-    with unwrapping(network, "10.2.0.14"), Bound(network, plane, 4, TUN, "10.2.0.14") as bound:
-        bound.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
+    with decapsulating(network, "10.2.0.14"), UdpFlow(network, plane, 4, TUN, "10.2.0.14") as flow:
+        flow.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
         before = plane.reasons().get("refused_too_big", 0)
-        bound.client.send(PAYLOAD[:1472])
+        flow.client.send(PAYLOAD[:1472])
         wait_until(lambda: plane.reasons().get("refused_too_big", 0) > before, "an error is sent")
-        bound.client.send(PAYLOAD[:1472])
-        assert bound.server.recv(1 << 16) == PAYLOAD[:1472]
+        flow.client.send(PAYLOAD[:1472])
+        assert flow.server.recv(1 << 16) == PAYLOAD[:1472]
 
 
 @families
@@ -216,17 +216,17 @@ def test_oversized_datagram_with_df_returns_an_error_to_the_sender(network: Netw
         index = index_of(ip, "inside")
         ip.link("set", index=index, mtu=1400)
     try:
-        with Bound(network, plane, family) as bound:
+        with UdpFlow(network, plane, family) as flow:
             level, option = (socket.IPPROTO_IP, IP_MTU_DISCOVER) if family == 4 else (socket.IPPROTO_IPV6, 23)
-            bound.client.setsockopt(level, option, IP_PMTUDISC_DO)
-            bound.client.send(PAYLOAD[:1440])
-            wait_until(lambda: refusal(bound.client, PAYLOAD[:1440]) == errno.EMSGSIZE, "send fails")
+            flow.client.setsockopt(level, option, IP_PMTUDISC_DO)
+            flow.client.send(PAYLOAD[:1440])
+            wait_until(lambda: send_errno(flow.client, PAYLOAD[:1440]) == errno.EMSGSIZE, "send fails")
     finally:
         with network.inside("director"), netlink() as ip:
             ip.link("set", index=index, mtu=1500)
 
 
-def refusal(sock: socket.socket, payload: bytes) -> int:
+def send_errno(sock: socket.socket, payload: bytes) -> int:
     """Send a datagram and return the errno, or 0 on success."""
     try:
         sock.send(payload)
@@ -240,16 +240,16 @@ def without_offload(network: Network) -> Iterator[None]:
     """Turn off checksum offload on the director's interface to the client, so that the kernel computes the checksums."""
     set_checksums, ethtool = 0x17, 0x8946
 
-    def switch(on: int) -> None:
+    def set_offload(on: int) -> None:
         value = ctypes.create_string_buffer(struct.pack("II", set_checksums, on), 8)
         with network.inside("director"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
             fcntl.ioctl(control, ethtool, struct.pack("16sQ16x", b"outside", ctypes.addressof(value)))
 
-    switch(0)
+    set_offload(0)
     try:
         yield
     finally:
-        switch(1)
+        set_offload(1)
 
 
 @families
@@ -258,7 +258,7 @@ def test_an_error_that_quotes_a_partial_checksum_is_correct(network: Network, pl
     """A sender on the same host leaves its checksum partial. The client discards an ICMP error with a wrong checksum."""
     key = ServiceKey(Protocol.UDP, Endpoint(SERVICE[family], next(ports)))
     assert plane.apply(AddService(ServiceEntry(key=key))) == []
-    with without_offload(network), network.socket("client", socket.SOCK_DGRAM, KIND[family]) as client:
+    with without_offload(network), network.socket("client", socket.SOCK_DGRAM, ADDRESS_FAMILY[family]) as client:
         client.connect((key.endpoint.address, key.endpoint.port))
         client.send(PAYLOAD[:length])
         with pytest.raises(ConnectionRefusedError):
@@ -268,16 +268,16 @@ def test_an_error_that_quotes_a_partial_checksum_is_correct(network: Network, pl
 def test_jumbo_frame_is_fragmented_for_a_server_with_a_smaller_mtu(network: Network, plane: Plane) -> None:
     ends = (("client", "eth0"), ("director", "outside"))
     try:
-        with Bound(network, plane, 4) as bound:
-            resize(network, ends, 9000)
+        with UdpFlow(network, plane, 4) as flow:
+            set_mtu(network, ends, 9000)
             payload = (PAYLOAD * 3)[:8972]
-            put_on_the_wire(network, "client", [bound.datagram(payload)])
-            assert bound.server.recv(1 << 16) == payload
+            send_frames(network, "client", [flow.datagram(payload)])
+            assert flow.server.recv(1 << 16) == payload
     finally:
-        resize(network, ends, 1500)
+        set_mtu(network, ends, 1500)
 
 
-def resize(network: Network, ends: Sequence[tuple[str, str]], mtu: int) -> None:
-    for space, interface in ends:
-        with network.inside(space), netlink() as ip:
+def set_mtu(network: Network, ends: Sequence[tuple[str, str]], mtu: int) -> None:
+    for namespace, interface in ends:
+        with network.inside(namespace), netlink() as ip:
             ip.link("set", index=index_of(ip, interface), mtu=mtu)

@@ -25,37 +25,37 @@ from relevo.planes.ebpf import netfilter
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.traffic_control import INGRESS
 from tests.ebpf.packets import Director
-from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marker, protocol_kind, running
+from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marking_program, running, socket_type
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
 
 @pytest.fixture(scope="module")
 def servers(network: Network) -> Iterator[Servers]:
-    made = Servers(network)
-    made.serve("A", Endpoint("fd00:2::11", PORT))
-    made.serve("B", Endpoint("fd00:2::12", PORT))
-    yield made
-    made.close()
+    created = Servers(network)
+    created.serve("A", Endpoint("fd00:2::11", PORT))
+    created.serve("B", Endpoint("fd00:2::12", PORT))
+    yield created
+    created.close()
 
 
 def serve(plane: Plane, key: ServiceKey, *servers: ServerEntry) -> None:
     assert plane.apply(AddService(ServiceEntry(key=key, scheduler="rr")), *(AddServer(key, server) for server in servers)) == []
 
 
-def ask(network: Network, space: str, key: ServiceKey, size: int = 0) -> str:
+def request(network: Network, namespace: str, key: ServiceKey, size: int = 0) -> str:
     """Connect, exchange ``size`` bytes, and return the server's greeting: its name and the client address that it saw."""
     family = socket.AF_INET6 if ":" in key.endpoint.address else socket.AF_INET
-    with network.socket(space, protocol_kind(key.protocol), family) as sock:
+    with network.socket(namespace, socket_type(key.protocol), family) as sock:
         sock.connect((key.endpoint.address, key.endpoint.port))
         if key.protocol is Protocol.UDP:
             sock.send(b"x" * size)
             return sock.recv(65_535).partition(b"\n")[0].decode()
         reader = sock.makefile("rb")
-        said = reader.readline().decode().strip()
+        greeting = reader.readline().decode().strip()
         sock.sendall(b"x" * size)
         assert reader.read(size) == b"x" * size
-        return said
+        return greeting
 
 
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
@@ -79,7 +79,7 @@ def test_nat_shows_the_client_address_and_fullnat_the_director_address(
     serve(plane, key, ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding))
     seen = client if forwarding is Forwarding.NAT else server.rsplit(".", 1)[0] + ".1" if "." in server else "fd00:2::1"
     for size in (1, 1000, 200_000 if protocol is Protocol.TCP else 1200):
-        assert ask(network, "client", key, size) == f"A {seen}"
+        assert request(network, "client", key, size) == f"A {seen}"
 
 
 def test_direct_routing_reaches_a_server_that_has_the_vip(network: Network, plane: Plane) -> None:
@@ -93,7 +93,7 @@ def test_direct_routing_reaches_a_server_that_has_the_vip(network: Network, plan
         for protocol in (Protocol.TCP, Protocol.UDP):
             key = ServiceKey(protocol, Endpoint(VIRTUAL, PORT))
             serve(plane, key, ServerEntry(endpoint=Endpoint("10.2.0.14", PORT), forwarding=Forwarding.DR))
-            assert ask(network, "client", key, 1000) == "D 10.1.0.2"
+            assert request(network, "client", key, 1000) == "D 10.1.0.2"
     finally:
         own.close()
         with network.inside("servers"), netlink() as ip:
@@ -111,7 +111,7 @@ def test_a_client_on_the_servers_own_network_is_served_by_fullnat_and_not_by_nat
     entry = ServerEntry(endpoint=Endpoint("10.2.0.11", PORT), forwarding=Forwarding.FULLNAT)
     try:
         serve(plane, key, entry)
-        assert ask(network, "neighbour", key, 1000) == "A 10.2.0.1"
+        assert request(network, "neighbour", key, 1000) == "A 10.2.0.1"
         assert plane.apply(EditServer(key, ServerEntry(endpoint=entry.endpoint, forwarding=Forwarding.NAT))) == []
         with network.socket("neighbour") as sock:
             sock.settimeout(1.0)
@@ -170,10 +170,10 @@ def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_count
 
 
 def test_pins_of_another_layout_are_replaced(network: Network) -> None:
-    with running(network, "layout") as former:
-        instance, _ = former.plane.open()
+    with running(network, "layout") as previous:
+        instance, _ = previous.plane.open()
         instance.settings.version = 999
-        former._run(former.plane.close)
+        previous._run(previous.plane.close)
         fresh = Plane(network, "layout")
         assert fresh.observe() == []
         assert not fresh.plane.open()[0].adopted
@@ -201,14 +201,14 @@ def test_failed_chown_of_pins_raises_plane_error(tmp_path: Path, monkeypatch: py
 def test_mark_set_by_a_tc_filter_selects_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the netfilter program, the TC program runs after other filters, regardless of what was attached before."""
     monkeypatch.setattr(netfilter, "PROGRAM", "none")
-    program = marker(5)
+    program = marking_program(5)
     try:
         with running(network, "marks") as plane:
             with network.inside("director"), netlink() as ip:
                 outside = index_of(ip, "outside")
             before = attached(plane)
-            anyone = ServiceKey.of_mark(5)
-            serve(plane, anyone, ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
+            by_mark = ServiceKey.of_mark(5)
+            serve(plane, by_mark, ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
             plane.observe()
             assert attached(plane) == {"tc"}
             with network.inside("director"), netlink() as ip:
@@ -224,7 +224,7 @@ def test_mark_set_by_a_tc_filter_selects_its_service(network: Network, servers: 
                     direct_action=True,
                 )
             address = ServiceKey(Protocol.TCP, Endpoint("10.5.5.5", 99))
-            assert ask(network, "client", address, 1000) == "A 10.1.0.2"
+            assert request(network, "client", address, 1000) == "A 10.1.0.2"
             assert before == ({"tcx"} if has_tcx() else {"tc"})
     finally:
         os.close(program)
@@ -255,13 +255,13 @@ def test_local_server_can_have_its_own_address_and_port(
                 accepted.sendall(b"x" * 100_000)
                 with client.makefile("rb") as reader:
                     assert len(reader.read(100_000)) == 100_000
-                (shown,) = plane.connections()
-                assert (shown.state, shown.server) == ("ESTABLISHED", Endpoint(own, 9000))
+                (connection,) = plane.connections()
+                assert (connection.state, connection.server) == ("ESTABLISHED", Endpoint(own, 9000))
                 (state,) = plane.observe()
                 assert (state.servers[0].active, state.servers[0].traffic.connections) == (1, 1)
                 assert state.servers[0].traffic.bytes_in > 100
-    serve_again = plane.connections()
-    assert [each.state for each in serve_again] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"])
+    after_close = plane.connections()
+    assert [each.state for each in after_close] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"])
 
 
 def attached(plane: Plane) -> set[str]:
@@ -274,12 +274,12 @@ def has_tcx() -> bool:
 
 
 def test_cancelled_call_holds_the_lock_until_its_thread_ends(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
-    begun, go = threading.Event(), threading.Event()
-    monkeypatch.setattr(director.table, "observe", lambda: begun.set() or go.wait(10))
+    started, go = threading.Event(), threading.Event()
+    monkeypatch.setattr(director.table, "observe", lambda: started.set() or go.wait(10))
 
-    async def dialogue() -> None:
+    async def scenario() -> None:
         first = asyncio.create_task(director.plane.observe())
-        await asyncio.to_thread(begun.wait, 10)
+        await asyncio.to_thread(started.wait, 10)
         first.cancel()
         second = asyncio.create_task(director.plane.apply(()))
         await asyncio.wait({second}, timeout=0.2)
@@ -288,4 +288,4 @@ def test_cancelled_call_holds_the_lock_until_its_thread_ends(director: Director,
         assert await second == []
         assert first.cancelled()
 
-    asyncio.run(dialogue())
+    asyncio.run(scenario())

@@ -13,7 +13,7 @@ from scapy.packet import Packet, Raw
 from relevo.model import Forwarding, Protocol, ServiceKey, Tunnel, TunnelKind
 from relevo.model.service_table import AddServer, DeleteServer, DeleteService
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import PathMtu, TcpState, packed, port_to
+from relevo.planes.ebpf.layout import PathMtu, TcpState, packed, port_to_network
 from tests.ebpf.packets import (
     CLIENT,
     CLIENT_PORT,
@@ -22,9 +22,9 @@ from tests.ebpf.packets import (
     GATEWAY,
     KINDS,
     LOCAL,
-    NARROW,
-    NARROW_CLIENT,
-    NARROW_MTU,
+    LOW_MTU,
+    LOW_MTU_CLIENT,
+    LOW_MTU_SERVER,
     PASS,
     PORT,
     REDIRECT,
@@ -34,8 +34,8 @@ from tests.ebpf.packets import (
     SHOT,
     VIRTUAL,
     Director,
-    Kind,
-    checksums_are_right,
+    PacketKind,
+    checksums_are_valid,
     datagram,
     from_client,
     from_server,
@@ -72,7 +72,7 @@ errors = pytest.mark.parametrize(
 )
 
 
-def quoted(header: Packet, kind: Kind, source: int, destination: int, size: int = 8) -> bytes:
+def quoted(header: Packet, kind: PacketKind, source: int, destination: int, size: int = 8) -> bytes:
     """The part of a packet that an error quotes: its IP header and some bytes."""
     packet = bytes(header / kind.make(source, destination))
     return packet[: len(header) + size]
@@ -83,11 +83,11 @@ def with_ports(packet: bytes, header: int, source: int, destination: int) -> byt
     return packet[:header] + source.to_bytes(2, "big") + destination.to_bytes(2, "big") + packet[header + 4 :]
 
 
-def header_of(family: int) -> int:
+def header_length(family: int) -> int:
     return 20 if family == 4 else 40
 
 
-def opened(director: Director, family: int, kind: Kind, method: Forwarding) -> ServiceKey:
+def open_connection(director: Director, family: int, kind: PacketKind, method: Forwarding) -> ServiceKey:
     key = director.serve(family, kind.protocol, server(SERVER[family], forwarding=method))
     assert director.run(from_client(ip(CLIENT[family], VIRTUAL[family]) / kind.make(CLIENT_PORT, PORT)))[0] == REDIRECT
     return key
@@ -97,7 +97,7 @@ def opened(director: Director, family: int, kind: Kind, method: Forwarding) -> S
 
 
 def error_about_clients_packet(
-    director: Director, family: int, kind: Kind, method: Forwarding, error: Packet, *, size: int = 8, router: str = ""
+    director: Director, family: int, kind: PacketKind, method: Forwarding, error: Packet, *, size: int = 8, router: str = ""
 ) -> tuple[Packet, bytes]:
     """Return an error from a server or its router about a client's packet, and the packet that the client must receive."""
     fullnat = method is FULLNAT
@@ -105,7 +105,7 @@ def error_about_clients_packet(
     sent = quoted(ip(client, SERVER[family], 63), kind, port, SERVER_PORT, size)
     packet = ip(router or SERVER[family], client) / error.copy() / Raw(sent)
     original = quoted(ip(CLIENT[family], VIRTUAL[family], 63), kind, CLIENT_PORT, PORT, size)
-    header = header_of(family)
+    header = header_length(family)
     quote = original[:header] + with_ports(sent, header, CLIENT_PORT, PORT)[header:]
     return packet, bytes(ip(VIRTUAL[family], CLIENT[family], 63) / error.copy() / Raw(quote))
 
@@ -114,14 +114,14 @@ def error_about_clients_packet(
 @kinds
 @translations
 def test_a_servers_error_reaches_the_client_about_the_packet_that_it_sent(
-    director: Director, family: int, error: Packet, kind: Kind, method: Forwarding
+    director: Director, family: int, error: Packet, kind: PacketKind, method: Forwarding
 ) -> None:
-    opened(director, family, kind, method)
+    open_connection(director, family, kind, method)
     packet, expected = error_about_clients_packet(director, family, kind, method, error)
-    ran = director.tc(from_server(packet), director.inside)
-    assert ran.verdict == REDIRECT
-    assert ran.packet == expected
-    assert not ran.reasons
+    result = director.tc(from_server(packet), director.inside)
+    assert result.verdict == REDIRECT
+    assert result.packet == expected
+    assert not result.reasons
 
 
 @families
@@ -129,7 +129,7 @@ def test_a_servers_error_reaches_the_client_about_the_packet_that_it_sent(
 @translations
 def test_errors_with_any_quote_length_are_translated(director: Director, family: int, size: int, method: Forwarding) -> None:
     kind, error = KINDS[0], next(iter(ERRORS[family].values()))
-    opened(director, family, kind, method)
+    open_connection(director, family, kind, method)
     packet, expected = error_about_clients_packet(director, family, kind, method, error, size=size)
     assert director.tc(from_server(packet), director.inside).packet == expected
 
@@ -138,14 +138,14 @@ def test_errors_with_any_quote_length_are_translated(director: Director, family:
 @translations
 def test_error_from_a_server_side_router_comes_from_the_vip(director: Director, family: int, method: Forwarding) -> None:
     kind, error = KINDS[1], next(iter(ERRORS[family].values()))
-    opened(director, family, kind, method)
+    open_connection(director, family, kind, method)
     packet, expected = error_about_clients_packet(director, family, kind, method, error, router=SECOND[family])
     assert director.tc(from_server(packet), director.inside).packet == expected
 
 
 @families
 def test_an_error_changes_no_state_and_counts_no_traffic(director: Director, family: int) -> None:
-    key = opened(director, family, KINDS[0], NAT)
+    key = open_connection(director, family, KINDS[0], NAT)
     before = director.connection()
     packet, _ = error_about_clients_packet(director, family, KINDS[0], NAT, next(iter(ERRORS[family].values())))
     director.run(from_server(packet), director.inside)
@@ -157,7 +157,7 @@ def test_an_error_changes_no_state_and_counts_no_traffic(director: Director, fam
 
 
 def error_about_reply(
-    director: Director, family: int, kind: Kind, method: Forwarding, error: Packet, size: int = 8
+    director: Director, family: int, kind: PacketKind, method: Forwarding, error: Packet, size: int = 8
 ) -> tuple[Packet, Packet]:
     """Return an error from a client-side router about a reply, and the packet that the server must receive."""
     sent = quoted(ip(VIRTUAL[family], CLIENT[family], 62), kind, PORT, CLIENT_PORT, size)
@@ -167,7 +167,7 @@ def error_about_reply(
     client, port = CLIENT[family], CLIENT_PORT
     if method is FULLNAT:
         client, port = LOCAL[family], local_port(director.connection())
-    header = header_of(family)
+    header = header_length(family)
     original = bytes(ip(SERVER[family], client, 62) / kind.make(SERVER_PORT, port))[:header]
     quote = original + with_ports(sent, header, SERVER_PORT, port)[header:]
     return packet, ip(GATEWAY[family], SERVER[family], 63) / error.copy() / Raw(quote)
@@ -177,39 +177,39 @@ def error_about_reply(
 @kinds
 @methods
 def test_an_error_about_a_reply_reaches_the_server_that_sent_it(
-    director: Director, family: int, error: Packet, kind: Kind, method: Forwarding
+    director: Director, family: int, error: Packet, kind: PacketKind, method: Forwarding
 ) -> None:
-    opened(director, family, kind, method)
+    open_connection(director, family, kind, method)
     packet, expected = error_about_reply(director, family, kind, method, error)
-    ran = director.tc(from_client(packet))
-    assert ran.verdict == REDIRECT
+    result = director.tc(from_client(packet))
+    assert result.verdict == REDIRECT
     if method is not TUN:
-        assert ran.packet == bytes(expected)
+        assert result.packet == bytes(expected)
         return
-    header = header_of(family)
-    assert ran.packet[header:] == bytes(expected)
-    fields = {"proto": 4, "id": IP(ran.packet).id} if family == 4 else {"nh": 41}
+    header = header_length(family)
+    assert result.packet[header:] == bytes(expected)
+    fields = {"proto": 4, "id": IP(result.packet).id} if family == 4 else {"nh": 41}
     outer = ip(LOCAL[family], SERVER[family], 63, **fields) / Raw(bytes(expected))
-    assert ran.packet[:header] == bytes(outer)[:header]
+    assert result.packet[:header] == bytes(outer)[:header]
 
 
 @families
 @methods
 def test_a_wrong_checksum_of_an_error_stays_wrong(director: Director, family: int, method: Forwarding) -> None:
-    opened(director, family, KINDS[1], method)
+    open_connection(director, family, KINDS[1], method)
     packet, _ = error_about_reply(director, family, KINDS[1], method, next(iter(ERRORS[family].values())))
     data = bytearray(bytes(from_client(packet)))
-    data[ETHERNET + header_of(family) + 2] ^= 0x55
+    data[ETHERNET + header_length(family) + 2] ^= 0x55
     _, frame = director.run(bytes(data))
-    inner = frame[ETHERNET + (header_of(family) if method is TUN else 0) :]
-    assert not checksums_are_right(inner)
+    inner = frame[ETHERNET + (header_length(family) if method is TUN else 0) :]
+    assert not checksums_are_valid(inner)
 
 
-def strangers(family: int) -> dict[str, Packet]:
+def unmatched_errors(family: int) -> dict[str, Packet]:
     """Return errors that match no connection or cannot be parsed."""
     error = next(iter(ERRORS[family].values()))
     virtual, client = VIRTUAL[family], CLIENT[family]
-    answer = ip(virtual, client) / UDP(sport=PORT, dport=CLIENT_PORT) / b"datagram"
+    reply = ip(virtual, client) / UDP(sport=PORT, dport=CLIENT_PORT) / b"datagram"
 
     def about(quote: Any) -> Packet:
         return ip(GATEWAY[family], virtual) / error.copy() / Raw(bytes(quote))
@@ -217,11 +217,11 @@ def strangers(family: int) -> dict[str, Packet]:
     known = {
         "another client's port": about(ip(virtual, client) / UDP(sport=PORT, dport=CLIENT_PORT + 1)),
         "another protocol": about(ip(virtual, client) / TCP(sport=PORT, dport=CLIENT_PORT)),
-        "no ports": about(bytes(answer)[: header_of(family) + 3]),
-        "no header": about(bytes(answer)[: header_of(family) - 1]),
-        "another version": about(bytes([bytes(answer)[0] ^ 0x20]) + bytes(answer)[1:]),
+        "no ports": about(bytes(reply)[: header_length(family) + 3]),
+        "no header": about(bytes(reply)[: header_length(family) - 1]),
+        "another version": about(bytes([bytes(reply)[0] ^ 0x20]) + bytes(reply)[1:]),
         "neither TCP nor UDP": about(ip(virtual, client, **({"proto": 47} if family == 4 else {"nh": 47})) / bytes(20)),
-        "time to live 1": ip(GATEWAY[family], virtual, 1) / error.copy() / Raw(bytes(answer)),
+        "time to live 1": ip(GATEWAY[family], virtual, 1) / error.copy() / Raw(bytes(reply)),
     }
     if family == 4:
         known["options in the quoted packet"] = about(
@@ -233,26 +233,26 @@ def strangers(family: int) -> dict[str, Packet]:
 
 @pytest.mark.parametrize(
     ("family", "packet"),
-    [(family, packet) for family in FAMILIES for packet in strangers(family).values()],
-    ids=[f"IPv{family}-{name}" for family in FAMILIES for name in strangers(family)],
+    [(family, packet) for family in FAMILIES for packet in unmatched_errors(family).values()],
+    ids=[f"IPv{family}-{name}" for family in FAMILIES for name in unmatched_errors(family)],
 )
 def test_an_error_about_no_known_connection_is_passed_to_the_stack(director: Director, family: int, packet: Packet) -> None:
-    opened(director, family, KINDS[1], NAT)
-    ran = director.tc(from_client(packet))
-    assert (ran.verdict, ran.packet) == (PASS, bytes(packet))
-    assert ran.reasons in ({Reason.PASS_NO_CONNECTION: 1}, {Reason.PASS_MALFORMED: 1})
+    open_connection(director, family, KINDS[1], NAT)
+    result = director.tc(from_client(packet))
+    assert (result.verdict, result.packet) == (PASS, bytes(packet))
+    assert result.reasons in ({Reason.PASS_NO_CONNECTION: 1}, {Reason.PASS_MALFORMED: 1})
 
 
 @pytest.mark.parametrize("kind", [0, 8, 13], ids=["echo-reply", "echo", "timestamp"])
 def test_icmp_other_than_errors_is_passed_to_the_stack(director: Director, kind: int) -> None:
     director.serve()
-    ran = director.tc(from_client(ip(CLIENT[4], VIRTUAL[4]) / ICMP(type=kind) / bytes(64)))
-    assert (ran.verdict, ran.reasons) == (PASS, {Reason.PASS_PROTOCOL: 1})
+    result = director.tc(from_client(ip(CLIENT[4], VIRTUAL[4]) / ICMP(type=kind) / bytes(64)))
+    assert (result.verdict, result.reasons) == (PASS, {Reason.PASS_PROTOCOL: 1})
 
 
 @families
 def test_an_error_about_an_orphan_is_passed_to_the_stack(director: Director, family: int) -> None:
-    key = opened(director, family, KINDS[1], NAT)
+    key = open_connection(director, family, KINDS[1], NAT)
     packet, _ = error_about_reply(director, family, KINDS[1], NAT, next(iter(ERRORS[family].values())))
     director.apply(DeleteServer(key, server(SERVER[family]).endpoint))
     assert director.run(from_client(packet))[0] == PASS
@@ -262,7 +262,7 @@ def test_an_error_about_an_orphan_is_passed_to_the_stack(director: Director, fam
 # -- replies -----------------------------------------------------------------------------------------------------------
 
 
-ERROR_MOST = {4: 576, 6: 1280}
+MAX_ERROR_BYTES = {4: 576, 6: 1280}
 """Maximum size of an ICMP error in bytes: RFC 1812 §4.3.2.3, RFC 4443 §2.4."""
 
 
@@ -273,7 +273,7 @@ def icmp_reply_to(packet: Packet, error: Packet) -> bytes:
     ethernet, inner = packet, packet.payload
     family = 4 if isinstance(inner, IP) else 6
     fields = {"id": 0, "flags": "DF"} if family == 4 else {}
-    quote = bytes(inner)[: ERROR_MOST[family] - header_of(family) - 8]
+    quote = bytes(inner)[: MAX_ERROR_BYTES[family] - header_length(family) - 8]
     header = ip(inner.dst, inner.src, 64, **fields)
     return bytes(Ether(src=ethernet.dst, dst=ethernet.src) / header / error / Raw(quote))
 
@@ -289,14 +289,14 @@ def too_big(family: int, mtu: int) -> Packet:
 @families
 @pytest.mark.parametrize("length", [0, 1, 12, 13, 519, 520, 521, 1000, 1183, 1184, 1185, 1400])
 @kinds
-def test_without_a_server_the_port_is_unreachable(director: Director, family: int, kind: Kind, length: int) -> None:
+def test_without_a_server_the_port_is_unreachable(director: Director, family: int, kind: PacketKind, length: int) -> None:
     key = director.serve(family, kind.protocol)
     director.apply(DeleteServer(key, server(SERVER[family]).endpoint))
     packet = from_client(ip(CLIENT[family], VIRTUAL[family]) / kind.make(CLIENT_PORT, PORT) / bytes(length))
-    ran = director.tc(packet)
-    assert ran.verdict == REDIRECT
-    assert ran.frame == icmp_reply_to(packet, UNREACHABLE_PORT[family])
-    assert ran.reasons == {Reason.REFUSED_NO_DESTINATION: 1}
+    result = director.tc(packet)
+    assert result.verdict == REDIRECT
+    assert result.frame == icmp_reply_to(packet, UNREACHABLE_PORT[family])
+    assert result.reasons == {Reason.REFUSED_NO_DESTINATION: 1}
     assert director.service(key).refused == 1
 
 
@@ -305,25 +305,25 @@ def test_without_a_server_the_port_is_unreachable(director: Director, family: in
 @methods
 @pytest.mark.parametrize("ttl", [0, 1])
 def test_a_clients_packet_whose_ttl_expires_gets_an_error(
-    director: Director, family: int, kind: Kind, method: Forwarding, ttl: int
+    director: Director, family: int, kind: PacketKind, method: Forwarding, ttl: int
 ) -> None:
     director.serve(family, kind.protocol, server(SERVER[family], forwarding=method))
     packet = from_client(ip(CLIENT[family], VIRTUAL[family], ttl) / kind.make(CLIENT_PORT, PORT))
-    ran = director.tc(packet)
-    assert ran.verdict == REDIRECT
-    assert ran.frame == icmp_reply_to(packet, EXPIRED[family])
-    assert ran.reasons == {Reason.REFUSED_TTL: 1}
+    result = director.tc(packet)
+    assert result.verdict == REDIRECT
+    assert result.frame == icmp_reply_to(packet, EXPIRED[family])
+    assert result.reasons == {Reason.REFUSED_TTL: 1}
 
 
 @families
 @translations
 def test_a_servers_packet_whose_ttl_expires_gets_an_error(director: Director, family: int, method: Forwarding) -> None:
-    opened(director, family, KINDS[1], method)
+    open_connection(director, family, KINDS[1], method)
     client, port = (LOCAL[family], local_port(director.connection())) if method is FULLNAT else (CLIENT[family], CLIENT_PORT)
     packet = from_server(ip(SERVER[family], client, 1) / UDP(sport=SERVER_PORT, dport=port) / b"answer")
-    ran = director.tc(packet, director.inside)
-    assert ran.frame == icmp_reply_to(packet, EXPIRED[family])
-    assert ran.reasons == {Reason.REFUSED_TTL: 1}
+    result = director.tc(packet, director.inside)
+    assert result.frame == icmp_reply_to(packet, EXPIRED[family])
+    assert result.reasons == {Reason.REFUSED_TTL: 1}
 
 
 @families
@@ -332,33 +332,33 @@ def test_a_servers_packet_whose_ttl_expires_gets_an_error(director: Director, fa
 def test_a_clients_packet_above_the_mtu_gets_an_error_with_the_mtu(
     director: Director, family: int, over: int, method: Forwarding
 ) -> None:
-    director.serve(family, Protocol.UDP, server(NARROW[family], forwarding=method))
+    director.serve(family, Protocol.UDP, server(LOW_MTU_SERVER[family], forwarding=method))
     fields = {"flags": "DF"} if family == 4 else {}
     header = ip(CLIENT[family], VIRTUAL[family], **fields) / UDP(sport=CLIENT_PORT, dport=PORT)
-    packet = from_client(header / bytes(NARROW_MTU - len(header) + over))
+    packet = from_client(header / bytes(LOW_MTU - len(header) + over))
     for _ in range(2):
-        ran = director.tc(packet)
-        assert ran.verdict == REDIRECT
+        result = director.tc(packet)
+        assert result.verdict == REDIRECT
         if over:
-            assert ran.frame == icmp_reply_to(packet, too_big(family, NARROW_MTU))
-            assert ran.reasons == {Reason.REFUSED_TOO_BIG: 1}
+            assert result.frame == icmp_reply_to(packet, too_big(family, LOW_MTU))
+            assert result.reasons == {Reason.REFUSED_TOO_BIG: 1}
         else:
-            assert not ran.reasons
+            assert not result.reasons
 
 
 @families
 @translations
 def test_a_servers_packet_above_the_mtu_gets_an_error_with_the_mtu(director: Director, family: int, method: Forwarding) -> None:
     director.serve(family, Protocol.UDP, server(SERVER[family], forwarding=method))
-    assert director.run(datagram(family, client=NARROW_CLIENT[family]))[0] == REDIRECT
-    client, port = NARROW_CLIENT[family], CLIENT_PORT
+    assert director.run(datagram(family, client=LOW_MTU_CLIENT[family]))[0] == REDIRECT
+    client, port = LOW_MTU_CLIENT[family], CLIENT_PORT
     if method is FULLNAT:
         client, port = LOCAL[family], local_port(director.connection())
     fields = {"flags": "DF"} if family == 4 else {}
     packet = from_server(ip(SERVER[family], client, **fields) / UDP(sport=SERVER_PORT, dport=port) / bytes(1400))
-    ran = director.tc(packet, director.inside)
-    assert ran.frame == icmp_reply_to(packet, too_big(family, NARROW_MTU))
-    assert ran.reasons == {Reason.REFUSED_TOO_BIG: 1}
+    result = director.tc(packet, director.inside)
+    assert result.frame == icmp_reply_to(packet, too_big(family, LOW_MTU))
+    assert result.reasons == {Reason.REFUSED_TOO_BIG: 1}
 
 
 OVERHEAD = {(4, 0): 20, (6, 0): 40, (4, 1): 32, (6, 1): 52}
@@ -370,12 +370,12 @@ OVERHEAD = {(4, 0): 20, (6, 0): 40, (4, 1): 32, (6, 1): 52}
 @pytest.mark.parametrize("over", [0, 1], ids=["fits", "one-byte-over"])
 def test_tunnel_headers_count_towards_the_mtu(director: Director, inner: int, outer: int, tunnel: int, over: int) -> None:
     key = director.serve(inner, Protocol.UDP, server(SERVER[outer], forwarding=TUN))
-    director.server(key).tunnel, director.server(key).tunnel_port = tunnel, port_to(6080)
+    director.server(key).tunnel, director.server(key).tunnel_port = tunnel, port_to_network(6080)
     fields = {"flags": "DF"} if inner == 4 else {}
     header = ip(CLIENT[inner], VIRTUAL[inner], **fields) / UDP(sport=CLIENT_PORT, dport=PORT)
     packet = from_client(header / bytes(1500 - OVERHEAD[outer, tunnel] - len(header) + over))
-    ran = director.tc(packet)
-    assert ran.reasons == ({Reason.REFUSED_TOO_BIG: 1} if over else {})
+    result = director.tc(packet)
+    assert result.reasons == ({Reason.REFUSED_TOO_BIG: 1} if over else {})
 
 
 @pytest.mark.parametrize("tunnel", [0, 1], ids=["ipip", "gue"])
@@ -383,12 +383,12 @@ def test_tunnel_headers_count_towards_the_mtu(director: Director, inner: int, ou
 @pytest.mark.parametrize("inner", FAMILIES, ids=lambda family: f"inner-IPv{family}")
 def test_the_mtu_in_the_error_leaves_room_for_the_tunnel(director: Director, inner: int, outer: int, tunnel: int) -> None:
     key = director.serve(inner, Protocol.UDP, server(SERVER[outer], forwarding=TUN))
-    director.server(key).tunnel, director.server(key).tunnel_port = tunnel, port_to(6080)
+    director.server(key).tunnel, director.server(key).tunnel_port = tunnel, port_to_network(6080)
     fields = {"flags": "DF"} if inner == 4 else {}
     header = ip(CLIENT[inner], VIRTUAL[inner], **fields) / UDP(sport=CLIENT_PORT, dport=PORT)
     packet = from_client(header / bytes(1500 - len(header)))
-    ran = director.tc(packet)
-    assert ran.frame == icmp_reply_to(packet, too_big(inner, 1500 - OVERHEAD[outer, tunnel]))
+    result = director.tc(packet)
+    assert result.frame == icmp_reply_to(packet, too_big(inner, 1500 - OVERHEAD[outer, tunnel]))
 
 
 PROTOCOL_OF_TUNNEL = {(4, 0): 4, (6, 0): 41}
@@ -418,8 +418,8 @@ def test_a_routers_path_mtu_limits_packets_through_a_tunnel(
     packet = from_client(header / bytes(1450 - len(header)))
     assert director.tc(packet).verdict == REDIRECT
     router_reports_mtu(director, inner, outer, tunnel, mtu)
-    least = {4: 552, 6: 1280}[outer]
-    assert director.tc(packet).frame == icmp_reply_to(packet, too_big(inner, max(mtu, least) - OVERHEAD[outer, tunnel]))
+    minimum = {4: 552, 6: 1280}[outer]
+    assert director.tc(packet).frame == icmp_reply_to(packet, too_big(inner, max(mtu, minimum) - OVERHEAD[outer, tunnel]))
     director.instance.maps["path_mtus"].delete(packed(SERVER[outer]))
     assert director.tc(packet).verdict == REDIRECT
 
@@ -450,12 +450,12 @@ def test_path_mtu_errors_unrelated_to_a_tunnel_are_ignored(director: Director, a
 def test_replies_per_second_are_limited(director: Director, limit: int) -> None:
     director.serve(4, Protocol.UDP)
     director.settings.replies_per_second = limit
-    begun = director.instance.jiffies() & 0xFFFFFFFF
-    director.instance.maps["replies"].update(bytes(4), (begun << 32).to_bytes(8, "little"))
+    started = director.instance.jiffies() & 0xFFFFFFFF
+    director.instance.maps["replies"].update(bytes(4), (started << 32).to_bytes(8, "little"))
     director.settings.hz *= 1000
     seen = [director.tc(datagram(ttl=1)) for _ in range(limit + 2)]
-    assert [ran.verdict for ran in seen] == [REDIRECT] * limit + [SHOT] * 2
-    assert [ran.reasons for ran in seen[limit:]] == [{Reason.REFUSED_TTL: 1, Reason.DROP_REPLY_LIMIT: 1}] * 2
+    assert [result.verdict for result in seen] == [REDIRECT] * limit + [SHOT] * 2
+    assert [result.reasons for result in seen[limit:]] == [{Reason.REFUSED_TTL: 1, Reason.DROP_REPLY_LIMIT: 1}] * 2
 
 
 WITH_MORE_HEADERS = {
@@ -471,9 +471,9 @@ WITH_MORE_HEADERS = {
 def test_an_error_quotes_options_and_extension_headers(director: Director, packet: Packet) -> None:
     family = 4 if IP in packet else 6
     director.serve(family, Protocol.UDP)
-    ran = director.tc(packet)
-    assert (ran.verdict, ran.reasons) == (REDIRECT, {Reason.REFUSED_TTL: 1})
-    assert ran.frame == icmp_reply_to(packet, EXPIRED[family])
+    result = director.tc(packet)
+    assert (result.verdict, result.reasons) == (REDIRECT, {Reason.REFUSED_TTL: 1})
+    assert result.frame == icmp_reply_to(packet, EXPIRED[family])
 
 
 # -- resets ------------------------------------------------------------------------------------------------------------
@@ -516,12 +516,12 @@ def test_a_connection_whose_server_was_removed_is_reset(
 ) -> None:
     orphaned(director, family)
     packet = from_client(ip(CLIENT[family], VIRTUAL[family]) / TCP(sport=CLIENT_PORT, dport=PORT, **fields) / (b"\x5a" * length))
-    ran = director.tc(packet)
-    assert ran.verdict == REDIRECT
+    result = director.tc(packet)
+    assert result.verdict == REDIRECT
     header = ip(VIRTUAL[family], CLIENT[family], 64, **({"id": 0, "flags": "DF"} if family == 4 else {}))
     tcp = TCP(sport=PORT, dport=CLIENT_PORT, window=0, **reset)
-    assert ran.frame == bytes(Ether(src=packet.dst, dst=packet.src) / header / tcp)
-    assert ran.reasons == {Reason.REFUSED_ORPHAN: 1}
+    assert result.frame == bytes(Ether(src=packet.dst, dst=packet.src) / header / tcp)
+    assert result.reasons == {Reason.REFUSED_ORPHAN: 1}
     assert not director.entries()
 
 
@@ -529,9 +529,9 @@ def test_a_connection_whose_server_was_removed_is_reset(
 @methods
 def test_every_forwarding_method_resets_its_orphans(director: Director, family: int, method: Forwarding) -> None:
     orphaned(director, family, method)
-    ran = director.tc(syn(family, flags="A"))
-    assert ran.reasons == {Reason.REFUSED_ORPHAN: 1}
-    assert checksums_are_right(ran.packet)
+    result = director.tc(syn(family, flags="A"))
+    assert result.reasons == {Reason.REFUSED_ORPHAN: 1}
+    assert checksums_are_valid(result.packet)
 
 
 def test_reset_of_a_padded_segment_ignores_the_padding(director: Director) -> None:
@@ -543,8 +543,8 @@ def test_reset_of_a_padded_segment_ignores_the_padding(director: Director) -> No
 @families
 def test_a_reset_gets_no_reply(director: Director, family: int) -> None:
     orphaned(director, family)
-    ran = director.tc(syn(family, flags="R"))
-    assert (ran.verdict, ran.reasons) == (SHOT, {Reason.REFUSED_ORPHAN: 1})
+    result = director.tc(syn(family, flags="R"))
+    assert (result.verdict, result.reasons) == (SHOT, {Reason.REFUSED_ORPHAN: 1})
 
 
 @families
@@ -556,18 +556,20 @@ def test_a_syn_of_an_orphan_gets_another_server(director: Director, family: int)
 
 @families
 def test_a_datagram_of_an_orphan_gets_another_server(director: Director, family: int) -> None:
-    key = opened(director, family, KINDS[1], NAT)
+    key = open_connection(director, family, KINDS[1], NAT)
     director.apply(DeleteServer(key, server(SERVER[family]).endpoint), AddServer(key, server(SECOND[family])))
-    ran = director.tc(datagram(family))
-    assert (ran.verdict, ran.reasons) == (REDIRECT, {})
-    assert ran.packet == bytes(ip(CLIENT[family], SECOND[family], 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram")
+    result = director.tc(datagram(family))
+    assert (result.verdict, result.reasons) == (REDIRECT, {})
+    assert result.packet == bytes(
+        ip(CLIENT[family], SECOND[family], 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram"
+    )
 
 
 @families
 def test_a_reply_of_a_removed_server_is_not_translated(director: Director, family: int) -> None:
     orphaned(director, family)
-    answer = from_server(ip(SERVER[family], CLIENT[family]) / TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags="SA"))
-    assert director.run(answer, director.inside) == (PASS, bytes(answer))
+    reply = from_server(ip(SERVER[family], CLIENT[family]) / TCP(sport=SERVER_PORT, dport=CLIENT_PORT, flags="SA"))
+    assert director.run(reply, director.inside) == (PASS, bytes(reply))
 
 
 @families

@@ -12,28 +12,28 @@ from relevo.planes.ebpf.layout import SettingFlag, TcpState
 from tests.ebpf.packets import PASS, REDIRECT, Director, syn
 
 
-def set_(director: Director, name: str, *values: int) -> list[str]:
+def set_sysctl(director: Director, name: str, *values: int) -> list[str]:
     return asyncio.run(director.plane.set_sysctls([Sysctl(name, values)]))
 
 
 def test_sloppy_tcp_opens_mid_stream_and_can_be_turned_off(director: Director) -> None:
     director.serve()
     for value, verdict in ((1, REDIRECT), (0, PASS)):
-        assert set_(director, "sloppy_tcp", value) == []
+        assert set_sysctl(director, "sloppy_tcp", value) == []
         assert director.run(syn(flags="A"))[0] == verdict
         director.delete_all()
 
 
 def test_expire_nodest_conn_0_keeps_orphans_as_in_ipvs(director: Director) -> None:
-    usual = director.settings.flags
-    assert set_(director, "expire_nodest_conn", 0) == []
-    assert director.settings.flags != usual
-    assert set_(director, "expire_nodest_conn", 1) == []
-    assert director.settings.flags == usual
+    default = director.settings.flags
+    assert set_sysctl(director, "expire_nodest_conn", 0) == []
+    assert director.settings.flags != default
+    assert set_sysctl(director, "expire_nodest_conn", 1) == []
+    assert director.settings.flags == default
 
 
 def test_sync_threshold_sets_threshold_and_period(director: Director) -> None:
-    assert set_(director, "sync_threshold", 2, 100) == []
+    assert set_sysctl(director, "sync_threshold", 2, 100) == []
     assert (director.settings.sync_threshold, director.settings.sync_period) == (2, 100)
 
 
@@ -47,7 +47,7 @@ def test_sync_refresh_period_is_in_seconds(director: Director) -> None:
 
 @pytest.mark.parametrize("value", [1, 2])
 def test_secure_tcp_by_memory_pressure_is_rejected_with_a_hint(director: Director, value: int) -> None:
-    (reason,) = set_(director, "secure_tcp", value)
+    (reason,) = set_sysctl(director, "secure_tcp", value)
     assert "use 0 or 3" in reason
 
 
@@ -65,9 +65,9 @@ def test_timeouts_change_individually_and_apply_from_the_next_packet(director: D
 
 def test_longest_timeout_fits_the_clock_range(director: Director) -> None:
     director.serve()
-    director.settings.hz, usual = 1000, director.settings.hz
+    director.settings.hz, default = 1000, director.settings.hz
     asyncio.run(director.plane.set_timeouts(PlaneTimeouts(tcp_s=2_678_400)))
-    director.settings.hz = usual
+    director.settings.hz = default
     for flags in ("S", "A", "A"):
         director.run(syn(flags=flags))
     assert director.connection().state == TcpState.ESTABLISHED
@@ -82,12 +82,12 @@ def test_a_sysctl_that_is_no_longer_configured_is_reset(director: Director) -> N
         Sysctl("sync_refresh_period", (5,)),
     ]
     assert asyncio.run(director.plane.set_sysctls(wanted)) == []
-    assert bytes(director.settings) != director._usual
+    assert bytes(director.settings) != director._default_settings
     assert asyncio.run(director.plane.set_sysctls([])) == []
-    assert bytes(director.settings) == director._usual
+    assert bytes(director.settings) == director._default_settings
 
 
 def test_timeouts_of_a_previous_daemon_are_reset(director: Director) -> None:
     asyncio.run(director.plane.set_timeouts(PlaneTimeouts(7, 7, 7)))
-    director.instance.forget_timeouts()
-    assert bytes(director.settings) == director._usual
+    director.instance.reset_timeouts()
+    assert bytes(director.settings) == director._default_settings

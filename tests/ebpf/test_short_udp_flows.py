@@ -7,22 +7,22 @@ from scapy.layers.inet import IP, UDP
 
 from relevo.model import Forwarding, Protocol, Shield
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import port_from
+from relevo.planes.ebpf.layout import port_from_network
 from tests.ebpf.packets import CLIENT, ETHERNET, PORT, REDIRECT, SERVER, VIRTUAL, Director, from_client, from_server, server
 
 DNS = 53
 NAT, FULLNAT, DR = Forwarding.NAT, Forwarding.FULLNAT, Forwarding.DR
-ANSWER_LIFE_S, STREAM_LIFE_S = 10, 120
+REPLY_TIMEOUT_S, STREAM_IDLE_S = 10, 120
 
 
 def serve(director: Director, method: Forwarding = NAT, port: int = PORT, shield: Shield = Shield()) -> None:  # noqa: B008
     director.serve(4, Protocol.UDP, server(SERVER[4], forwarding=method), port=port, shield=shield)
 
 
-def ask(director: Director, source: int, port: int = PORT, *, times: int = 1, answers: int = 1) -> bool:
+def exchange(director: Director, source: int, port: int = PORT, *, times: int = 1, answers: int = 1) -> bool:
     """Send datagrams from a client port, then the server's replies. Return whether they were forwarded."""
-    question = bytes(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=source, dport=port)))
-    verdict, frame = [director.run(question) for _ in range(times)][-1]
+    request = bytes(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=source, dport=port)))
+    verdict, frame = [director.run(request) for _ in range(times)][-1]
     if verdict != REDIRECT:
         return False
     seen = IP(frame[ETHERNET:])
@@ -31,17 +31,17 @@ def ask(director: Director, source: int, port: int = PORT, *, times: int = 1, an
 
 
 def sources(director: Director) -> set[int]:
-    return {port_from(entry.client_port) for entry in director.connections()}
+    return {port_from_network(entry.client_port) for entry in director.connections()}
 
 
 @pytest.mark.parametrize(("method", "answers"), [(NAT, 1), (NAT, 0), (FULLNAT, 1), (DR, 0)], ids=str)
 def test_full_table_evicts_short_flows_and_keeps_streams(director: Director, method: Forwarding, answers: int) -> None:
     director.settings.bucket_mask = 1  # sixteen slots
     serve(director, method)
-    assert ask(director, 1, times=3, answers=answers)
-    assert ask(director, 2, answers=0 if method is DR else 3)
-    director.let_pass(STREAM_LIFE_S - 5, idle=True)
-    assert all(ask(director, source, answers=answers) for source in range(100, 140))
+    assert exchange(director, 1, times=3, answers=answers)
+    assert exchange(director, 2, answers=0 if method is DR else 3)
+    director.advance_time(STREAM_IDLE_S - 5, idle=True)
+    assert all(exchange(director, source, answers=answers) for source in range(100, 140))
     assert sources(director) >= ({1} if method is DR else {1, 2})
 
 
@@ -49,25 +49,25 @@ def test_oldest_short_flow_is_evicted_first(director: Director) -> None:
     director.settings.bucket_mask = 1
     serve(director)
     for source in range(100, 124):
-        assert ask(director, source)
-        director.let_pass(1, idle=True)
+        assert exchange(director, source)
+        director.advance_time(1, idle=True)
     assert sources(director) == set(range(108, 124))
 
 
 def test_stream_can_be_evicted_after_two_idle_minutes(director: Director) -> None:
     director.settings.bucket_mask = 1
     serve(director)
-    assert [ask(director, source, times=3) for source in range(100, 117)] == [True] * 16 + [False]
-    director.let_pass(STREAM_LIFE_S + 1, idle=True)
-    assert ask(director, 1)
+    assert [exchange(director, source, times=3) for source in range(100, 117)] == [True] * 16 + [False]
+    director.advance_time(STREAM_IDLE_S + 1, idle=True)
+    assert exchange(director, 1)
 
 
 @pytest.mark.parametrize(("port", "times", "yields"), [(PORT, 2, True), (PORT, 3, False), (DNS, 9, True)])
 def test_answered_short_flow_releases_its_local_port(director: Director, port: int, times: int, yields: bool) -> None:
     serve(director, FULLNAT, port)
     director.settings.local_port_count = 1
-    assert ask(director, 1, port, times=times)
-    assert ask(director, 2, port) is yields
+    assert exchange(director, 1, port, times=times)
+    assert exchange(director, 2, port) is yields
     assert sources(director) == {2 if yields else 1}
 
 
@@ -76,21 +76,21 @@ def test_short_flow_keeps_its_local_port_while_a_reply_is_expected(director: Dir
     director.settings.local_port_count = 1
     director.settings.hz *= 10  # make one second last ten times as long
     before = director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT]
-    assert (ask(director, 1, answers=0), ask(director, 2)) == (True, False)
+    assert (exchange(director, 1, answers=0), exchange(director, 2)) == (True, False)
     assert director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT] == before + 1
-    director.let_pass(1.5, idle=True)
-    assert ask(director, 2)
+    director.advance_time(1.5, idle=True)
+    assert exchange(director, 2)
 
 
 def test_only_dns_queries_expire_before_the_udp_timeout(director: Director) -> None:
     """A VoIP phone registers with two datagrams and is called minutes later. A VPN may use the DNS port."""
     for port in (PORT, DNS):
         serve(director, port=port)
-    assert all((ask(director, 1), ask(director, 2, DNS), ask(director, 3, DNS, times=3)))
-    for seconds, left in ((ANSWER_LIFE_S - 3, {1, 2, 3}), (4, {1, 3})):
-        director.let_pass(seconds, idle=True)
+    assert all((exchange(director, 1), exchange(director, 2, DNS), exchange(director, 3, DNS, times=3)))
+    for seconds, remaining in ((REPLY_TIMEOUT_S - 3, {1, 2, 3}), (4, {1, 3})):
+        director.advance_time(seconds, idle=True)
         director.instance.sweep()
-        assert sources(director) == left
+        assert sources(director) == remaining
 
 
 @pytest.mark.parametrize(("method", "answers"), [(NAT, 1), (NAT, 2), (DR, 0)], ids=str)
@@ -98,26 +98,26 @@ def test_sequential_short_flows_stay_below_the_connection_limit(director: Direct
     serve(director, method, shield=Shield(src_conn_cur=2))
     for first in (100, 200):
         director.instance.sweep()
-        assert all(ask(director, source, answers=answers) for source in range(first, first + 5))
+        assert all(exchange(director, source, answers=answers) for source in range(first, first + 5))
 
 
 @pytest.mark.parametrize(("times", "answers", "later"), [(1, 0, True), (3, 1, False)], ids=["unanswered", "streams"])
 def test_connection_limit_counts_streams_and_unanswered_flows(director: Director, times: int, answers: int, later: bool) -> None:
     serve(director, shield=Shield(src_conn_cur=2))
-    assert all(ask(director, source, times=times, answers=answers) for source in (1, 2))
+    assert all(exchange(director, source, times=times, answers=answers) for source in (1, 2))
     director.instance.sweep()
-    assert not ask(director, 3)
-    director.let_pass(ANSWER_LIFE_S + 1, idle=True)
+    assert not exchange(director, 3)
+    director.advance_time(REPLY_TIMEOUT_S + 1, idle=True)
     director.instance.sweep()
-    assert ask(director, 3) is later
+    assert exchange(director, 3) is later
 
 
 def test_full_translation_map_evicts_short_flows(director: Director) -> None:
     serve(director, FULLNAT)
-    room = director.instance.maps["translations"].max_entries
-    question = bytearray(bytes(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(dport=PORT, chksum=0))))
-    for source in range(1000, 1000 + room):
-        question[ETHERNET + 20 : ETHERNET + 22] = source.to_bytes(2, "big")
-        director.run(bytes(question))
-    director.let_pass(2, idle=True)
-    assert all(ask(director, source) for source in range(100, 120))
+    capacity = director.instance.maps["translations"].max_entries
+    request = bytearray(bytes(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(dport=PORT, chksum=0))))
+    for source in range(1000, 1000 + capacity):
+        request[ETHERNET + 20 : ETHERNET + 22] = source.to_bytes(2, "big")
+        director.run(bytes(request))
+    director.advance_time(2, idle=True)
+    assert all(exchange(director, source) for source in range(100, 120))

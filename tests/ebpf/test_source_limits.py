@@ -25,7 +25,7 @@ def state_of(director: Director, key: ServiceKey) -> ShieldState:
     return found
 
 
-def opened(director: Director, ports: range, family: int = 4, **fields: str) -> int:
+def open_connections(director: Director, ports: range, family: int = 4, **fields: str) -> int:
     """Try to open a connection from each port, and return how many succeed."""
     return sum(director.run(syn(family, port, **fields))[0] == REDIRECT for port in ports)
 
@@ -60,26 +60,28 @@ def test_xdp_and_tc_take_one_token_for_a_connection(director: Director) -> None:
 
 def test_tokens_are_refilled_over_time(director: Director) -> None:
     director.serve(shield=Shield(src_conn_rate=2, src_conn_burst=4))
-    assert opened(director, range(1000, 1010)) == 4
+    assert open_connections(director, range(1000, 1010)) == 4
     key, value = next(iter(director.instance.maps["sources"].batches(16)))
     refilled = int.from_bytes(value[8:12], "little")
     earlier = (refilled - 3 * director.settings.hz // 2) & 0xFFFFFFFF  # a second and a half
     director.instance.maps["sources"].update(key, value[:8] + earlier.to_bytes(4, "little") + value[12:])
-    assert opened(director, range(2000, 2010)) == 3
+    assert open_connections(director, range(2000, 2010)) == 3
 
 
 def test_open_connection_limit_follows_the_table(director: Director) -> None:
     director.serve(shield=Shield(src_conn_cur=4))
     director.instance.sweep()
-    assert opened(director, range(1000, 1010)) == 4
+    assert open_connections(director, range(1000, 1010)) == 4
     assert director.tc(syn(port=1500)).reasons == {Reason.DROP_SOURCE_OPEN: 1}
-    assert opened(director, range(1000, 1010), client=ANOTHER[4]) == 4
-    ours = [(place, entry.client_port) for place, entry in director.entries() if bytes(entry.client.bytes) == packed(CLIENT[4])]
-    for place, port in ours[:2]:
-        assert director.instance.delete(place, port)
-    assert opened(director, range(2000, 2010)) == 0
+    assert open_connections(director, range(1000, 1010), client=ANOTHER[4]) == 4
+    ours = [
+        (position, entry.client_port) for position, entry in director.entries() if bytes(entry.client.bytes) == packed(CLIENT[4])
+    ]
+    for position, port in ours[:2]:
+        assert director.instance.delete(position, port)
+    assert open_connections(director, range(2000, 2010)) == 0
     director.instance.sweep()
-    assert opened(director, range(2000, 2010)) == 2
+    assert open_connections(director, range(2000, 2010)) == 2
 
 
 @pytest.mark.parametrize("end", ["FA", "RA"])
@@ -100,9 +102,9 @@ def test_connections_closed_before_a_sweep_are_not_subtracted_from_its_count(dir
             director.run(syn(port=port, flags=flags))
     for _ in range(2):
         director.instance.sweep()
-        assert opened(director, range(2000, 2010)) == 3
-        for place, entry in director.entries():
-            director.instance.delete(place, entry.client_port)
+        assert open_connections(director, range(2000, 2010)) == 3
+        for position, entry in director.entries():
+            director.instance.delete(position, entry.client_port)
 
 
 def test_one_packet_datagrams_do_not_count_as_open_connections(director: Director) -> None:
@@ -112,14 +114,14 @@ def test_one_packet_datagrams_do_not_count_as_open_connections(director: Directo
 
 
 def test_open_count_matches_the_table_in_random_scenarios(director: Director) -> None:
-    chosen = random.Random(11)
+    rng = random.Random(11)
     director.serve(shield=Shield(src_conn_cur=1000, src_prefix_v4=24))
     for _ in range(30):
-        for _ in range(chosen.randrange(20)):
-            director.run(syn(port=chosen.randrange(1000, 1100), client=f"10.7.0.{chosen.randrange(2, 9)}"))
-        for place, entry in director.entries():
-            if chosen.random() < 0.3:
-                director.instance.delete(place, entry.client_port)
+        for _ in range(rng.randrange(20)):
+            director.run(syn(port=rng.randrange(1000, 1100), client=f"10.7.0.{rng.randrange(2, 9)}"))
+        for position, entry in director.entries():
+            if rng.random() < 0.3:
+                director.instance.delete(position, entry.client_port)
         director.instance.sweep()
         open_now = len(director.connections())
         value = next(iter(director.instance.maps["sources"].batches(16)))[1]
@@ -132,33 +134,33 @@ def test_open_connection_limit_is_suspended_without_sweeps(director: Director) -
     """While the daemon is not running, a source's count must not grow indefinitely."""
     director.serve(shield=Shield(src_conn_cur=2))
     director.instance.sweep()
-    assert opened(director, range(1000, 1005)) == 2
+    assert open_connections(director, range(1000, 1005)) == 2
     director.instance.census.at = (director.instance.census.at - 31 * director.settings.hz) & 0xFFFFFFFF
-    assert opened(director, range(2000, 2005)) == 5
+    assert open_connections(director, range(2000, 2005)) == 5
 
 
 def test_prefix_can_be_one_source_and_allowed_clients_are_unlimited(director: Director) -> None:
     director.serve(shield=Shield(src_conn_rate=1, src_conn_burst=3, src_prefix_v4=16))
-    assert sum(opened(director, range(1000, 1001), client=f"10.7.0.{last}") for last in range(2, 12)) == 3
+    assert sum(open_connections(director, range(1000, 1001), client=f"10.7.0.{last}") for last in range(2, 12)) == 3
     asyncio.run(director.plane.change_access(AccessChange(allow=("10.7.0.99",)), 0))
-    assert opened(director, range(1000, 1010), client="10.7.0.99") == 10
+    assert open_connections(director, range(1000, 1010), client="10.7.0.99") == 10
 
 
 def test_segments_that_open_nothing_take_no_tokens(director: Director) -> None:
     director.serve(shield=Shield(src_conn_rate=1, src_conn_burst=2))
     for flags in ("A", "R", "FA"):
         assert director.tc(syn(flags=flags)).reasons == {Reason.PASS_NO_CONNECTION: 1}
-    assert opened(director, range(1000, 1005)) == 2
+    assert open_connections(director, range(1000, 1005)) == 2
 
 
 def test_limit_can_change_1000_times_and_applies_immediately(director: Director) -> None:
     key = director.serve(shield=Shield(src_conn_cur=1))
     director.instance.sweep()
-    assert opened(director, range(1000, 1003)) == 1
+    assert open_connections(director, range(1000, 1003)) == 1
     for limit in range(2, 1002):
         director.apply(EditService(ServiceEntry(key=key, shield=Shield(src_conn_cur=limit))))
     director.apply(EditService(ServiceEntry(key=key, shield=Shield(src_conn_cur=3))))
-    assert opened(director, range(2000, 2010)) == 2
+    assert open_connections(director, range(2000, 2010)) == 2
     director.apply(EditService(ServiceEntry(key=key)))
-    assert opened(director, range(3000, 3010)) == 10
+    assert open_connections(director, range(3000, 3010)) == 10
     assert not director.settings.flags & SettingFlag.LIMITS

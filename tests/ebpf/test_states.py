@@ -95,13 +95,13 @@ def cells() -> Iterator[tuple[bool, str, TcpState, str, TcpState]]:
         for line in table.strip().splitlines():
             code, *columns = line.split(" | ")
             for view, column in zip(VIEWS, columns, strict=True):
-                for event, following in zip(EVENTS, column.split(), strict=True):
-                    yield secure, view, CODES[code], event, CODES[following]
+                for event, next_state in zip(EVENTS, column.split(), strict=True):
+                    yield secure, view, CODES[code], event, CODES[next_state]
 
 
 def cell_name(cell: tuple[bool, str, TcpState, str, TcpState]) -> str:
-    secure, view, state, event, following = cell
-    return f"{'secure-' if secure else ''}{view}-{state.name}-{event}-{following.name}"
+    secure, view, state, event, next_state = cell
+    return f"{'secure-' if secure else ''}{view}-{state.name}-{event}-{next_state.name}"
 
 
 def segment(view: str, flags: str, family: int = 4) -> Packet:
@@ -115,33 +115,33 @@ def serve(director: Director, view: str, family: int = 4) -> ServiceKey:
     return director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method))
 
 
-def see(director: Director, view: str, flags: str, family: int = 4) -> Connection:
+def run_segment(director: Director, view: str, flags: str, family: int = 4) -> Connection:
     """Run a segment and return the resulting connection entry."""
     assert director.run(segment(view, flags, family), director.inside if view is OUTPUT else 0)[0] == REDIRECT
     return director.connection()
 
 
-def holds(director: Director, key: ServiceKey) -> tuple[int, int]:
+def connection_counts(director: Director, key: ServiceKey) -> tuple[int, int]:
     return director.server(key).active, director.server(key).inactive
 
 
 def in_state(director: Director, view: str, state: TcpState) -> ServiceKey:
     key = serve(director, view)
     director.insert(key, state, flags=ConnectionFlag.NO_OUTPUT if view is INPUT_ONLY else 0)
-    assert holds(director, key) == ((1, 0) if state in ACTIVE else (0, 1))
+    assert connection_counts(director, key) == ((1, 0) if state in ACTIVE else (0, 1))
     return key
 
 
 @pytest.mark.parametrize("cell", [*cells()], ids=cell_name)
 def test_segment_causes_the_expected_transition(director: Director, cell: tuple[bool, str, TcpState, str, TcpState]) -> None:
-    secure, view, state, event, following = cell
+    secure, view, state, event, next_state = cell
     director.settings.flags |= SettingFlag.SECURE_TCP if secure else 0
     key = in_state(director, view, state)
-    entry = see(director, view, event)
-    assert TcpState(entry.state) is following
-    assert bool(entry.flags & ConnectionFlag.ACTIVE) == (following in ACTIVE)
-    assert holds(director, key) == ((1, 0) if following in ACTIVE else (0, 1))
-    assert director.expires_in(entry) == pytest.approx(TIMEOUT_S[following], abs=0.5)
+    entry = run_segment(director, view, event)
+    assert TcpState(entry.state) is next_state
+    assert bool(entry.flags & ConnectionFlag.ACTIVE) == (next_state in ACTIVE)
+    assert connection_counts(director, key) == ((1, 0) if next_state in ACTIVE else (0, 1))
+    assert director.expires_in(entry) == pytest.approx(TIMEOUT_S[next_state], abs=0.5)
 
 
 @pytest.mark.parametrize("view", VIEWS)
@@ -149,9 +149,9 @@ def test_segment_causes_the_expected_transition(director: Director, cell: tuple[
 @pytest.mark.parametrize("flags", ["", "P", "U"], ids=["no-flags", "PSH", "URG"])
 def test_segment_without_syn_fin_ack_or_rst_closes(director: Director, view: str, state: TcpState, flags: str) -> None:
     key = in_state(director, view, state)
-    entry = see(director, view, flags)
+    entry = run_segment(director, view, flags)
     assert TcpState(entry.state) is TcpState.CLOSE
-    assert holds(director, key) == (0, 1)
+    assert connection_counts(director, key) == (0, 1)
 
 
 PRECEDENCE = ("R", "S", "F", "A")
@@ -161,11 +161,11 @@ PRECEDENCE = ("R", "S", "F", "A")
 @pytest.mark.parametrize("view", VIEWS)
 def test_flag_precedence_is_rst_syn_fin_ack(director: Director, view: str, flags: str) -> None:
     in_state(director, view, TcpState.SYN_RECV)
-    following = {(cell[3]): cell[4] for cell in cells() if cell[:3] == (False, view, TcpState.SYN_RECV)}
-    assert TcpState(see(director, view, flags).state) is following[flags[0]]
+    next_state = {(cell[3]): cell[4] for cell in cells() if cell[:3] == (False, view, TcpState.SYN_RECV)}
+    assert TcpState(run_segment(director, view, flags).state) is next_state[flags[0]]
 
 
-WALKS = {
+SEQUENCES = {
     "NAT": (
         Forwarding.NAT,
         [
@@ -185,20 +185,22 @@ WALKS = {
 }
 
 
-@pytest.mark.parametrize(("method", "walk"), WALKS.values(), ids=WALKS.keys())
+@pytest.mark.parametrize(("method", "walk"), SEQUENCES.values(), ids=SEQUENCES.keys())
 @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
 def test_segment_sequence_passes_through_the_expected_states(
     director: Director, family: int, method: Forwarding, walk: list[tuple[str, str, str]]
 ) -> None:
     director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method))
-    assert [TcpState(see(director, view, flags, family).state) for view, flags, _ in walk] == [CODES[code] for *_, code in walk]
+    assert [TcpState(run_segment(director, view, flags, family).state) for view, flags, _ in walk] == [
+        CODES[code] for *_, code in walk
+    ]
 
 
 def test_secure_tcp_establishes_only_after_the_servers_segment(director: Director) -> None:
     director.settings.flags |= SettingFlag.SECURE_TCP
     serve(director, INPUT)
     seen = [
-        TcpState(see(director, view, flags).state).name
+        TcpState(run_segment(director, view, flags).state).name
         for view, flags in ((INPUT, "S"), (INPUT, "A"), (OUTPUT, "SA"), (OUTPUT, "A"))
     ]
     assert seen == ["SYN_RECV", "SYN_RECV", "SYNACK", "ESTABLISHED"]
@@ -208,7 +210,7 @@ def test_secure_tcp_establishes_only_after_the_servers_segment(director: Directo
 def test_configured_timeout_is_applied(director: Director, state: TcpState) -> None:
     director.settings.timeout[state] = 33 * director.settings.hz
     in_state(director, INPUT, state)
-    entry = see(director, INPUT, "S" if state is TcpState.SYN_RECV else "A")
+    entry = run_segment(director, INPUT, "S" if state is TcpState.SYN_RECV else "A")
     assert director.expires_in(entry) == pytest.approx(33, abs=0.5)
 
 
@@ -216,7 +218,7 @@ def test_every_packet_restarts_the_timeout(director: Director) -> None:
     key = serve(director, INPUT)
     director.insert(key, TcpState.ESTABLISHED, expires_s=1)
     assert director.expires_in(director.connection()) == pytest.approx(1, abs=0.5)
-    assert director.expires_in(see(director, OUTPUT, "A")) == pytest.approx(900, abs=0.5)
+    assert director.expires_in(run_segment(director, OUTPUT, "A")) == pytest.approx(900, abs=0.5)
 
 
 @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
@@ -226,7 +228,7 @@ def test_datagrams_have_one_state_that_is_never_active(director: Director, famil
         assert director.run(datagram(family))[0] == REDIRECT
         assert director.connection().state == TcpState.UDP
         assert director.expires_in(director.connection()) == pytest.approx(300, abs=0.5)
-        assert holds(director, key) == (0, 1)
+        assert connection_counts(director, key) == (0, 1)
 
 
 def test_later_fragment_does_not_change_the_state(director: Director) -> None:
@@ -247,7 +249,7 @@ OPENERS = {"S": "SR", "SA": "SR", "SF": "SR", "SFA": "SR"}
 @pytest.mark.parametrize(("flags", "code"), OPENERS.items(), ids=OPENERS.keys())
 def test_a_segment_with_syn_opens(director: Director, flags: str, code: str) -> None:
     serve(director, INPUT)
-    assert TcpState(see(director, INPUT, flags).state) is CODES[code]
+    assert TcpState(run_segment(director, INPUT, flags).state) is CODES[code]
 
 
 @pytest.mark.parametrize("flags", ["A", "F", "FA", "R", "RA", "SR", "PA", ""])
@@ -261,7 +263,7 @@ def test_a_segment_without_syn_or_with_rst_opens_nothing(director: Director, fla
 def test_sloppy_tcp_opens_with_any_segment(director: Director, flags: str, code: str) -> None:
     director.settings.flags |= SettingFlag.SLOPPY_TCP
     serve(director, INPUT)
-    assert TcpState(see(director, INPUT, flags).state) is CODES[code]
+    assert TcpState(run_segment(director, INPUT, flags).state) is CODES[code]
 
 
 def test_sloppy_tcp_does_not_open_with_a_reset(director: Director) -> None:
@@ -281,7 +283,7 @@ def test_syn_on_a_closed_connection_is_rescheduled_immediately(director: Directo
     director.apply(
         EditServer(key, server(SERVER[4], weight=0, forwarding=method)), AddServer(key, server(newer, forwarding=method))
     )
-    entry = see(director, view, "S")
+    entry = run_segment(director, view, "S")
     assert entry.server == director.number(key, newer)
     assert TcpState(entry.state) is TcpState.SYN_RECV
     assert (director.server(key, SERVER[4]).active, director.server(key, SERVER[4]).inactive) == (0, 0)
@@ -295,11 +297,11 @@ def test_a_syn_on_any_other_state_stays_with_its_server(director: Director, stat
     key = in_state(director, INPUT, state)
     number = director.number(key)
     director.apply(AddServer(key, server("10.2.0.12", weight=100)))
-    assert see(director, INPUT, "S").server == number
+    assert run_segment(director, INPUT, "S").server == number
 
 
 @pytest.mark.parametrize("state", [TcpState.TIME_WAIT, TcpState.CLOSE], ids=lambda state: state.name)
 @pytest.mark.parametrize("flags", ["A", "FA", "R"])
 def test_stray_segment_does_not_reopen_a_closed_connection(director: Director, state: TcpState, flags: str) -> None:
     in_state(director, INPUT, state)
-    assert see(director, INPUT, flags).state != TcpState.SYN_RECV
+    assert run_segment(director, INPUT, flags).state != TcpState.SYN_RECV

@@ -13,7 +13,7 @@ from scapy.packet import Packet, Raw
 from relevo.model import Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.service_table import EditService, ServiceEntry, ShieldState
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.flood_protection import KEY_LIFE_S
+from relevo.planes.ebpf.flood_protection import KEY_LIFETIME_S
 from relevo.planes.ebpf.layout import SettingFlag
 from tests.ebpf.packets import (
     CLIENT,
@@ -32,7 +32,7 @@ from tests.ebpf.packets import (
     XDP_TX,
     Director,
     Outcome,
-    checksums_are_right,
+    checksums_are_valid,
     from_client,
     ip,
     server,
@@ -50,18 +50,18 @@ def segment(family: int = 4, port: int = CLIENT_PORT, **fields: object) -> Packe
     return from_client(ip(CLIENT[family], VIRTUAL[family]) / TCP(sport=port, dport=PORT, **fields))
 
 
-def asked(outcome: Outcome, family: int = 4) -> Packet:
+def assert_challenge(outcome: Outcome, family: int = 4) -> Packet:
     """Assert that the outcome is a SYN challenge, and return its TCP header."""
     assert (outcome.verdict, outcome.reasons) == (REDIRECT, {Reason.REFUSED_STRANGER: 1})
-    assert checksums_are_right(outcome.packet)
-    answer = (IP if family == 4 else IPv6)(outcome.packet)
-    assert (answer.src, answer.dst) == (VIRTUAL[family], CLIENT[family])
-    assert (answer[TCP].flags, answer[TCP].sport, answer[TCP].dport) == ("SA", PORT, CLIENT_PORT)
-    return answer[TCP]
+    assert checksums_are_valid(outcome.packet)
+    reply = (IP if family == 4 else IPv6)(outcome.packet)
+    assert (reply.src, reply.dst) == (VIRTUAL[family], CLIENT[family])
+    assert (reply[TCP].flags, reply[TCP].sport, reply[TCP].dport) == ("SA", PORT, CLIENT_PORT)
+    return reply[TCP]
 
 
-def prove(director: Director, family: int = 4) -> None:
-    number = asked(director.tc(syn(family)), family).ack
+def pass_challenge(director: Director, family: int = 4) -> None:
+    number = assert_challenge(director.tc(syn(family)), family).ack
     assert director.tc(segment(family, flags="R", seq=number)).reasons == {Reason.DROP_PROOF: 1}
 
 
@@ -77,7 +77,7 @@ def test_unverified_client_uses_no_entry_and_passes_after_the_challenge(
     director: Director, family: int, method: Forwarding
 ) -> None:
     key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method), shield=ALWAYS)
-    prove(director, family)
+    pass_challenge(director, family)
     assert director.entries() == []
     assert director.run(syn(family))[0] == REDIRECT
     assert len(director.connections()) == 1
@@ -89,15 +89,15 @@ def test_unverified_client_uses_no_entry_and_passes_after_the_challenge(
 def test_challenge_is_shorter_than_the_syn_and_acknowledges_a_lower_number(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, shield=ALWAYS)
     for sequence in (0, 1, 1000, 0x7FFFFFFF, 0xFFFF0000, 0xFFFFFFFF):
-        question = segment(family, flags="S", seq=sequence, options=[("MSS", 1460), ("WScale", 7)]) / Raw(b"fast open")
-        outcome = director.tc(question)
-        assert len(outcome.frame) < len(bytes(question))
-        below = (sequence - asked(outcome, family).ack) & 0xFFFFFFFF
+        request = segment(family, flags="S", seq=sequence, options=[("MSS", 1460), ("WScale", 7)]) / Raw(b"fast open")
+        outcome = director.tc(request)
+        assert len(outcome.frame) < len(bytes(request))
+        below = (sequence - assert_challenge(outcome, family).ack) & 0xFFFFFFFF
         assert below < 1 << 16  # netfilter and pf accept a difference of up to 66 000
 
 
 @pytest.fixture
-def card(director: Director) -> Iterator[int]:
+def xdp_interface(director: Director) -> Iterator[int]:
     """The outside interface with XDP attached. The entries that TC caches and the current second do not expire."""
     director.keep_neighbours()
     with director.with_xdp():
@@ -105,52 +105,52 @@ def card(director: Director) -> Iterator[int]:
 
 
 @families
-def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Director, card: int, family: int) -> None:
+def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Director, xdp_interface: int, family: int) -> None:
     key = director.serve(family, shield=Shield(syn_proof=5))
-    question = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
-    assert director.xdp(question, card).verdict == XDP_PASS  # the SYN challenge is not active yet
+    request = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
+    assert director.xdp(request, xdp_interface).verdict == XDP_PASS  # the SYN challenge is not active yet
     for port in range(7):
         director.run(segment(family, port=1000 + port, flags="S"))
     assert state_of(director, key).up
-    by_tc, by_xdp = director.tc(question), director.xdp(question, card)
+    by_tc, by_xdp = director.tc(request), director.xdp(request, xdp_interface)
     assert (by_xdp.verdict, by_xdp.reasons) == (XDP_TX, {Reason.REFUSED_STRANGER: 1})
     assert by_xdp.frame == by_tc.frame + by_xdp.frame[len(by_tc.frame) :]
     assert len(by_xdp.frame) == max(60, len(by_tc.frame))
     assert state_of(director, key).asked == 4
     for packet in (
-        segment(family, flags="R", seq=asked(by_tc, family).ack),
+        segment(family, flags="R", seq=assert_challenge(by_tc, family).ack),
         segment(family, flags="SA"),
         segment(family, flags="A"),
     ):
-        assert director.xdp(packet, card).verdict == XDP_PASS
+        assert director.xdp(packet, xdp_interface).verdict == XDP_PASS
     director.settings.hz //= 1000
-    prove(director, family)
-    assert director.xdp(question, card).verdict == XDP_PASS
+    pass_challenge(director, family)
+    assert director.xdp(request, xdp_interface).verdict == XDP_PASS
 
 
-def test_xdp_challenges_only_after_tc_has_on_the_same_interface(director: Director, card: int) -> None:
+def test_xdp_challenges_only_after_tc_has_on_the_same_interface(director: Director, xdp_interface: int) -> None:
     """The NIC may have stripped a VLAN tag. Such frames reach TC through the VLAN interface, or not at all."""
     director.serve(shield=ALWAYS)
-    assert director.xdp(syn(), card).verdict == XDP_PASS
+    assert director.xdp(syn(), xdp_interface).verdict == XDP_PASS
     director.run(Ether(src=GATEWAY_MAC, dst=INSIDE_MAC) / syn()[IP], director.inside)
-    assert director.xdp(syn(), card).verdict == XDP_PASS
-    asked(director.tc(syn()))
-    assert director.xdp(syn(client="10.7.0.77"), card).verdict == XDP_TX
-    assert director.xdp(Ether(src=SERVER_MAC, dst=OUTSIDE_MAC) / syn()[IP], card).verdict == XDP_PASS
+    assert director.xdp(syn(), xdp_interface).verdict == XDP_PASS
+    assert_challenge(director.tc(syn()))
+    assert director.xdp(syn(client="10.7.0.77"), xdp_interface).verdict == XDP_TX
+    assert director.xdp(Ether(src=SERVER_MAC, dst=OUTSIDE_MAC) / syn()[IP], xdp_interface).verdict == XDP_PASS
     director.age("neighbours", 36, director.settings.hz)
-    assert director.xdp(syn(), card).verdict == XDP_PASS
+    assert director.xdp(syn(), xdp_interface).verdict == XDP_PASS
 
 
 def test_verification_stays_expired_after_a_month(director: Director) -> None:
     director.serve(shield=ALWAYS)
-    prove(director)
+    pass_challenge(director)
     director.age("proofs", 0, 30 * 86_400 * 1000)
-    asked(director.tc(syn()))
+    assert_challenge(director.tc(syn()))
 
 
 def test_only_the_correct_number_from_the_correct_port_verifies(director: Director) -> None:
     director.serve(shield=ALWAYS)
-    number = asked(director.tc(syn())).ack
+    number = assert_challenge(director.tc(syn())).ack
     for wrong in (
         segment(flags="R", seq=number + 1),
         segment(port=CLIENT_PORT + 1, flags="R", seq=number),
@@ -159,7 +159,7 @@ def test_only_the_correct_number_from_the_correct_port_verifies(director: Direct
     ):
         outcome = director.tc(wrong)
         assert (outcome.verdict, outcome.reasons) == (PASS, {Reason.PASS_NO_CONNECTION: 1})
-    asked(director.tc(syn()))
+    assert_challenge(director.tc(syn()))
 
 
 @pytest.mark.parametrize("wrong", [False, True], ids=["client", "guesser"])
@@ -175,9 +175,9 @@ def test_two_correct_responses_are_required_during_a_guessing_attack(director: D
         guessed.update(bytes(4), bytes(8))
         return reasons
 
-    first = asked(director.tc(syn())).ack
+    first = assert_challenge(director.tc(syn())).ack
     assert reset(first) == reset(first) == {Reason.DROP_PROOF: 1}
-    second = asked(director.tc(syn())).ack
+    second = assert_challenge(director.tc(syn())).ack
     assert all((syn().seq - number) & 0xFFFFFFFF < 1 << 16 for number in (first, second))
     if wrong:
         assert reset(second ^ 1) == reset(second) == {Reason.PASS_NO_CONNECTION: 1}
@@ -195,7 +195,7 @@ def test_syn_ack_is_not_challenged(director: Director) -> None:
 
 def test_ipv6_clients_are_verified_per_64_prefix(director: Director) -> None:
     director.serve(6, shield=ALWAYS)
-    prove(director, 6)
+    pass_challenge(director, 6)
     assert director.run(syn(6, client="fd00:7::77"))[0] == REDIRECT
     assert len(director.connections()) == 1
     assert director.tc(syn(6, client="fd00:8::2")).reasons == {Reason.REFUSED_STRANGER: 1}
@@ -208,15 +208,15 @@ def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(direc
         director.run(syn(port=1000 + port))
     assert len(director.connections()) == 5
     assert not state_of(director, key).up
-    asked(director.tc(syn()))
+    assert_challenge(director.tc(syn()))
     state = state_of(director, key)
     assert state.up
     assert state.since_at == state_of(director, key).since_at
     director.settings.hz //= 1000
-    guard = director.table._shields._guards[director.table.services[key].number]
-    guard.until = (director.instance.jiffies() - 1) & 0xFFFFFFFF
+    challenge = director.table._flood_protection._challenges[director.table.services[key].number]
+    challenge.until = (director.instance.jiffies() - 1) & 0xFFFFFFFF
     assert not state_of(director, key).up
-    guard.began = (guard.began - 2 * director.settings.hz) & 0xFFFFFFFF
+    challenge.began = (challenge.began - 2 * director.settings.hz) & 0xFFFFFFFF
     director.run(syn(port=2000))
     assert len(director.connections()) == 6
 
@@ -234,12 +234,12 @@ def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> 
         director.run(ADMITTED_COPY + bytes(syn(port=1000 + port))[12:], LOOPBACK)
     assert len(director.connections()) == 5
     assert not state_of(director, key).up
-    asked(director.tc(syn()))
+    assert_challenge(director.tc(syn()))
 
 
 def test_editing_the_challenge_resets_it_and_removing_it_disables_it(director: Director) -> None:
     key = director.serve(shield=ALWAYS)
-    asked(director.tc(syn()))
+    assert_challenge(director.tc(syn()))
     director.apply(EditService(ServiceEntry(key=key, shield=Shield(syn_proof=1000))))
     assert state_of(director, key) == ShieldState(up=False, above=1000)
     director.apply(EditService(ServiceEntry(key=key)))
@@ -249,11 +249,11 @@ def test_editing_the_challenge_resets_it_and_removing_it_disables_it(director: D
 
 def test_the_key_changes_every_hour(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
     director.serve(shield=ALWAYS)
-    shields = director.table._shields
-    before = bytes(shields._keys)
-    shields.renew_keys()
-    assert bytes(shields._keys) == before != bytes(16)
-    assert shields._renewed_at is not None
-    shields._renewed_at -= KEY_LIFE_S
-    shields.renew_keys()
-    assert bytes(shields._keys) != before
+    protection = director.table._flood_protection
+    before = bytes(protection._keys)
+    protection.rotate_keys()
+    assert bytes(protection._keys) == before != bytes(16)
+    assert protection._rotated_at is not None
+    protection._rotated_at -= KEY_LIFETIME_S
+    protection.rotate_keys()
+    assert bytes(protection._keys) != before

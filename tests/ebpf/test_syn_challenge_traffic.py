@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from relevo.lab.namespaces import netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Shield
 from relevo.model.service_table import AddServer, AddService, EditService, ServerEntry, ServiceEntry
-from relevo.planes.ebpf.requirements import why_unfiltered
+from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers
 
 pytestmark = pytest.mark.usefixtures("ebpf")
@@ -41,14 +41,14 @@ table inet guard {
 
 @pytest.fixture(scope="module")
 def servers(network: Network) -> Iterator[Servers]:
-    made = Servers(network)
-    made.serve("A", Endpoint("fd00:2::11", PORT))
-    yield made
-    made.close()
+    created = Servers(network)
+    created.serve("A", Endpoint("fd00:2::11", PORT))
+    yield created
+    created.close()
 
 
 @pytest.fixture(autouse=True)
-def strangers(plane: Plane) -> Iterator[None]:
+def clear_verified_clients(plane: Plane) -> Iterator[None]:
     """Clear the verified clients after each test."""
     yield
     instance, _ = plane.plane.open()
@@ -67,12 +67,12 @@ def serve(network: Network, plane: Plane, virtual: str, server: str, forwarding:
     return key.endpoint
 
 
-def seconds_to_connect(network: Network, space: str, to: Endpoint) -> float:
-    with network.socket(space, family=socket.AF_INET6 if ":" in to.address else socket.AF_INET) as sock:
-        begun = time.monotonic()
+def seconds_to_connect(network: Network, namespace: str, to: Endpoint) -> float:
+    with network.socket(namespace, family=socket.AF_INET6 if ":" in to.address else socket.AF_INET) as sock:
+        started = time.monotonic()
         sock.connect((to.address, to.port))
         assert sock.recv(100)[:2] == b"A "
-        return time.monotonic() - begun
+        return time.monotonic() - started
 
 
 @pytest.mark.parametrize(("virtual", "server"), [(VIRTUAL, "10.2.0.11"), (VIRTUAL_6, "fd00:2::11")], ids=["v4", "v6"])
@@ -92,10 +92,10 @@ def test_a_new_client_is_served_within_its_first_retransmission_and_then_at_once
 @pytest.fixture
 def home(network: Network) -> Iterator[str]:
     """A host behind the client, which is its gateway and firewall."""
-    network._spaces.make("home")
-    network._cable("home", "eth0", "client", "home")
-    network._give("home", "eth0", "192.168.7.2/24")
-    network._give("client", "home", "192.168.7.1/24")
+    network._namespaces.create("home")
+    network._add_veth("home", "eth0", "client", "home")
+    network._add_addresses("home", "eth0", "192.168.7.2/24")
+    network._add_addresses("client", "home", "192.168.7.1/24")
     with network.inside("home"), netlink() as ip:
         ip.route("add", dst="default", gateway="192.168.7.1")
     with network.inside("client"):
@@ -117,7 +117,7 @@ def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
     assert state.shield.proven == 1
 
 
-@pytest.mark.skipif(bool(why_unfiltered()), reason="this kernel cannot run netfilter BPF programs")
+@pytest.mark.skipif(bool(netfilter_unavailable_reason()), reason="this kernel cannot run netfilter BPF programs")
 def test_challenge_precedes_the_directors_firewall_which_still_applies(network: Network, plane: Plane, servers: Servers) -> None:
     rules = "table inet own {{\nchain in {{ type filter hook input priority filter; ip saddr 10.1.0.2 {}; }}\n}}\n"
     with network.inside("director"):

@@ -12,8 +12,8 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.drop_counters import Reason
-from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from
-from relevo.planes.ebpf.ring_buffer import Ring
+from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from_network
+from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import INACTIVE, NO_OUTPUT, TEMPLATE, Entry
 from tests.ebpf.packets import CLIENT, CLIENT_PORT, PORT, SERVER, SERVER_PORT, VIRTUAL, Director, datagram, server, syn
@@ -27,9 +27,9 @@ ES, CLOSE_WAIT, TIME_WAIT = TcpState.ESTABLISHED, TcpState.CLOSE_WAIT, TcpState.
 
 
 @pytest.fixture
-def ring(director: Director) -> Iterator[Ring]:
-    opened = Ring(director.instance.maps["sync_ring"])
-    opened.skip()
+def ring(director: Director) -> Iterator[RingBuffer]:
+    opened = RingBuffer(director.instance.maps["sync_ring"])
+    opened.discard_all()
     director.settings.flags |= SettingFlag.SYNC
     yield opened
     opened.close()
@@ -42,7 +42,7 @@ def entries(records: list[bytes]) -> list[Entry]:
     return [entry for each in found for entry in each.entries]
 
 
-def exported(ring: Ring) -> list[Entry]:
+def exported(ring: RingBuffer) -> list[Entry]:
     return entries(ring.read(ALL))
 
 
@@ -50,7 +50,7 @@ def packed(address: str) -> bytes:
     return ip_address(address).packed
 
 
-def test_a_connection_is_synced_at_its_third_packet_and_then_at_every_fiftieth(director: Director, ring: Ring) -> None:
+def test_a_connection_is_synced_at_its_third_packet_and_then_at_every_fiftieth(director: Director, ring: RingBuffer) -> None:
     director.serve()
     director.run(syn())
     counts = [0]
@@ -60,7 +60,7 @@ def test_a_connection_is_synced_at_its_third_packet_and_then_at_every_fiftieth(d
     assert [number for number, count in enumerate(counts, 1) if count] == [3, 53, 103]
 
 
-def test_with_a_period_of_0_a_connection_is_synced_once(director: Director, ring: Ring) -> None:
+def test_with_a_period_of_0_a_connection_is_synced_once(director: Director, ring: RingBuffer) -> None:
     director.settings.sync_threshold, director.settings.sync_period = 2, 0
     director.serve()
     director.run(syn())
@@ -69,7 +69,7 @@ def test_with_a_period_of_0_a_connection_is_synced_once(director: Director, ring
     assert len(exported(ring)) == 1
 
 
-def test_a_close_is_synced_at_once_and_a_reopening_by_count(director: Director, ring: Ring) -> None:
+def test_a_close_is_synced_at_once_and_a_reopening_by_count(director: Director, ring: RingBuffer) -> None:
     director.serve()
     for flags in ("S", "A", "FA"):
         director.run(syn(flags=flags))
@@ -77,7 +77,7 @@ def test_a_close_is_synced_at_once_and_a_reopening_by_count(director: Director, 
 
 
 @pytest.mark.parametrize("family", [4, 6])
-def test_an_entry_is_the_same_as_the_kernels(director: Director, ring: Ring, family: int) -> None:
+def test_an_entry_is_the_same_as_the_kernels(director: Director, ring: RingBuffer, family: int) -> None:
     director.serve(family)
     for flags in ("S", "A", "PA"):
         director.run(syn(family=family, flags=flags))
@@ -97,28 +97,28 @@ def test_an_entry_is_the_same_as_the_kernels(director: Director, ring: Ring, fam
 
 
 @pytest.mark.parametrize(("forwarding", "flags"), [(Forwarding.DR, 3 | NO_OUTPUT), (Forwarding.TUN, 2 | NO_OUTPUT)])
-def test_an_entry_has_the_forwarding_method(director: Director, ring: Ring, forwarding: Forwarding, flags: int) -> None:
+def test_an_entry_has_the_forwarding_method(director: Director, ring: RingBuffer, forwarding: Forwarding, flags: int) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=forwarding))
     for segment in ("S", "A", "PA"):
         director.run(syn(flags=segment))
     assert [entry.flags for entry in exported(ring)] == [flags]
 
 
-def test_udp_is_synced_by_count_and_never_active(director: Director, ring: Ring) -> None:
+def test_udp_is_synced_by_count_and_never_active(director: Director, ring: RingBuffer) -> None:
     director.serve(4, Protocol.UDP)
     for _ in range(4):
         director.run(datagram())
     assert [(entry.protocol, entry.state, entry.flags, entry.seconds) for entry in exported(ring)] == [(17, 0, INACTIVE, 300)]
 
 
-def test_fullnat_is_not_synced_because_no_other_node_has_its_ports(director: Director, ring: Ring) -> None:
+def test_fullnat_is_not_synced_because_no_other_node_has_its_ports(director: Director, ring: RingBuffer) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.FULLNAT))
     for flags in ("S", "A", "PA", "FA"):
         director.run(syn(flags=flags))
     assert exported(ring) == []
 
 
-def test_a_template_is_synced_with_its_first_connection_only(director: Director, ring: Ring) -> None:
+def test_a_template_is_synced_with_its_first_connection_only(director: Director, ring: RingBuffer) -> None:
     director.serve(persistence_timeout_s=30, persistence_granularity=24)
     for port in range(2000, 2005):
         for flags in ("S", "A", "PA"):
@@ -131,7 +131,7 @@ def test_a_template_is_synced_with_its_first_connection_only(director: Director,
     assert (template.state, template.flags, template.seconds) == (1, TEMPLATE | INACTIVE, 30)
 
 
-def test_the_template_of_a_firewall_mark_has_the_mark(director: Director, ring: Ring) -> None:
+def test_the_template_of_a_firewall_mark_has_the_mark(director: Director, ring: RingBuffer) -> None:
     key = ServiceKey.of_mark(7)
     director.apply(
         AddService(ServiceEntry(key=key, persistence_timeout_s=60)),
@@ -145,25 +145,25 @@ def test_the_template_of_a_firewall_mark_has_the_mark(director: Director, ring: 
     assert (template.client, template.server_port) == (packed(CLIENT[4]), 0)
 
 
-def test_active_connection_is_resynced_after_half_of_its_timeout(director: Director, ring: Ring) -> None:
+def test_active_connection_is_resynced_after_half_of_its_timeout(director: Director, ring: RingBuffer) -> None:
     director.serve()
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
     assert len(exported(ring)) == 1
     for passed, count in ((440, 0), (20, 1), (0, 0), (440, 0), (20, 1)):
-        director.let_pass(passed)
+        director.advance_time(passed)
         director.run(syn(flags="A"))
         assert len(exported(ring)) == count
 
 
-def test_timeout_beyond_the_range_of_last_sync_is_clamped(director: Director, ring: Ring) -> None:
+def test_timeout_beyond_the_range_of_last_sync_is_clamped(director: Director, ring: RingBuffer) -> None:
     director.settings.timeout[ES] = 86_400 * director.settings.hz
     director.serve()
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
     assert len(exported(ring)) == 1
     for passed, count in ((1000, 0), (1200, 1)):
-        director.let_pass(passed)
+        director.advance_time(passed)
         director.run(syn(flags="A"))
         assert len(exported(ring)) == count
 
@@ -173,18 +173,18 @@ def refresh(director: Director, period: int, *, retries: int = 0, threshold: tup
     director.settings.sync_threshold, director.settings.sync_period = threshold
 
 
-def counts(director: Director, ring: Ring, pauses: tuple[float, ...], **of: Any) -> list[int]:
+def counts(director: Director, ring: RingBuffer, pauses: tuple[float, ...], **of: Any) -> list[int]:
     """Send one packet after each pause (in seconds), and return the number of entries that each exports."""
     found = []
     for seconds in pauses:
-        director.let_pass(seconds)
+        director.advance_time(seconds)
         director.run(syn(flags="A", **of))
         found.append(len(exported(ring)))
     return found
 
 
 def test_with_a_refresh_period_alone_a_connection_is_synced_when_established_and_after_each_period(
-    director: Director, ring: Ring
+    director: Director, ring: RingBuffer
 ) -> None:
     refresh(director, 100)
     director.serve()
@@ -192,7 +192,7 @@ def test_with_a_refresh_period_alone_a_connection_is_synced_when_established_and
     assert counts(director, ring, (0, 0, 20, 60, 25, 0, 80, 25)) == [1, 0, 0, 0, 1, 0, 0, 1]
 
 
-def test_refresh_period_is_clamped_to_half_of_the_timeout(director: Director, ring: Ring) -> None:
+def test_refresh_period_is_clamped_to_half_of_the_timeout(director: Director, ring: RingBuffer) -> None:
     refresh(director, 400)
     director.settings.timeout[ES] = 100 * director.settings.hz
     director.serve()
@@ -200,21 +200,21 @@ def test_refresh_period_is_clamped_to_half_of_the_timeout(director: Director, ri
     assert counts(director, ring, (0, 40, 15)) == [1, 0, 1]
 
 
-def test_with_a_refresh_period_and_a_count_both_must_be_met(director: Director, ring: Ring) -> None:
+def test_with_a_refresh_period_and_a_count_both_must_be_met(director: Director, ring: RingBuffer) -> None:
     refresh(director, 20, threshold=(0, 4))
     director.serve()
     director.run(syn())
     assert counts(director, ring, (0, 0, 0, 0, 0, 0, 0, 25, 0, 0, 0)) == [0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1]
 
 
-def test_sync_retries_repeat_a_sync_within_the_period(director: Director, ring: Ring) -> None:
+def test_sync_retries_repeat_a_sync_within_the_period(director: Director, ring: RingBuffer) -> None:
     refresh(director, 160, retries=2)
     director.serve()
     director.run(syn())
     assert counts(director, ring, (0, 15, 10, 15, 10, 25, 25, 120, 25)) == [1, 0, 1, 0, 1, 0, 0, 1, 1]
 
 
-def test_every_change_of_state_is_synced(director: Director, ring: Ring) -> None:
+def test_every_change_of_state_is_synced(director: Director, ring: RingBuffer) -> None:
     refresh(director, 100)
     director.serve()
     for flags in ("S", "A", "FA", "S", "A"):
@@ -222,7 +222,7 @@ def test_every_change_of_state_is_synced(director: Director, ring: Ring) -> None
     assert [entry.state for entry in exported(ring)] == [ES, CLOSE_WAIT, ES]
 
 
-def test_a_refresh_period_applies_to_templates_too(director: Director, ring: Ring) -> None:
+def test_a_refresh_period_applies_to_templates_too(director: Director, ring: RingBuffer) -> None:
     refresh(director, 20, threshold=(3, 50))
     director.serve(persistence_timeout_s=60)
     director.run(syn())
@@ -231,7 +231,7 @@ def test_a_refresh_period_applies_to_templates_too(director: Director, ring: Rin
     assert counts(director, ring, (0, 15, 10, 0)) == [1, 0, 1, 0]
 
 
-def test_sync_persist_mode_syncs_only_the_templates_of_persistent_connections(director: Director, ring: Ring) -> None:
+def test_sync_persist_mode_syncs_only_the_templates_of_persistent_connections(director: Director, ring: RingBuffer) -> None:
     director.settings.flags |= SettingFlag.SYNC_TEMPLATES_ONLY
     director.serve(persistence_timeout_s=60)
     for flags in ("S", "A", "PA", "FA", "R"):
@@ -249,7 +249,7 @@ def test_sync_persist_mode_syncs_only_the_templates_of_persistent_connections(di
     )
 
 
-def test_sync_persist_mode_syncs_connections_without_persistence(director: Director, ring: Ring) -> None:
+def test_sync_persist_mode_syncs_connections_without_persistence(director: Director, ring: RingBuffer) -> None:
     director.settings.flags |= SettingFlag.SYNC_TEMPLATES_ONLY
     director.serve()
     for flags in ("S", "A", "PA"):
@@ -257,7 +257,7 @@ def test_sync_persist_mode_syncs_connections_without_persistence(director: Direc
     assert [entry.is_template for entry in exported(ring)] == [False]
 
 
-def test_template_of_a_quiet_connection_is_synced_before_half_of_its_timeout(director: Director, ring: Ring) -> None:
+def test_template_of_a_quiet_connection_is_synced_before_half_of_its_timeout(director: Director, ring: RingBuffer) -> None:
     director.serve(persistence_timeout_s=60)
     director.run(syn())
     director.run(syn(flags="A"))
@@ -267,7 +267,7 @@ def test_template_of_a_quiet_connection_is_synced_before_half_of_its_timeout(dir
     assert counts(director, ring, (22, 12, 0, 22, 12)) == [0, 1, 0, 0, 1]
 
 
-def test_nothing_is_exported_while_sync_is_off(director: Director, ring: Ring) -> None:
+def test_nothing_is_exported_while_sync_is_off(director: Director, ring: RingBuffer) -> None:
     director.settings.flags &= ~SettingFlag.SYNC
     director.serve()
     for flags in ("S", "A", "PA", "FA"):
@@ -278,18 +278,18 @@ def test_nothing_is_exported_while_sync_is_off(director: Director, ring: Ring) -
 # -- the whole table ---------------------------------------------------------------------------------------------------
 
 
-def export_all(director: Director, ring: Ring, limit: int = 10_000, which: SyncExport = NONE) -> list[Entry]:
+def export_all(director: Director, ring: RingBuffer, limit: int = 10_000, which: SyncExport = NONE) -> list[Entry]:
     """Export the whole table, at most about ``limit`` entries per call."""
     found: list[Entry] = []
-    place: int | None = 0
-    while place is not None:
-        place = director.instance.export_connections(place, limit, which)
+    position: int | None = 0
+    while position is not None:
+        position = director.instance.export_connections(position, limit, which)
         found += exported(ring)
     return found
 
 
 @pytest.mark.parametrize("limit", [1, 40, 10_000])
-def test_the_whole_table_is_exported_once_with_any_limit(director: Director, ring: Ring, limit: int) -> None:
+def test_the_whole_table_is_exported_once_with_any_limit(director: Director, ring: RingBuffer, limit: int) -> None:
     key = director.serve()
     ports = range(3000, 3500)
     for port in ports:
@@ -300,7 +300,7 @@ def test_the_whole_table_is_exported_once_with_any_limit(director: Director, rin
 
 @pytest.mark.parametrize(("which", "states"), [(NONE, [ES]), (SyncExport.HALF_OPEN, [ES, TcpState.SYN_RECV])])
 def test_half_open_connections_are_exported_only_for_a_takeover(
-    director: Director, ring: Ring, which: SyncExport, states: list[int]
+    director: Director, ring: RingBuffer, which: SyncExport, states: list[int]
 ) -> None:
     key = director.serve()
     director.insert(key, client_port=1)
@@ -309,17 +309,17 @@ def test_half_open_connections_are_exported_only_for_a_takeover(
     assert sorted(entry.state for entry in export_all(director, ring, which=which)) == sorted(states)
 
 
-def test_a_full_ring_loses_no_entry_of_a_table_export(director: Director, ring: Ring) -> None:
+def test_a_full_ring_loses_no_entry_of_a_table_export(director: Director, ring: RingBuffer) -> None:
     key = director.serve()
     ports = range(3000, 3000 + 2 * director.instance.maps["sync_ring"].max_entries // RECORD)
     for port in ports:
         director.insert(key, client_port=port)
-    held = {port_from(entry.client_port) for entry in director.connections()}
+    held = {port_from_network(entry.client_port) for entry in director.connections()}
     assert len(held) > director.instance.maps["sync_ring"].max_entries // RECORD
     assert {entry.client_port for entry in export_all(director, ring, limit=ALL)} == held
 
 
-def test_an_unsynced_export_skips_entries_that_were_synced(director: Director, ring: Ring) -> None:
+def test_an_unsynced_export_skips_entries_that_were_synced(director: Director, ring: RingBuffer) -> None:
     director.serve()
     for port, segments in ((1, "S"), (2, ("S", "A")), (3, ("S", "A", "PA"))):
         for flags in segments:
@@ -331,28 +331,28 @@ def test_an_unsynced_export_skips_entries_that_were_synced(director: Director, r
 
 @pytest.mark.parametrize(("used_since", "again"), [(0, 0), (60, 0), (200, 1)])
 def test_an_unsynced_export_has_connections_used_long_after_their_sync(
-    director: Director, ring: Ring, used_since: float, again: int
+    director: Director, ring: RingBuffer, used_since: float, again: int
 ) -> None:
     """Otherwise the peers would expire the connection too early by that amount."""
     director.serve()
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
-    director.let_pass(used_since)
+    director.advance_time(used_since)
     director.run(syn(flags="A"))
     assert len(exported(ring)) == 1
     assert len(export_all(director, ring, which=UNSYNCED)) == again
 
 
-def test_an_unsynced_export_skips_idle_connections_however_old_their_sync(director: Director, ring: Ring) -> None:
+def test_an_unsynced_export_skips_idle_connections_however_old_their_sync(director: Director, ring: RingBuffer) -> None:
     director.serve()
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
     exported(ring)
-    director.let_pass(600, idle=True)
+    director.advance_time(600, idle=True)
     assert export_all(director, ring, which=UNSYNCED) == []
 
 
-def test_imported_connection_is_exported_only_after_a_local_packet(director: Director, ring: Ring) -> None:
+def test_imported_connection_is_exported_only_after_a_local_packet(director: Director, ring: RingBuffer) -> None:
     key = director.serve()
     for port in (1, 2):
         director.insert(key, client_port=port, flags=ConnectionFlag.FOREIGN, packets=3)
@@ -364,7 +364,7 @@ def test_imported_connection_is_exported_only_after_a_local_packet(director: Dir
     assert len(export_all(director, ring)) == 2
 
 
-def test_a_connection_that_found_the_ring_full_is_synced_at_its_next_packet(director: Director, ring: Ring) -> None:
+def test_a_connection_that_found_the_ring_full_is_synced_at_its_next_packet(director: Director, ring: RingBuffer) -> None:
     director.serve()
     director.run(syn())
     director.run(syn(flags="A"))
@@ -391,13 +391,13 @@ def fill(director: Director) -> int:
     before = director.instance.reasons()[Reason.COUNT_SYNC_LOST]
     while director.instance.reasons()[Reason.COUNT_SYNC_LOST] == before:
         close(director, port)
-        ((place, entry),) = [each for each in director.entries() if port_from(each[1].client_port) == port]
-        assert director.instance.delete(place, entry.client_port)
+        ((position, entry),) = [each for each in director.entries() if port_from_network(each[1].client_port) == port]
+        assert director.instance.delete(position, entry.client_port)
         port += 1
     return port
 
 
-def test_read_returns_at_most_limit_records_and_leaves_the_rest(director: Director, ring: Ring) -> None:
+def test_read_returns_at_most_limit_records_and_leaves_the_rest(director: Director, ring: RingBuffer) -> None:
     director.serve()
     for number in range(5):
         close(director, 2000 + number)
@@ -405,7 +405,7 @@ def test_read_returns_at_most_limit_records_and_leaves_the_rest(director: Direct
     assert ports == [[2000, 2001], [], [2002, 2003], [2004]]
 
 
-def test_records_that_wrap_at_the_end_of_the_ring_are_whole(director: Director, ring: Ring) -> None:
+def test_records_that_wrap_at_the_end_of_the_ring_are_whole(director: Director, ring: RingBuffer) -> None:
     """The test wraps several times, with records across the end of the ring."""
     director.serve()
     for port in range(2000, 2000 + 2 * director.instance.maps["sync_ring"].max_entries // RECORD):
@@ -414,7 +414,7 @@ def test_records_that_wrap_at_the_end_of_the_ring_are_whole(director: Director, 
         director.delete_all()
 
 
-def test_a_full_ring_loses_the_newest_and_continues_after_a_read(director: Director, ring: Ring) -> None:
+def test_a_full_ring_loses_the_newest_and_continues_after_a_read(director: Director, ring: RingBuffer) -> None:
     director.serve()
     port = fill(director)
     kept = exported(ring)

@@ -13,8 +13,8 @@ import pytest
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
 from relevo.planes.ebpf import sync_import
-from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from
-from relevo.planes.ebpf.ring_buffer import Ring
+from relevo.planes.ebpf.layout import ConnectionFlag, SettingFlag, TcpState, port_from_network
+from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.ebpf.sync_import import NO_ROOM, NO_SERVER, SUPERSEDED, UNSUITABLE, SyncImport
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_sync import INACTIVE, TEMPLATE, Entry
@@ -32,7 +32,7 @@ from tests.ebpf.packets import (
     server,
     syn,
 )
-from tests.ebpf.test_new_connections import flow, random_clients
+from tests.ebpf.test_new_connections import random_clients, syn_from
 from tests.unit.wire.test_fuzz import COUNT, corrupted
 
 families = pytest.mark.parametrize("family", [4, 6])
@@ -44,7 +44,7 @@ def packed(address: str) -> bytes:
 
 def entry(family: int = 4, *, to: str = "", **fields: Any) -> Entry:
     """Return an entry of an established connection to the default server, changed by ``fields``."""
-    usual: dict[str, Any] = {
+    defaults: dict[str, Any] = {
         "protocol": 6,
         "client": packed(CLIENT[family]),
         "client_port": CLIENT_PORT,
@@ -55,7 +55,7 @@ def entry(family: int = 4, *, to: str = "", **fields: Any) -> Entry:
         "state": TcpState.ESTABLISHED,
         "seconds": 900,
     }
-    return Entry(**(usual | fields))
+    return Entry(**(defaults | fields))
 
 
 @pytest.fixture
@@ -81,8 +81,8 @@ def test_next_client_segment_matches_an_imported_connection(
 
 def test_exported_connections_are_identical_after_import(director: Director, importer: SyncImport) -> None:
     """TCP, UDP, templates and a mark go through the ring and messages into an empty table."""
-    ring = Ring(director.instance.maps["sync_ring"])
-    ring.skip()
+    ring = RingBuffer(director.instance.maps["sync_ring"])
+    ring.discard_all()
     director.settings.flags |= SettingFlag.SYNC
     director.serve(persistence_timeout_s=50)
     director.serve(4, Protocol.UDP)
@@ -95,18 +95,18 @@ def test_exported_connections_are_identical_after_import(director: Director, imp
         director.run(syn(flags=flags))
         director.run(datagram())
         director.run(syn(port=7, client="10.7.0.7", flags=flags), mark=7)
-    before = sorted(map(essence, director.entries()))
+    before = sorted(map(synced_fields, director.entries()))
     assert len(before) == 5
     messages = list(ipvs_sync.assemble(1, ring.read(100)))
     ring.close()
     director.delete_all()
     for message in messages:
         importer.receive(ipvs_sync.decode(message).entries, 0.0)
-    assert sorted(map(essence, director.entries())) == before
+    assert sorted(map(synced_fields, director.entries())) == before
     assert not importer.refused
 
 
-def essence(found: tuple[int, Any]) -> tuple[Any, ...]:
+def synced_fields(found: tuple[int, Any]) -> tuple[Any, ...]:
     """Return the fields of a connection that must be the same on every director."""
     _, held = found
     ends = (bytes(held.client.bytes), bytes(held.virtual.bytes), held.client_port, held.virtual_port)
@@ -210,7 +210,7 @@ def test_imported_timeout_is_limited_to_the_local_timeout(director: Director, im
     director.serve()
     importer.receive([entry(seconds=seconds)], 0.0)
     assert director.expires_in(director.connection()) == pytest.approx(900, abs=1)
-    assert port_from(director.connection().client_port) == CLIENT_PORT
+    assert port_from_network(director.connection().client_port) == CLIENT_PORT
 
 
 @pytest.mark.parametrize("seconds", [ipvs_sync.MAX_SECONDS, 0, 40])
@@ -236,9 +236,9 @@ def test_new_clients_evict_imports_from_a_full_table(director: Director, importe
     template = bytearray(bytes(syn()))
     clients = random_clients(4, 1000, 7)
     # Start with a few: on a slow host, many handshakes take over a second, and are then evicted before the imports.
-    assert {director.run(flow(template, client, port))[0] for client, port in clients[:20]} == {REDIRECT}
+    assert {director.run(syn_from(template, client, port))[0] for client, port in clients[:20]} == {REDIRECT}
     assert sum(not each.flags & ConnectionFlag.FOREIGN for each in director.connections()) == 20
-    assert {director.run(flow(template, client, port))[0] for client, port in clients[20:]} == {REDIRECT}
+    assert {director.run(syn_from(template, client, port))[0] for client, port in clients[20:]} == {REDIRECT}
 
 
 def test_imports_evict_no_local_connections_and_used_imports_stay(director: Director, importer: SyncImport) -> None:
@@ -249,14 +249,14 @@ def test_imports_evict_no_local_connections_and_used_imports_stay(director: Dire
     template = bytearray(bytes(syn()))
     clients = list(random_clients(4, 500, 9))
     for client, port in clients:
-        assert director.run(flow(template, client, port))[0] == REDIRECT
+        assert director.run(syn_from(template, client, port))[0] == REDIRECT
     before = {(bytes(each.client), each.client_port) for each in director.connections()}
     importer.receive(forged(director), 0.0)
     present = {(bytes(each.client), each.client_port) for each in director.connections()}
     assert before <= present
     for client, port in random_clients(4, 1000, 11):
-        director.run(flow(template, client, port))
-    used = [each for each in director.connections() if port_from(each.client_port) == CLIENT_PORT and each.packets > 3]
+        director.run(syn_from(template, client, port))
+    used = [each for each in director.connections() if port_from_network(each.client_port) == CLIENT_PORT and each.packets > 3]
     assert len(used) == 1
 
 
@@ -283,9 +283,9 @@ def test_corrupt_messages_are_imported_or_counted_and_the_table_stays_consistent
             ],
         )
     )
-    chance, refused, decoded = random.Random(9), 0, 0
+    rng, refused, decoded = random.Random(9), 0, 0
     for _ in range(COUNT):
-        data = bytearray(corrupted(chance, seeds))
+        data = bytearray(corrupted(rng, seeds))
         data[2:4] = len(data).to_bytes(2, "big")  # the entries are only parsed if the size is correct
         found = ipvs_sync.decode(bytes(data))
         refused += len(found.refused)

@@ -15,7 +15,7 @@ from relevo.model.service_table import SyncRole, SyncTask
 from relevo.planes.ebpf import sync_export
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.layout import SettingFlag
-from relevo.planes.ebpf.sync_daemon import Synchroniser
+from relevo.planes.ebpf.sync_daemon import SyncDaemon
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Message, ResyncEnd, verify
 from tests.ebpf.packets import Director, syn
@@ -66,36 +66,36 @@ def export(director: Director, count: int) -> None:
             director.run(syn(port=port, flags=flags))
 
 
-def run(director: Director, given: SyncTask, dialogue: Callable[[Synchroniser], Awaitable[None]]) -> None:
+def run(director: Director, given: SyncTask, scenario: Callable[[SyncDaemon], Awaitable[None]]) -> None:
     """Run a sync daemon with this task for the duration of the scenario."""
 
-    async def live() -> None:
-        daemon = Synchroniser(director.instance, director.table, given, lambda _: None)
-        assert daemon.match(given) == ""
+    async def main() -> None:
+        daemon = SyncDaemon(director.instance, director.table, given, lambda _: None)
+        assert daemon.configure(given) == ""
         try:
-            await dialogue(daemon)
+            await scenario(daemon)
         finally:
             daemon.close()
 
-    asyncio.run(live())
+    asyncio.run(main())
 
 
 def test_a_node_that_stops_being_master_sends_the_entries_left_in_the_ring(director: Director, peer: socket.socket) -> None:
     director.serve()
 
-    async def dialogue(daemon: Synchroniser) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
         export(director, MANY)
-        daemon.match(SyncTask(roles=frozenset(), interface="lo", sync_id=1, port=task(peer).port, peers=("127.0.0.1",)))
+        daemon.configure(SyncTask(roles=frozenset(), interface="lo", sync_id=1, port=task(peer).port, peers=("127.0.0.1",)))
         assert not director.settings.flags & SettingFlag.SYNC
 
-    run(director, task(peer), dialogue)
+    run(director, task(peer), scenario)
     assert entries_received(peer) == MANY
 
 
 def test_more_entries_than_the_read_limit_are_all_sent(director: Director, peer: socket.socket) -> None:
     director.serve()
 
-    async def dialogue(daemon: Synchroniser) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
         export(director, MANY)
         received = 0
         async with asyncio.timeout(10):
@@ -103,7 +103,7 @@ def test_more_entries_than_the_read_limit_are_all_sent(director: Director, peer:
                 await asyncio.sleep(0.01)
                 received += entries_received(peer)
 
-    run(director, task(peer), dialogue)
+    run(director, task(peer), scenario)
 
 
 def test_entries_left_in_the_ring_by_a_crashed_daemon_are_sent_by_the_next(director: Director, peer: socket.socket) -> None:
@@ -111,23 +111,23 @@ def test_entries_left_in_the_ring_by_a_crashed_daemon_are_sent_by_the_next(direc
     director.settings.flags |= SettingFlag.SYNC
     export(director, 3)
 
-    async def dialogue(daemon: Synchroniser) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
         pass
 
-    run(director, task(peer), dialogue)
+    run(director, task(peer), scenario)
     assert entries_received(peer) == 3
 
 
 def test_entries_left_from_before_sync_was_turned_off_are_not_sent(director: Director, peer: socket.socket) -> None:
     director.serve()
 
-    async def dialogue(daemon: Synchroniser) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
         pass
 
     director.settings.flags |= SettingFlag.SYNC
     export(director, 3)
     director.settings.flags &= ~SettingFlag.SYNC
-    run(director, task(peer), dialogue)
+    run(director, task(peer), scenario)
     assert entries_received(peer) == 0
 
 
@@ -143,13 +143,13 @@ def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
     director: Director, peer: socket.socket, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     director.insert(director.serve())
-    usual = type(director.instance).export_connections
+    original = type(director.instance).export_connections
 
     def fail(self: object, first: int, limit: int, which: SyncExport) -> int | None:
-        monkeypatch.setattr(type(director.instance), "export_connections", usual)
+        monkeypatch.setattr(type(director.instance), "export_connections", original)
         raise OSError(12, "Cannot allocate memory")
 
-    async def resync(daemon: Synchroniser) -> list[ResyncEnd]:
+    async def resync(daemon: SyncDaemon) -> list[ResyncEnd]:
         daemon._perform([StartSync(full=True, half_open=False)])
         async with asyncio.timeout(10):
             while daemon._sync_task is not None:
@@ -157,7 +157,7 @@ def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
         messages = [verify(each, KEY.encode()) for each in datagrams(peer)]
         return [each.body for each in messages if isinstance(each, Message) and isinstance(each.body, ResyncEnd)]
 
-    async def dialogue(daemon: Synchroniser) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
         assert daemon._peers is not None
         monkeypatch.setattr(type(director.instance), "export_connections", fail)
         daemon._peers._running = StartSync(full=True, half_open=False)
@@ -167,15 +167,15 @@ def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
         assert await resync(daemon) == [ResyncEnd(1, 1)]
         assert daemon.problem == ""
 
-    run(director, task(peer, key_file=str(key_file)), dialogue)
+    run(director, task(peer, key_file=str(key_file)), scenario)
 
 
 def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, peer: socket.socket, key_file: Path) -> None:
-    async def dialogue(daemon: Synchroniser) -> None:
+    async def scenario(daemon: SyncDaemon) -> None:
         wanted = task(peer, key_file=str(key_file))
         key_file.rename(f"{key_file}-away")
-        assert str(key_file) in daemon.match(wanted)
+        assert str(key_file) in daemon.configure(wanted)
         Path(f"{key_file}-away").rename(key_file)
-        assert daemon.match(wanted) == ""
+        assert daemon.configure(wanted) == ""
 
-    run(director, task(peer, key_file=str(key_file)), dialogue)
+    run(director, task(peer, key_file=str(key_file)), scenario)

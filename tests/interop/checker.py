@@ -15,9 +15,9 @@ import pytest
 from relevo.planes import ipvs
 from tests.conftest import program
 
-FROM_UP, FROM_DOWN = "10.255.0.1", "10.255.0.2"
+STARTS_UP_VIP, STARTS_DOWN_VIP = "10.255.0.1", "10.255.0.2"
 """Each server is behind both VIPs: initially up behind the first, and initially down (``alpha``) behind the second."""
-LIMIT_S = 90.0
+TIMEOUT_S = 90.0
 """Allows for an emulated host that runs all checks at once. The slowest response takes 8 s."""
 VIRTUAL_SERVER = """
 virtual_server {virtual} {port} {{
@@ -39,41 +39,41 @@ def skip_without_ipvs() -> None:
         pytest.skip(f"keepalived cannot run health checks: {reason}")
 
 
-def verdicts_of_keepalived(servers: Sequence[str], folder: Path) -> list[bool]:
+def keepalived_check_results(servers: Sequence[str], directory: Path) -> list[bool]:
     """Return whether each ``real_server`` block passes its check in keepalived. keepalived's log is printed."""
-    events, file = folder / "events", folder / "keepalived.conf"
+    events, file = directory / "events", directory / "keepalived.conf"
     text = f"global_defs {{\n    lvs_notify_fifo {events}\n}}\n"
     for port, server in enumerate(servers, 1):
-        text += VIRTUAL_SERVER.format(virtual=FROM_UP, port=port, alpha="", server=server)
-        text += VIRTUAL_SERVER.format(virtual=FROM_DOWN, port=port, alpha="alpha", server=server)
+        text += VIRTUAL_SERVER.format(virtual=STARTS_UP_VIP, port=port, alpha="", server=server)
+        text += VIRTUAL_SERVER.format(virtual=STARTS_DOWN_VIP, port=port, alpha="alpha", server=server)
     file.write_text(text)
     os.mkfifo(events)
     fifo = os.open(events, os.O_RDWR | os.O_NONBLOCK)
-    process = subprocess.Popen([program("keepalived"), "-CnlD", "-f", file, "-p", folder / "pid", "-c", folder / "pid.c"])
+    process = subprocess.Popen([program("keepalived"), "-CnlD", "-f", file, "-p", directory / "pid", "-c", directory / "pid.c"])
     try:
-        return _read_verdicts(fifo, process, servers)
+        return _read_results(fifo, process, servers)
     finally:
         process.terminate()
         process.wait(timeout=30)
         os.close(fifo)
 
 
-def _read_verdicts(fifo: int, process: subprocess.Popen[bytes], servers: Sequence[str]) -> list[bool]:
+def _read_results(fifo: int, process: subprocess.Popen[bytes], servers: Sequence[str]) -> list[bool]:
     """Read events until every server has made a transition from its initial state."""
-    verdicts: dict[int, bool] = {}
-    text, until = "", time.monotonic() + LIMIT_S
+    results: dict[int, bool] = {}
+    text, deadline = "", time.monotonic() + TIMEOUT_S
     with selectors.DefaultSelector() as selector:
         selector.register(fifo, selectors.EVENT_READ)
-        while waiting := [server for port, server in enumerate(servers, 1) if port not in verdicts]:
+        while waiting := [server for port, server in enumerate(servers, 1) if port not in results]:
             assert process.poll() is None, "keepalived has exited"
-            assert time.monotonic() < until, f"no check result for {waiting}"
+            assert time.monotonic() < deadline, f"no check result for {waiting}"
             if not selector.select(timeout=1.0):
                 continue
             lines, _, text = (text + os.read(fifo, 65_536).decode()).rpartition("\n")
             for virtual, port, state in _EVENT.findall(lines):
-                if (virtual, state) in ((FROM_UP, "DOWN"), (FROM_DOWN, "UP")):
+                if (virtual, state) in ((STARTS_UP_VIP, "DOWN"), (STARTS_DOWN_VIP, "UP")):
                     passed = state == "UP"
-                    assert verdicts.setdefault(int(port), passed) == passed, (
+                    assert results.setdefault(int(port), passed) == passed, (
                         f"conflicting check results for {servers[int(port) - 1]}"
                     )
-    return [verdicts[port] for port in sorted(verdicts)]
+    return [results[port] for port in sorted(results)]

@@ -13,12 +13,12 @@ import pytest
 from relevo.config import compile_text
 from relevo.errors import LabError
 from relevo.lab import cluster
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, still_alive
-from relevo.lab.cluster import OWN_AS, ROUTER_AS, Cluster
-from relevo.lab.topology import Host, Topology, plan
+from relevo.lab.cluster import DIRECTOR_AS, ROUTER_AS, Cluster
+from relevo.lab.topology import Host, Topology, plan_topology
 from relevo.model import Endpoint
-from tests.interop.routing_daemons import Engine, run_frr
+from tests.interop.routing_daemons import RoutingDaemon, run_frr
 from tests.netns.conftest import wait_until
 from tests.netns.load import Load
 
@@ -74,45 +74,45 @@ class MixedCluster(Cluster):
     """A lab cluster with the routing daemon ``engine`` on its directors, and BIRD or FRR on its router."""
 
     def __init__(self, topology: Topology, engine: str, router: str) -> None:
-        super().__init__(topology, Namespaces())
+        super().__init__(topology, NamespaceBackend())
         self._router = router
-        self._folders = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
-        self._folders.chmod(0o755)
-        self._engines: dict[str, Engine] = {}
+        self._directories = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
+        self._directories.chmod(0o755)
+        self._routing_daemons: dict[str, RoutingDaemon] = {}
         assert topology.router is not None
         for director in topology.directors:
-            folder = self._folder_of(director)
-            self._engines[director.name] = Engine(self, director, engine, folder, topology.router.address)
+            directory = self._directory_of(director)
+            self._routing_daemons[director.name] = RoutingDaemon(self, director, engine, directory, topology.router.address)
         self._started: set[str] = set()
 
-    def _folder_of(self, host: Host) -> Path:
-        folder = self._folders / host.name
-        folder.mkdir()
-        folder.chmod(0o777)
-        return folder
+    def _directory_of(self, host: Host) -> Path:
+        directory = self._directories / host.name
+        directory.mkdir()
+        directory.chmod(0o777)
+        return directory
 
     def run_router(self, router: Host) -> None:
         if self._router == "bird":
             super().run_router(router)
             return
-        neighbours = "\n".join(NEIGHBOUR_FRR.format(director.address, OWN_AS) for director in self.topology.directors)
+        neighbours = "\n".join(NEIGHBOUR_FRR.format(director.address, DIRECTOR_AS) for director in self.topology.directors)
         text = ROUTER_FRR.format(router_as=ROUTER_AS, router=router.address, neighbours=neighbours)
-        run_frr(self, router, self._folder_of(router), text)
+        run_frr(self, router, self._directory_of(router), text)
 
     def start_routing(self, director: Host) -> dict[str, str]:
         if director.name not in self._started:
             self._started.add(director.name)
-            self._engines[director.name].start()
-        return self._engines[director.name].words
+            self._routing_daemons[director.name].start()
+        return self._routing_daemons[director.name].bgp_settings
 
     def crash_director(self, director: Host) -> None:
         super().crash_director(director)
-        self._engines[director.name].kill()
+        self._routing_daemons[director.name].kill()
         self._started.discard(director.name)
 
     def close(self) -> None:
         super().close()
-        shutil.rmtree(self._folders)
+        shutil.rmtree(self._directories)
 
 
 class Rack:
@@ -120,37 +120,37 @@ class Rack:
 
     def __init__(self, *, sync: bool, engine: str = "bird", router: str = "bird") -> None:
         try:
-            cluster.bird()
+            cluster.bird_path()
         except LabError as error:
             pytest.skip(str(error))
-        self._folder = Path(tempfile.mkdtemp(prefix="relevo-ecmp-"))
+        self._directory = Path(tempfile.mkdtemp(prefix="relevo-ecmp-"))
         servers = "\n    ".join(SERVER.format(number) for number in (101, 102, 103))
         files = []
         for number in range(1, len(DIRECTORS) + 1):
             text = CONF.format(number=number, sync=SYNC if sync else "", directors=" ".join(DIRECTORS), servers=servers)
-            file = self._folder / f"{number}.conf"
+            file = self._directory / f"{number}.conf"
             file.write_text(text)
             files.append((str(file), compile_text(text, str(file)).configuration))
-        self.cluster = MixedCluster(plan(files), engine, router)
+        self.cluster = MixedCluster(plan_topology(files), engine, router)
         self.directors = self.cluster.topology.directors
-        self._client = Client(self.cluster.stage, self.cluster.topology.client)
+        self._client = Client(self.cluster.backend, self.cluster.topology.client)
 
     def start(self) -> None:
         """Start the servers and directors, and wait until the router has a route to every director."""
         self.cluster.start_servers()
         for director in self.directors:
             self.cluster.start_director(director)
-        wait_until(lambda: self.ways() == len(self.directors), 30, "every director announces its route")
+        wait_until(lambda: self.next_hop_count() == len(self.directors), 30, "every director announces its route")
 
-    def ways(self) -> int:
+    def next_hop_count(self) -> int:
         """Return the number of next hops over which the router distributes connections."""
         return len(self.cluster.next_hops(PREFIX))
 
     def route_of(self, director: Host) -> str:
         """Return the route that BIRD on the router has received from a director, or an empty string."""
         assert self.cluster.topology.router is not None
-        control = str(self.cluster.control(self.cluster.topology.router))
-        argv = ["/usr/sbin/birdc", "-s", control, "show", "route", "protocol", cluster.name_of(director), "all"]
+        control = str(self.cluster.bird_control_socket(self.cluster.topology.router))
+        argv = ["/usr/sbin/birdc", "-s", control, "show", "route", "protocol", cluster.bgp_session_name(director), "all"]
         shown = subprocess.run(argv, capture_output=True, text=True, check=True).stdout
         return shown if PREFIX in shown else ""
 
@@ -158,9 +158,9 @@ class Rack:
         """Send requests from the client, each on a new connection."""
         return Load(self.cluster, SERVICE)
 
-    def hold(self, count: int) -> list[socket.socket]:
+    def open_connections(self, count: int) -> list[socket.socket]:
         """Open connections and complete one request on each."""
-        held = self._client.hold(SERVICE, count)
+        held = self._client.open_connections(SERVICE, count)
         assert len(held) == count
         return held
 
@@ -168,13 +168,13 @@ class Rack:
         """Return how many of the connections no longer respond."""
         return sum(not still_alive(sock, SERVICE) for sock in held)
 
-    def rewrite(self, director: Host, old: str, new: str) -> None:
+    def edit_config(self, director: Host, old: str, new: str) -> None:
         """Replace text in a director's configuration file."""
-        file = self.cluster.folder / f"{director.name}.conf"
+        file = self.cluster.directory / f"{director.name}.conf"
         text = file.read_text()
         assert old in text
         file.write_text(text.replace(old, new))
 
     def close(self) -> None:
         self.cluster.close()
-        shutil.rmtree(self._folder)
+        shutil.rmtree(self._directory)

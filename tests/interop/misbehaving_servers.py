@@ -25,7 +25,7 @@ TIMEOUT_S: Final = 5
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
-class Act(Enum):
+class Action(Enum):
     """A server action other than sending. The connection is closed after the last step, unless an action has closed it."""
 
     READ_REQUEST = auto()
@@ -45,7 +45,7 @@ class Drip:
     pause_s: float
 
 
-Step = bytes | Drip | Act
+Step = bytes | Drip | Action
 
 
 @dataclass(frozen=True)
@@ -61,8 +61,8 @@ class Behaviour:
     tls: bool = False
 
 
-def _answer(*steps: Step) -> tuple[Step, ...]:
-    return (Act.READ_REQUEST, *steps)
+def _respond(*steps: Step) -> tuple[Step, ...]:
+    return (Action.READ_REQUEST, *steps)
 
 
 def _md5(body: bytes) -> str:
@@ -75,58 +75,64 @@ _CHUNKED: Final = b"9\r\n<html>hel\r\na\r\nlo</html>\n\r\n0\r\n\r\n"
 _NULS: Final = b"\0\0hello\0\0"
 _LENGTH: Final = b"Content-Length: 19\r\n"
 _OK: Final = b"HTTP/1.1 200 OK\r\n"
-_WHOLE: Final = _OK + _LENGTH + b"\r\n" + _BODY
+_RESPONSE: Final = _OK + _LENGTH + b"\r\n" + _BODY
 _LARGE_HEADERS: Final = b"".join(b"X-Filler-%d: %s\r\n" % (n, b"x" * 1000) for n in range(60))
 
 BEHAVIOURS: Final = (
-    Behaviour("plain", True, _answer(_WHOLE)),
-    Behaviour("plain-with-digest", True, _answer(_WHOLE), _md5(_BODY)),
-    Behaviour("digest-mismatch", False, _answer(_WHOLE), _md5(b"other")),
-    Behaviour("bare-lf-headers", True, _answer(_WHOLE.replace(b"\r\n", b"\n"))),
-    Behaviour("bare-lf-headers-with-digest", True, _answer(_WHOLE.replace(b"\r\n", b"\n")), _md5(_BODY)),
-    Behaviour("chunked-with-digest", True, _answer(_OK + b"Transfer-Encoding: chunked\r\n\r\n" + _CHUNKED), _md5(_BODY)),
-    Behaviour("100-before-200", True, _answer(b"HTTP/1.1 100 Continue\r\n\r\n", _WHOLE)),
-    Behaviour("status-without-reason", True, _answer(b"HTTP/1.1 200\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("60-kb-of-headers", True, _answer(_OK + _LARGE_HEADERS + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("200-then-reset", True, _answer(_WHOLE, Act.RESET)),
-    Behaviour("http-0.9", False, _answer(_BODY)),
-    Behaviour("empty-response", False, _answer()),
-    Behaviour("slow-drip", True, _answer(Drip(_OK, 0.02), _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("drip-exceeds-timeout", False, _answer(Drip(b"HTTP/1.1", TIMEOUT_S / 5), _WHOLE[8:])),
-    Behaviour("redirect", False, _answer(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n")),
+    Behaviour("plain", True, _respond(_RESPONSE)),
+    Behaviour("plain-with-digest", True, _respond(_RESPONSE), _md5(_BODY)),
+    Behaviour("digest-mismatch", False, _respond(_RESPONSE), _md5(b"other")),
+    Behaviour("bare-lf-headers", True, _respond(_RESPONSE.replace(b"\r\n", b"\n"))),
+    Behaviour("bare-lf-headers-with-digest", True, _respond(_RESPONSE.replace(b"\r\n", b"\n")), _md5(_BODY)),
+    Behaviour("chunked-with-digest", True, _respond(_OK + b"Transfer-Encoding: chunked\r\n\r\n" + _CHUNKED), _md5(_BODY)),
+    Behaviour("100-before-200", True, _respond(b"HTTP/1.1 100 Continue\r\n\r\n", _RESPONSE)),
+    Behaviour("status-without-reason", True, _respond(b"HTTP/1.1 200\r\n" + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("60-kb-of-headers", True, _respond(_OK + _LARGE_HEADERS + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("200-then-reset", True, _respond(_RESPONSE, Action.RESET)),
+    Behaviour("http-0.9", False, _respond(_BODY)),
+    Behaviour("empty-response", False, _respond()),
+    Behaviour("slow-drip", True, _respond(Drip(_OK, 0.02), _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("drip-exceeds-timeout", False, _respond(Drip(b"HTTP/1.1", TIMEOUT_S / 5), _RESPONSE[8:])),
+    Behaviour("redirect", False, _respond(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n")),
     Behaviour(
-        "expected-redirect", True, _answer(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"), status_code="302"
+        "expected-redirect", True, _respond(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"), status_code="302"
     ),
-    Behaviour("204", True, _answer(b"HTTP/1.1 204 No Content\r\n\r\n")),
-    Behaviour("204-instead-of-200", False, _answer(b"HTTP/1.1 204 No Content\r\n\r\n"), status_code="200"),
-    Behaviour("content-length-too-large", True, _answer(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY)),
-    Behaviour("content-length-too-large-with-digest", False, _answer(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY), _md5(_BODY)),
-    Behaviour("content-length-too-small-with-digest", True, _answer(_OK + b"Content-Length: 6\r\n\r\n" + _BODY), _md5(b"<html>")),
-    Behaviour("two-equal-lengths", True, _answer(_OK + _LENGTH * 2 + b"\r\n" + _BODY)),
-    Behaviour("two-different-lengths", True, _answer(_OK + _LENGTH + b"Content-Length: 7\r\n\r\n" + _BODY)),
-    Behaviour("duplicate-headers", True, _answer(_OK + b"X-Twice: 1\r\nX-Twice: 2\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("lower-case-names-and-held-open", True, _answer(_OK + _LENGTH.lower() + b"\r\n" + _BODY, Act.HOLD), _md5(_BODY)),
-    Behaviour("held-open-with-a-length", True, _answer(_WHOLE, Act.HOLD), _md5(_BODY)),
-    Behaviour("held-open-without-length", True, _answer(_OK + b"Connection: keep-alive\r\n\r\n" + _BODY, Act.HOLD)),
-    Behaviour("gzip-bytes", True, _answer(_OK + b"Content-Encoding: gzip\r\n\r\n" + _ZIPPED), _md5(_ZIPPED)),
-    Behaviour("leading-blank-lines", False, _answer(b"\r\n\r\n" + _WHOLE)),
-    Behaviour("nuls-in-the-body", True, _answer(_OK + b"\r\n" + _NULS), _md5(_NULS)),
-    Behaviour("nul-in-a-header", True, _answer(_OK + b"X-Nul: a\0b\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("nuls-before-the-status", False, _answer(b"\0\0\0" + _WHOLE)),
-    Behaviour("long-status-line", True, _answer(b"HTTP/1.1 200 " + b"O" * 8000 + b"K\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("status-of-four-digits", False, _answer(b"HTTP/1.1 2000 OK\r\n\r\n" + _BODY)),
-    Behaviour("two-spaces-before-the-status", True, _answer(b"HTTP/1.1  200 OK\r\n\r\n" + _BODY)),
-    Behaviour("header-without-a-colon", True, _answer(_OK + b"nonsense\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("folded-header", True, _answer(_OK + b"X-Folded: a\r\n b\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("unterminated-headers", True, _answer(_OK + _LENGTH)),
-    Behaviour("http-2-status-line", True, _answer(b"HTTP/2 200\r\n\r\n" + _BODY)),
-    Behaviour("icy", True, _answer(b"ICY 200 OK\r\n\r\n" + _BODY)),
+    Behaviour("204", True, _respond(b"HTTP/1.1 204 No Content\r\n\r\n")),
+    Behaviour("204-instead-of-200", False, _respond(b"HTTP/1.1 204 No Content\r\n\r\n"), status_code="200"),
+    Behaviour("content-length-too-large", True, _respond(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY)),
+    Behaviour(
+        "content-length-too-large-with-digest", False, _respond(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY), _md5(_BODY)
+    ),
+    Behaviour(
+        "content-length-too-small-with-digest", True, _respond(_OK + b"Content-Length: 6\r\n\r\n" + _BODY), _md5(b"<html>")
+    ),
+    Behaviour("two-equal-lengths", True, _respond(_OK + _LENGTH * 2 + b"\r\n" + _BODY)),
+    Behaviour("two-different-lengths", True, _respond(_OK + _LENGTH + b"Content-Length: 7\r\n\r\n" + _BODY)),
+    Behaviour("duplicate-headers", True, _respond(_OK + b"X-Twice: 1\r\nX-Twice: 2\r\n" + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour(
+        "lower-case-names-and-held-open", True, _respond(_OK + _LENGTH.lower() + b"\r\n" + _BODY, Action.HOLD), _md5(_BODY)
+    ),
+    Behaviour("held-open-with-a-length", True, _respond(_RESPONSE, Action.HOLD), _md5(_BODY)),
+    Behaviour("held-open-without-length", True, _respond(_OK + b"Connection: keep-alive\r\n\r\n" + _BODY, Action.HOLD)),
+    Behaviour("gzip-bytes", True, _respond(_OK + b"Content-Encoding: gzip\r\n\r\n" + _ZIPPED), _md5(_ZIPPED)),
+    Behaviour("leading-blank-lines", False, _respond(b"\r\n\r\n" + _RESPONSE)),
+    Behaviour("nuls-in-the-body", True, _respond(_OK + b"\r\n" + _NULS), _md5(_NULS)),
+    Behaviour("nul-in-a-header", True, _respond(_OK + b"X-Nul: a\0b\r\n" + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("nuls-before-the-status", False, _respond(b"\0\0\0" + _RESPONSE)),
+    Behaviour("long-status-line", True, _respond(b"HTTP/1.1 200 " + b"O" * 8000 + b"K\r\n" + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("status-of-four-digits", False, _respond(b"HTTP/1.1 2000 OK\r\n\r\n" + _BODY)),
+    Behaviour("two-spaces-before-the-status", True, _respond(b"HTTP/1.1  200 OK\r\n\r\n" + _BODY)),
+    Behaviour("header-without-a-colon", True, _respond(_OK + b"nonsense\r\n" + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("folded-header", True, _respond(_OK + b"X-Folded: a\r\n b\r\n" + _LENGTH + b"\r\n" + _BODY)),
+    Behaviour("unterminated-headers", True, _respond(_OK + _LENGTH)),
+    Behaviour("http-2-status-line", True, _respond(b"HTTP/2 200\r\n\r\n" + _BODY)),
+    Behaviour("icy", True, _respond(b"ICY 200 OK\r\n\r\n" + _BODY)),
     Behaviour("closed-at-once", False, ()),
-    Behaviour("reset-at-once", False, (Act.RESET,)),
-    Behaviour("silent", False, _answer(Act.HOLD)),
-    Behaviour("half-close", True, _answer(_WHOLE, Act.HALF_CLOSE)),
-    Behaviour("half-close-without-length", True, _answer(_OK + b"\r\n" + _BODY, Act.HALF_CLOSE), _md5(_BODY)),
-    Behaviour("tls-instead-of-plain", False, _answer(b"\x15\x03\x01\x00\x02\x02\x46")),
+    Behaviour("reset-at-once", False, (Action.RESET,)),
+    Behaviour("silent", False, _respond(Action.HOLD)),
+    Behaviour("half-close", True, _respond(_RESPONSE, Action.HALF_CLOSE)),
+    Behaviour("half-close-without-length", True, _respond(_OK + b"\r\n" + _BODY, Action.HALF_CLOSE), _md5(_BODY)),
+    Behaviour("tls-instead-of-plain", False, _respond(b"\x15\x03\x01\x00\x02\x02\x46")),
     Behaviour("plain-instead-of-tls", False, (b"HTTP/1.1 400 Bad Request\r\n\r\n",), tls=True),
 )
 
@@ -153,7 +159,7 @@ class Servers:
                     return
                 assert isinstance(key.fileobj, socket.socket)
                 connection, _ = key.fileobj.accept()
-                threading.Thread(target=play, args=(connection, key.data), daemon=True).start()
+                threading.Thread(target=run_behaviour, args=(connection, key.data), daemon=True).start()
 
     def close(self) -> None:
         """Close the listeners. An open connection ends when its client closes it."""
@@ -165,7 +171,7 @@ class Servers:
         self._selector.close()
 
 
-def play(connection: socket.socket, behaviour: Behaviour) -> None:
+def run_behaviour(connection: socket.socket, behaviour: Behaviour) -> None:
     """Run the steps of a behaviour on one connection. The client may close it at any time."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with connection, contextlib.suppress(OSError):
@@ -177,26 +183,26 @@ def play(connection: socket.socket, behaviour: Behaviour) -> None:
                     for value in step.data:
                         connection.sendall(bytes([value]))
                         time.sleep(step.pause_s)
-                case Act.READ_REQUEST:
+                case Action.READ_REQUEST:
                     _read_request(connection)
-                case Act.RESET:
+                case Action.RESET:
                     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
-                case Act.HALF_CLOSE:
+                case Action.HALF_CLOSE:
                     connection.shutdown(socket.SHUT_WR)
-                    _await_end(connection)
-                case Act.HOLD:
-                    _await_end(connection)
+                    _wait_for_close(connection)
+                case Action.HOLD:
+                    _wait_for_close(connection)
 
 
 def _read_request(connection: socket.socket) -> None:
-    seen = b""
-    while b"\r\n\r\n" not in seen:
+    received = b""
+    while b"\r\n\r\n" not in received:
         data = connection.recv(4096)
         if not data:
             raise ConnectionError("the client closed the connection before sending a request")
-        seen += data
+        received += data
 
 
-def _await_end(connection: socket.socket) -> None:
+def _wait_for_close(connection: socket.socket) -> None:
     while connection.recv(4096):
         pass

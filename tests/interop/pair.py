@@ -11,13 +11,13 @@ from pathlib import Path
 from relevo.config import compile_text
 from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Topology
 
 VIP = "192.168.6.240"
 VIPS6 = ("fe80::240", "2001:db8:6::240")
-OWN6 = "2001:db8:6::{}"
+HOST_ADDRESS6 = "2001:db8:6::{}"
 
 CONF = """
 vrrp_instance VI_1 {{
@@ -69,10 +69,10 @@ class Pair:
         hosts = [Host("director-1", "192.168.6.251"), Host("director-2", "192.168.6.252")]
         self.client = Host("client", "192.168.6.250")
         topology = Topology(IPv4Network("192.168.6.0/24"), hosts, [], self.client)
-        self.cluster = Cluster(topology, Namespaces())
+        self.cluster = Cluster(topology, NamespaceBackend())
         self.keepalived = keepalived
         self.addresses = VIPS6 if ipv6 else (VIP,)
-        own = {host.name: OWN6.format(host.address.rpartition(".")[2]) if ipv6 else host.address for host in hosts}
+        own = {host.name: HOST_ADDRESS6.format(host.address.rpartition(".")[2]) if ipv6 else host.address for host in hosts}
         self.starts = 0
         self.nodes = []
         for host, name, priority in zip(hosts, programs, (150, 100), strict=True):
@@ -82,23 +82,25 @@ class Pair:
                 lines += f"\n    unicast_src_ip {own[host.name]}\n    unicast_peer {{\n        {peer}\n    }}"
             addresses = "\n        ".join(self.addresses)
             text = CONF.format(priority=priority, version=version, interval=interval, more=lines, addresses=addresses)
-            host.file = str(self.cluster.folder / f"{host.name}.in.conf")
+            host.file = str(self.cluster.directory / f"{host.name}.in.conf")
             Path(host.file).write_text(text)
             host.configuration = compile_text(text, host.file).configuration
             self.nodes.append(Node(host, name, host.file))
             if ipv6:
-                self.give_ipv6(host, own[host.name])
+                self.add_ipv6_address(host, own[host.name])
 
-    def give_ipv6(self, host: Host, address: str) -> None:
+    def add_ipv6_address(self, host: Host, address: str) -> None:
         """Add an IPv6 address to a host, and wait until its link-local address has passed duplicate address detection."""
         import pyroute2
 
-        with self.cluster.stage.inside(host), pyroute2.IPRoute() as ip:
+        with self.cluster.backend.inside(host), pyroute2.IPRoute() as ip:
             index = ip.link_lookup(ifname="eth0")[0]
             ip.addr("add", index=index, address=address, prefixlen=64, flags=NODAD)
-            ends = time.monotonic() + 20
+            deadline = time.monotonic() + 20
             while not any(m["scope"] == LINK and not m["flags"] & TENTATIVE for m in ip.get_addr(family=10, index=index)):
-                assert time.monotonic() < ends, f"{host.name} has no link-local address: {ip.get_addr(family=10, index=index)}"
+                assert time.monotonic() < deadline, (
+                    f"{host.name} has no link-local address: {ip.get_addr(family=10, index=index)}"
+                )
                 time.sleep(0.05)
 
     def start(self, node: Node) -> None:
@@ -106,7 +108,7 @@ class Pair:
             self.cluster.start_director(node.host)
             return
         self.starts += 1  # a killed keepalived leaves its PID files behind and does not start while they exist
-        name = f"{self.cluster.folder}/{node.host.name}-{self.starts}"
+        name = f"{self.cluster.directory}/{node.host.name}-{self.starts}"
         argv = [self.keepalived, "-n", "-l", "-D", "-P", "-f", node.conf]
         argv += ["-p", f"{name}.pid", "-r", f"{name}.vrrp.pid"]
         self.cluster.run_in(node.host, node.host.name, argv, self.cluster.log_file(node.host))
@@ -116,16 +118,16 @@ class Pair:
 
     def revive(self, node: Node) -> None:
         self.clear(node)
-        self.cluster.stage.set_link(node.host, True)
+        self.cluster.backend.set_link(node.host, True)
         self.start(node)
 
     def clear(self, node: Node) -> None:
         """Remove the VIPs and their macvlan interfaces, as a reboot does."""
         import pyroute2
 
-        with self.cluster.stage.inside(node.host), pyroute2.IPRoute() as ip:
-            for made in ip.link_lookup(kind="macvlan"):
-                ip.link("del", index=made)
+        with self.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
+            for macvlan in ip.link_lookup(kind="macvlan"):
+                ip.link("del", index=macvlan)
             for address in self.addresses:
                 with contextlib.suppress(pyroute2.NetlinkError):
                     length = 128 if ":" in address else 32
@@ -135,15 +137,15 @@ class Pair:
         self.cluster.stop_director(node.host)
 
     def has_address(self, node: Node) -> bool:
-        with self.cluster.stage.inside(node.host), contextlib.closing(AddressTable()) as table:
+        with self.cluster.backend.inside(node.host), contextlib.closing(AddressTable()) as table:
             return {each.set.address for each in table.addresses({})}.issuperset(self.addresses)
 
     def wait_for_master(self, node: Node, limit_s: float = 12.0, *others: Node) -> float:
         """Wait until ``node`` is the only one that holds the VIPs; return the elapsed seconds."""
-        begun = time.monotonic()
-        while time.monotonic() - begun < limit_s:
+        started = time.monotonic()
+        while time.monotonic() - started < limit_s:
             if self.has_address(node) and not any(self.has_address(other) for other in others):
-                return time.monotonic() - begun
+                return time.monotonic() - started
             time.sleep(0.01)
         raise AssertionError(f"{node.host.name} ({node.program}) is not the only master within {limit_s} s:\n{self.logs()}")
 

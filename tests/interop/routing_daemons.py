@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.cluster import EXPORT_FILTER, HIGH_PRIORITY, OWN_AS, ROUTER_AS, Cluster
+from relevo.lab.cluster import DIRECTOR_AS, EXPORT_FILTER, HIGH_PRIORITY, ROUTER_AS, Cluster
 from relevo.lab.topology import Host
 from tests.netns.conftest import wait_until
 
@@ -67,65 +67,72 @@ def program(name: str) -> str:
     return found
 
 
-def run_frr(cluster: Cluster, host: Host, folder: Path, bgpd: str) -> None:
+def run_frr(cluster: Cluster, host: Host, directory: Path, bgpd: str) -> None:
     """Start the FRR daemons on a host. ``bgpd`` is the combined configuration of bfdd and bgpd."""
     bfdd, _, _ = bgpd.partition("router bgp")
     texts = {"zebra": "", "staticd": "", "bfdd": bfdd, "bgpd": bgpd.removeprefix(bfdd)}
-    newer = shutil.which("mgmtd", path=PATH) is not None  # where it exists, mgmtd manages the static routes
-    texts = {"mgmtd": "", **texts} if newer else texts
+    has_mgmtd = shutil.which("mgmtd", path=PATH) is not None  # where it exists, mgmtd manages the static routes
+    texts = {"mgmtd": "", **texts} if has_mgmtd else texts
     for name, text in texts.items():
-        conf, pid = folder / f"{name}.conf", folder / f"{name}.pid"
+        conf, pid = directory / f"{name}.conf", directory / f"{name}.pid"
         conf.write_text(text)
-        shared = ["--vty_socket", str(folder), "-z", str(folder / "zserv"), "-P", "0", "--log", "stdout"]
-        shared += ["--bfdctl", str(folder / "bfdd.sock")] if name == "bfdd" and not newer else []
+        shared = ["--vty_socket", str(directory), "-z", str(directory / "zserv"), "-P", "0", "--log", "stdout"]
+        shared += ["--bfdctl", str(directory / "bfdd.sock")] if name == "bfdd" and not has_mgmtd else []
         argv = [*HIGH_PRIORITY, program(name), *(["-f", str(conf)] if text else []), "-i", str(pid), *shared]
-        cluster.run_in(host, f"{host.name}-{name}", argv, folder / f"{name}.log")
+        cluster.run_in(host, f"{host.name}-{name}", argv, directory / f"{name}.log")
         wait_until(pid.exists, 10, f"{name} is running")
 
 
-class Engine:
-    """The routing daemon of one director. ``folder`` must be world-writable, because each daemon runs as its own user."""
+class RoutingDaemon:
+    """The routing daemon of one director. ``directory`` must be world-writable, because each daemon runs as its own user."""
 
-    def __init__(self, cluster: Cluster, host: Host, kind: str, folder: Path, router: str) -> None:
+    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str) -> None:
         self.kind = kind
-        self.folder = folder
+        self.directory = directory
         self._cluster = cluster
         self._host = host
         self._values = {
             "own": host.address,
             "router": router,
-            "own_as": OWN_AS,
+            "own_as": DIRECTOR_AS,
             "router_as": ROUTER_AS,
-            "folder": folder,
+            "folder": directory,
             "filter": EXPORT_FILTER,
         }
 
     @property
-    def words(self) -> dict[str, str]:
+    def bgp_settings(self) -> dict[str, str]:
         """The values that a ``bgp`` block needs to connect to this daemon."""
-        return {"daemon": self.kind, "control": str(self.folder / CONTROLS[self.kind]), "file": str(self.folder / ROUTES)}
+        return {"daemon": self.kind, "control": str(self.directory / CONTROLS[self.kind]), "file": str(self.directory / ROUTES)}
 
     def start(self) -> None:
         match self.kind:
             case "bird":
-                self._run("bird", [program("bird"), "-f", "-u", "bird", "-g", "bird", "-s", str(self.folder / "bird.ctl")], BIRD)
+                self._run(
+                    "bird", [program("bird"), "-f", "-u", "bird", "-g", "bird", "-s", str(self.directory / "bird.ctl")], BIRD
+                )
             case "frr":
-                run_frr(self._cluster, self._host, self.folder, FRR.format(**self._values))
+                run_frr(self._cluster, self._host, self.directory, FRR.format(**self._values))
             case "exabgp":
-                (self.folder / "hand").touch()
+                (self.directory / "hand").touch()
                 settings = ["exabgp.daemon.user=root", "exabgp.log.destination=stderr", "exabgp.api.cli=false"]
                 text = EXABGP.replace("{relevo}", program("relevo"))
                 self._run("exabgp", ["/usr/bin/env", *settings, program("exabgp")], text)
 
     def _run(self, name: str, argv: list[str], text: str) -> None:
-        conf = self.folder / f"{name}.conf"
+        conf = self.directory / f"{name}.conf"
         conf.write_text(text.format(**self._values))
         argv += ["-c", str(conf)] if name == "bird" else [str(conf)]
-        self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*HIGH_PRIORITY, *argv], self.folder / f"{name}.log")
+        self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*HIGH_PRIORITY, *argv], self.directory / f"{name}.log")
 
     def kill(self) -> None:
         """Kill all processes of the daemon, and remove the files that a clean exit would have removed."""
         for name in ("bird", "exabgp", "bgpd", "bfdd", "staticd", "zebra", "mgmtd"):
-            self._cluster.end(f"{self._host.name}-{name}", signal.SIGKILL)
-        for left in (*self.folder.glob("*.pid"), *self.folder.glob("*.vty"), self.folder / "zserv", self.folder / "bfdd.sock"):
-            left.unlink(missing_ok=True)
+            self._cluster.terminate(f"{self._host.name}-{name}", signal.SIGKILL)
+        for stale in (
+            *self.directory.glob("*.pid"),
+            *self.directory.glob("*.vty"),
+            self.directory / "zserv",
+            self.directory / "bfdd.sock",
+        ):
+            stale.unlink(missing_ok=True)

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Topology
 from tests.netns.conftest import state_of, wait_for_state, wait_until
@@ -69,15 +69,15 @@ bfd
 STEADY_S = 5.0
 
 
-class Neighbours:
+class BfdPeers:
     """A LAN with Relevo on one host and another BFD implementation on the other."""
 
     def __init__(self) -> None:
         self.ours, self.theirs = Host("director-1", OURS), Host("gateway", THEIRS)
         topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
-        self.cluster = Cluster(topology, Namespaces())
-        self._folder: Path | None = None
-        self.ours.file = str(self.cluster.folder / "director.in.conf")
+        self.cluster = Cluster(topology, NamespaceBackend())
+        self._directory: Path | None = None
+        self.ours.file = str(self.cluster.directory / "director.in.conf")
         Path(self.ours.file).write_text(CONF)
         self.ours.configuration = compile_text(CONF, self.ours.file).configuration
 
@@ -85,33 +85,35 @@ class Neighbours:
         bird = shutil.which("bird", path=f"{os.environ['PATH']}:/usr/sbin")
         if bird is None:
             pytest.skip("bird is not installed")
-        conf = self.cluster.folder / "bird.conf"
+        conf = self.cluster.directory / "bird.conf"
         conf.write_text(BIRD)
-        self._run("bird", [bird, "-f", "-c", str(conf), "-s", str(self.cluster.folder / "bird.ctl")])
+        self._run("bird", [bird, "-f", "-c", str(conf), "-s", str(self.cluster.directory / "bird.ctl")])
 
     def start_frr(self) -> None:
         programs = Path("/usr/lib/frr")
         if not (programs / "bfdd").exists():
             pytest.skip("frr is not installed")
-        folder = self._folder = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
-        (folder / "bfdd.conf").write_text(FRR)
-        (folder / "zebra.conf").write_text("")
-        for path in (folder, *folder.iterdir()):
+        directory = self._directory = Path(
+            tempfile.mkdtemp(prefix="relevo-frr-")
+        )  # the frr user cannot access the lab's directory
+        (directory / "bfdd.conf").write_text(FRR)
+        (directory / "zebra.conf").write_text("")
+        for path in (directory, *directory.iterdir()):
             shutil.chown(path, "frr", "frr")
-        shared = ["--vty_socket", str(folder), "-z", str(folder / "zserv"), "-P", "0", "--log", "stdout"]
-        for name, more in (("zebra", []), ("bfdd", ["--bfdctl", str(folder / "bfdd.sock")])):
-            files = ["-f", str(folder / f"{name}.conf"), "-i", str(folder / f"{name}.pid")]
+        shared = ["--vty_socket", str(directory), "-z", str(directory / "zserv"), "-P", "0", "--log", "stdout"]
+        for name, more in (("zebra", []), ("bfdd", ["--bfdctl", str(directory / "bfdd.sock")])):
+            files = ["-f", str(directory / f"{name}.conf"), "-i", str(directory / f"{name}.pid")]
             self._run(name, [str(programs / name), *files, *shared, *more])
-            wait_until((folder / f"{name}.pid").exists, 10, f"{name} is running")
+            wait_until((directory / f"{name}.pid").exists, 10, f"{name} is running")
 
     def _run(self, name: str, argv: list[str]) -> None:
         key = name if name == "zebra" else self.theirs.name
-        self.cluster.run_in(self.theirs, key, argv, self.cluster.folder / f"{name}.log")
+        self.cluster.run_in(self.theirs, key, argv, self.cluster.directory / f"{name}.log")
 
     def close(self) -> None:
         self.cluster.close()
-        if self._folder is not None:
-            shutil.rmtree(self._folder)
+        if self._directory is not None:
+            shutil.rmtree(self._directory)
 
     def session(self) -> str:
         (session,) = self.cluster.snapshot(self.ours).director.sessions
@@ -119,26 +121,26 @@ class Neighbours:
 
 
 @pytest.fixture(params=["bird", "frr"])
-def neighbours(request: pytest.FixtureRequest) -> Iterator[Neighbours]:
-    made = Neighbours()
+def neighbours(request: pytest.FixtureRequest) -> Iterator[BfdPeers]:
+    peers = BfdPeers()
     try:
-        made.cluster.start_director(made.ours)
-        getattr(made, f"start_{request.param}")()
-        yield made
+        peers.cluster.start_director(peers.ours)
+        getattr(peers, f"start_{request.param}")()
+        yield peers
     finally:
-        made.close()
+        peers.close()
 
 
-def test_bfd_session_stays_up_and_its_loss_causes_fault_state(neighbours: Neighbours) -> None:
+def test_bfd_session_stays_up_and_its_loss_causes_fault_state(neighbours: BfdPeers) -> None:
     cluster, ours = neighbours.cluster, neighbours.ours
     wait_until(lambda: neighbours.session() == "UP", 15, f"the session is up\n{cluster.log_text(ours)}")
     wait_for_state(cluster, ours, "MASTER")
-    entered = cluster.log_text(ours).count("Entering")
+    transitions = cluster.log_text(ours).count("Entering")
     time.sleep(STEADY_S)  # 500 intervals without a state change
-    assert cluster.log_text(ours).count("Entering") == entered
+    assert cluster.log_text(ours).count("Entering") == transitions
     assert cluster.snapshot(ours).director.refused_bfd == {}
-    cluster.stage.set_link(neighbours.theirs, False)
+    cluster.backend.set_link(neighbours.theirs, False)
     wait_until(lambda: state_of(cluster, ours) == "FAULT", 2, "the instance enters FAULT")
     assert "bfd_instance gateway is down" in cluster.log_text(ours)
-    cluster.stage.set_link(neighbours.theirs, True)
+    cluster.backend.set_link(neighbours.theirs, True)
     wait_for_state(cluster, ours, "MASTER", 15)

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Service, Topology
 from relevo.observe.snapshot import BgpRouteSnapshot
-from tests.interop.routing_daemons import Engine, program
+from tests.interop.routing_daemons import RoutingDaemon, program
 from tests.netns.conftest import wait_for_log, wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -79,70 +79,70 @@ class Rack:
         topology = Topology(
             IPv4Network("192.168.6.0/24"), [self.ours, self.router], [self.server], Host("client", "192.168.6.250")
         )
-        self.cluster = Cluster(topology, Namespaces())
-        self.folder = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
-        self.folder.chmod(0o777)
-        self.engine = Engine(self.cluster, self.ours, daemon, self.folder, ROUTER)
-        text = CONF.format(**self.engine.words, server=SERVER)
-        self.ours.file = str(self.folder / "relevo.conf")
+        self.cluster = Cluster(topology, NamespaceBackend())
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
+        self.directory.chmod(0o777)
+        self.routing_daemon = RoutingDaemon(self.cluster, self.ours, daemon, self.directory, ROUTER)
+        text = CONF.format(**self.routing_daemon.bgp_settings, server=SERVER)
+        self.ours.file = str(self.directory / "relevo.conf")
         Path(self.ours.file).write_text(text)
         self.ours.configuration = compile_text(text, self.ours.file).configuration
 
     def start_router(self) -> None:
-        (self.folder / "router.conf").write_text(ROUTER_CONF)
-        argv = [program("bird"), "-f", "-c", str(self.folder / "router.conf"), "-s", str(self.folder / "router.ctl")]
-        self.cluster.run_in(self.router, "router", argv, self.folder / "router.log")
+        (self.directory / "router.conf").write_text(ROUTER_CONF)
+        argv = [program("bird"), "-f", "-c", str(self.directory / "router.conf"), "-s", str(self.directory / "router.ctl")]
+        self.cluster.run_in(self.router, "router", argv, self.directory / "router.log")
 
     def start_daemon(self) -> None:
-        self.engine.start()
+        self.routing_daemon.start()
 
-    def by_hand(self, prefix: str, *, add: bool) -> None:
+    def change_route_manually(self, prefix: str, *, add: bool) -> None:
         """Add or remove a route directly in the routing daemon, as an administrator might."""
         match self.daemon:
             case "bird":
-                file = self.folder / "routes" / "relevo.conf"
+                file = self.directory / "routes" / "relevo.conf"
                 text = file.read_text().replace("\n  route", f"\n  route {prefix} blackhole;\n  route", 1)
                 if add:
                     file.write_text(text)
-                _birdc(self.folder / "bird.ctl", "configure" if add else "disable relevo4")
+                _birdc(self.directory / "bird.ctl", "configure" if add else "disable relevo4")
             case "frr":
-                way = "blackhole tag 4210001" if add else self.way()
-                self.vtysh("configure terminal", f"{'' if add else 'no '}ip route {prefix} {way}")
+                next_hop = "blackhole tag 4210001" if add else self.next_hop_interface()
+                self.vtysh("configure terminal", f"{'' if add else 'no '}ip route {prefix} {next_hop}")
             case "exabgp":
-                with (self.folder / "hand").open("a") as hand:
+                with (self.directory / "hand").open("a") as hand:
                     hand.write(f"{'announce' if add else 'withdraw'} route {prefix} next-hop self\n")
 
     def vtysh(self, *commands: str) -> str:
         """Run vtysh commands on all FRR daemons."""
-        argv = [program("vtysh"), "--vty_socket", str(self.folder), *(word for each in commands for word in ("-c", each))]
+        argv = [program("vtysh"), "--vty_socket", str(self.directory), *(word for each in commands for word in ("-c", each))]
         return subprocess.run(argv, check=True, capture_output=True, text=True, timeout=10).stdout
 
-    def way(self) -> str:
+    def next_hop_interface(self) -> str:
         """Return the next-hop interface of Relevo's static routes."""
         return re.findall(rf"ip route {ADDRESS} (\S+)", self.vtysh("show running-config"))[0]
 
-    def end_daemon(self) -> None:
-        self.engine.kill()
+    def kill_daemon(self) -> None:
+        self.routing_daemon.kill()
 
-    def at_router(self, what: str = "") -> str:
-        shown = _birdc(self.folder / "router.ctl", f"show route {what}".strip())
+    def router_routes(self, options: str = "") -> str:
+        shown = _birdc(self.directory / "router.ctl", f"show route {options}".strip())
         return shown.replace("BGP.as_path", "bgp_path").replace("BGP.", "bgp_")  # BIRD 2 and 3 use different attribute names
 
     def route(self, prefix: str = ADDRESS) -> BgpRouteSnapshot:
         return next(each for each in self.cluster.snapshot(self.ours).bgp.routes if each.prefix == prefix)
 
-    def wait_for_route(self, present: bool, limit_s: float, why: str = "") -> None:
+    def wait_for_route(self, present: bool, limit_s: float, context: str = "") -> None:
         def arrived() -> bool:
-            return (ADDRESS in self.at_router()) is present
+            return (ADDRESS in self.router_routes()) is present
 
         try:
-            wait_until(arrived, limit_s, f"the router {'has the' if present else 'has no'} route {why}")
+            wait_until(arrived, limit_s, f"the router {'has the' if present else 'has no'} route {context}")
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.cluster.log_text(self.ours)}\n{self.cluster.snapshot(self.ours).bgp}") from None
 
     def close(self) -> None:
         self.cluster.close()
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
 
 def _birdc(control: Path, command: str) -> str:
@@ -154,10 +154,10 @@ def _birdc(control: Path, command: str) -> str:
 DAEMONS = ("bird", "frr", "exabgp")
 
 
-def with_daemon(*told: str) -> pytest.MarkDecorator:
+def with_daemon(*default_daemons: str) -> pytest.MarkDecorator:
     """Run a test with these daemons, and with all daemons in ``make proof``."""
-    some = [pytest.param(name, marks=() if name in told else pytest.mark.full) for name in DAEMONS]
-    return pytest.mark.parametrize("rack", some, indirect=True)
+    params = [pytest.param(name, marks=() if name in default_daemons else pytest.mark.full) for name in DAEMONS]
+    return pytest.mark.parametrize("rack", params, indirect=True)
 
 
 @pytest.fixture
@@ -176,11 +176,11 @@ def rack(request: pytest.FixtureRequest) -> Iterator[Rack]:
 @with_daemon(*DAEMONS)
 def test_route_follows_service_health_and_routing_daemon_restart(rack: Rack) -> None:
     rack.wait_for_route(True, 20, "after startup")
-    told = rack.at_router("all")
-    assert "bgp_path: 64500 64500" in told
-    assert "bgp_community: (64500,80)" in told
-    assert "bgp_large_community: (64500, 1, 2)" in told
-    assert "bgp_med: 20" in told
+    attributes = rack.router_routes("all")
+    assert "bgp_path: 64500 64500" in attributes
+    assert "bgp_community: (64500,80)" in attributes
+    assert "bgp_large_community: (64500, 1, 2)" in attributes
+    assert "bgp_med: 20" in attributes
     wait_until(lambda: len(rack.route().neighbours) == 1, 5, "the director reports the route's neighbour")
 
     rack.cluster.stop_service(rack.server, rack.server.services[0])
@@ -189,7 +189,7 @@ def test_route_follows_service_health_and_routing_daemon_restart(rack: Rack) -> 
     rack.cluster.start_service(rack.server, rack.server.services[0])
     rack.wait_for_route(True, 10, "after the server has recovered")
 
-    rack.end_daemon()
+    rack.kill_daemon()
     rack.wait_for_route(False, 5, "without the routing daemon")
     rack.start_daemon()
     rack.wait_for_route(True, 20, "after a restart of the routing daemon")
@@ -199,25 +199,25 @@ def test_route_follows_service_health_and_routing_daemon_restart(rack: Rack) -> 
 def test_manual_route_changes_are_reverted_within_five_seconds(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
     wait_until(lambda: len(rack.route().neighbours) == 1, 5, "the director reports the route's neighbour")
-    rack.by_hand(ADDRESS, add=False)
+    rack.change_route_manually(ADDRESS, add=False)
     wait_for_log(rack.cluster, rack.ours, "were changed externally (192.0.2.80/32 missing): restoring them", 5)
     rack.wait_for_route(True, 5, "after its manual removal")
-    rack.by_hand("192.0.2.99/32", add=True)
+    rack.change_route_manually("192.0.2.99/32", add=True)
     if rack.daemon == "exabgp":  # ExaBGP does not report a route's owner, so Relevo leaves routes that it did not announce
-        wait_until(lambda: "192.0.2.99" in rack.at_router(), 5, "the router has the manually added route")
-        rack.by_hand(ADDRESS, add=False)
+        wait_until(lambda: "192.0.2.99" in rack.router_routes(), 5, "the router has the manually added route")
+        rack.change_route_manually(ADDRESS, add=False)
         rack.wait_for_route(False, 5, "after its second manual removal")
         rack.wait_for_route(True, 5, "after its second manual removal")
-        assert "192.0.2.99" in rack.at_router()
+        assert "192.0.2.99" in rack.router_routes()
         return
     wait_for_log(rack.cluster, rack.ours, "were changed externally (192.0.2.99/32 unexpected): restoring them", 5)
-    wait_until(lambda: "192.0.2.99" not in rack.at_router(), 5, "the manually added route is withdrawn")
+    wait_until(lambda: "192.0.2.99" not in rack.router_routes(), 5, "the manually added route is withdrawn")
 
 
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
 def test_failed_service_is_withdrawn_despite_a_syntax_error_in_bird_conf(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    file = rack.folder / "bird.conf"
+    file = rack.directory / "bird.conf"
     before = file.read_text()
     file.write_text(f"{before}\nprotocol bgp half {{")
     rack.cluster.stop_service(rack.server, rack.server.services[0])
@@ -231,7 +231,7 @@ def test_failed_service_is_withdrawn_despite_a_syntax_error_in_bird_conf(rack: R
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
 def test_route_changes_neither_apply_pending_bird_edits_nor_cancel_undo(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    file, control = rack.folder / "bird.conf", rack.folder / "bird.ctl"
+    file, control = rack.directory / "bird.conf", rack.directory / "bird.ctl"
     file.write_text(re.sub(r"export filter \{.*?\}; \};", "export none; };", file.read_text()))
     for alive in (False, True):  # routes are withdrawn and announced without applying the edited filter
         (rack.cluster.start_service if alive else rack.cluster.stop_service)(rack.server, rack.server.services[0])
@@ -250,12 +250,12 @@ def test_route_changes_neither_apply_pending_bird_edits_nor_cancel_undo(rack: Ra
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
 def test_daemon_restart_does_not_reconfigure_bird(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    read = re.findall("Last reconfiguration.*", _birdc(rack.folder / "bird.ctl", "show status"))
-    rack.cluster.end(rack.ours.name, signal.SIGKILL)
+    read = re.findall("Last reconfiguration.*", _birdc(rack.directory / "bird.ctl", "show status"))
+    rack.cluster.terminate(rack.ours.name, signal.SIGKILL)
     rack.wait_for_route(False, 3, "after the daemon was killed")
     rack.cluster.start_director(rack.ours)
     rack.wait_for_route(True, 10, "after the restart")
-    assert re.findall("Last reconfiguration.*", _birdc(rack.folder / "bird.ctl", "show status")) == read != []
+    assert re.findall("Last reconfiguration.*", _birdc(rack.directory / "bird.ctl", "show status")) == read != []
 
 
 @pytest.mark.full
@@ -265,20 +265,20 @@ def test_routes_removed_by_frr_reload_are_restored_within_a_second(rack: Rack) -
     rack.wait_for_route(True, 20)
     shown = rack.vtysh("show running-config")
     entries = re.findall(r"^route-map relevo .*", shown, re.MULTILINE)
-    for line in [*dict.fromkeys(entries), f"ip route {ADDRESS} {rack.way()}"]:
+    for line in [*dict.fromkeys(entries), f"ip route {ADDRESS} {rack.next_hop_interface()}"]:
         rack.vtysh("configure terminal", f"no {line}")
-    away_s, last = 0.0, time.monotonic()
-    until = last + 6
-    while last < until:  # bgpd processes a changed or new route-map only after 5 s
-        there = ADDRESS in rack.at_router()
-        away_s, last = away_s + (0 if there else time.monotonic() - last), time.monotonic()
-    assert away_s < 1
+    missing_s, last = 0.0, time.monotonic()
+    deadline = last + 6
+    while last < deadline:  # bgpd processes a changed or new route-map only after 5 s
+        present = ADDRESS in rack.router_routes()
+        missing_s, last = missing_s + (0 if present else time.monotonic() - last), time.monotonic()
+    assert missing_s < 1
 
 
 @with_daemon("bird")
 def test_routes_are_withdrawn_when_the_daemon_is_killed(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    rack.cluster.end(rack.ours.name, signal.SIGKILL)  # kills the whole process group
+    rack.cluster.terminate(rack.ours.name, signal.SIGKILL)  # kills the whole process group
     rack.wait_for_route(False, 3, "after the daemon was killed")
 
 
@@ -286,6 +286,6 @@ def test_routes_are_withdrawn_when_the_daemon_is_killed(rack: Rack) -> None:
 def test_stopping_node_announces_graceful_shutdown_before_withdrawing(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
     os.kill(rack.cluster.pid(rack.ours.name) or 0, signal.SIGTERM)
-    wait_until(lambda: "(65535,0)" in rack.at_router("all").replace(" ", ""), 3, "the route has GRACEFUL_SHUTDOWN")
+    wait_until(lambda: "(65535,0)" in rack.router_routes("all").replace(" ", ""), 3, "the route has GRACEFUL_SHUTDOWN")
     rack.wait_for_route(False, 5, "after the daemon has stopped")
     wait_for_log(rack.cluster, rack.ours, "Stopped Relevo")

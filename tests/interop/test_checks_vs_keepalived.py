@@ -17,7 +17,7 @@ from relevo.fsm.check import Result
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.model import Check
 from relevo.probes import run_probe
-from tests.interop.checker import FROM_UP, VIRTUAL_SERVER, skip_without_ipvs, verdicts_of_keepalived
+from tests.interop.checker import STARTS_UP_VIP, VIRTUAL_SERVER, keepalived_check_results, skip_without_ipvs
 from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, TIMEOUT_S, Behaviour, Servers
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -63,10 +63,10 @@ real_server {address} {port} {{
 
 
 def real_server(behaviour: Behaviour, port: int) -> str:
-    wanted = f"digest {behaviour.digest}" if behaviour.digest else ""
-    wanted += f"\nstatus_code {behaviour.status_code}" if behaviour.status_code else ""
+    expected = f"digest {behaviour.digest}" if behaviour.digest else ""
+    expected += f"\nstatus_code {behaviour.status_code}" if behaviour.status_code else ""
     kind = "SSL_GET" if behaviour.tls else "HTTP_GET"
-    return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=wanted, timeout=TIMEOUT_S)
+    return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=expected, timeout=TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
@@ -75,7 +75,7 @@ def spaces(namespace_refusal: str) -> Iterator[NetworkNamespaces]:
     if namespace_refusal or os.geteuid() != 0:
         pytest.skip(namespace_refusal or "not root")
     made = NetworkNamespaces()
-    made.make("checks")
+    made.create("checks")
     with made.inside("checks"), netlink() as ip:
         bring_up(ip, "lo")
     yield made
@@ -92,7 +92,7 @@ def servers(spaces: NetworkNamespaces) -> Iterator[Servers]:
 
 def check_of(behaviour: Behaviour, port: int) -> Check:
     """Return the check compiled from the configuration text."""
-    text = VIRTUAL_SERVER.format(virtual=FROM_UP, port=port, alpha="", server=real_server(behaviour, port))
+    text = VIRTUAL_SERVER.format(virtual=STARTS_UP_VIP, port=port, alpha="", server=real_server(behaviour, port))
     (service,) = compile_text(text, "checks.conf").configuration.virtual_servers
     (server,) = service.real_servers
     (check,) = server.checks
@@ -110,8 +110,8 @@ def test_relevo_check_has_the_expected_result(spaces: NetworkNamespaces, servers
 def test_keepalived_results_differ_only_for_known_behaviours(spaces: NetworkNamespaces, servers: Servers, tmp_path: Path) -> None:
     skip_without_ipvs()
     with spaces.inside("checks"):
-        verdicts = verdicts_of_keepalived([real_server(server, servers.ports[server.name]) for server in BEHAVIOURS], tmp_path)
-    differing = {server.name for server, passed in zip(BEHAVIOURS, verdicts, strict=True) if passed != server.passes}
+        results = keepalived_check_results([real_server(server, servers.ports[server.name]) for server in BEHAVIOURS], tmp_path)
+    differing = {server.name for server, passed in zip(BEHAVIOURS, results, strict=True) if passed != server.passes}
     assert differing == set(DIFFERENCES)
 
 

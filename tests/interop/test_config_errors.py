@@ -138,26 +138,26 @@ MISTAKES = {
 }
 
 
-def on_keepalived(text: str, folder: Path) -> str:
+def keepalived_output(text: str, directory: Path) -> str:
     """Return the output of ``keepalived -t``, run in a network namespace that has the interface."""
-    (folder / "keepalived.conf").write_text(text)
+    (directory / "keepalived.conf").write_text(text)
     links = "ip link add eth0 type veth peer name eth1 && ip link set eth0 up && ip link set eth1 up"
     script = f"{links} && exec {program('keepalived')} -t -f keepalived.conf"
-    ran = subprocess.run(
-        ["unshare", "-n", "sh", "-c", script], cwd=folder, capture_output=True, text=True, timeout=60, check=False
+    process = subprocess.run(
+        ["unshare", "-n", "sh", "-c", script], cwd=directory, capture_output=True, text=True, timeout=60, check=False
     )
-    return ran.stdout + ran.stderr
+    return process.stdout + process.stderr
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
 def test_diagnostic_has_position_cause_and_hint(mistake: Mistake) -> None:
     result = compile_text(mistake.text, "keepalived.conf")
-    said = [render(finding, result.sources) for finding in result.findings]
-    (message,) = [finding for finding in said if finding.startswith(f"keepalived.conf:{mistake.ours}")]
+    rendered = [render(diagnostic, result.sources) for diagnostic in result.diagnostics]
+    (message,) = [diagnostic for diagnostic in rendered if diagnostic.startswith(f"keepalived.conf:{mistake.ours}")]
     assert re.search(r"^ +\| +\^+$", message, re.M), "the diagnostic does not underline the token"
     assert "      = hint: " in message
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
 def test_keepalived_reports_the_same_mistake(mistake: Mistake, tmp_path: Path, namespaces: None) -> None:
-    assert mistake.theirs in on_keepalived(mistake.text, tmp_path)
+    assert mistake.theirs in keepalived_output(mistake.text, tmp_path)

@@ -47,51 +47,56 @@ vrrp_instance VI_1 {
 """
 NETWORK = "ip link add v0 type veth peer name v1; ip link set v1 up; ip link set v0 up; ip addr add 10.9.0.1/24 dev v0"
 FILES = {signal.SIGUSR1: "keepalived.data", signal.SIGUSR2: "keepalived.stats", signal.SIGRTMIN + 2: "keepalived.json"}
-MOVING = re.compile(r"Last transition|Timeout|Command|Received|Sent")
+VOLATILE = re.compile(r"Last transition|Timeout|Command|Received|Sent")
 """Lines that differ between any two runs, and a default that keepalived prints as 0."""
 
 
-def dumps(folder: Path, *command: str) -> dict[str, str]:
+def dumps(directory: Path, *command: str) -> dict[str, str]:
     """Run a program in a new network namespace until it is master, and return its dump files."""
-    folder.mkdir()
-    (folder / "file.conf").write_text(CONFIGURATION)
-    (folder / "file.conf").chmod(0o644)
-    pids = [word for letter in "prc" for word in (f"-{letter}", str(folder / f"{letter}.pid"))]
-    words = [*command, "-n", "-l", "-f", str(folder / "file.conf"), *pids]
-    environment = {**os.environ, "TMPDIR": str(folder), "RELEVO_RUN_DIR": f"{folder}/run", "RELEVO_STATE_DIR": f"{folder}/state"}
-    with (folder / "log").open("w+") as log:
-        starting = ["unshare", "--net", "sh", "-c", f'{NETWORK}; exec "$@"', "sh", *words]
-        daemon = subprocess.Popen(starting, env=environment, stdout=log, stderr=log)
+    directory.mkdir()
+    (directory / "file.conf").write_text(CONFIGURATION)
+    (directory / "file.conf").chmod(0o644)
+    pids = [word for letter in "prc" for word in (f"-{letter}", str(directory / f"{letter}.pid"))]
+    argv = [*command, "-n", "-l", "-f", str(directory / "file.conf"), *pids]
+    environment = {
+        **os.environ,
+        "TMPDIR": str(directory),
+        "RELEVO_RUN_DIR": f"{directory}/run",
+        "RELEVO_STATE_DIR": f"{directory}/state",
+    }
+    with (directory / "log").open("w+") as log:
+        launcher = ["unshare", "--net", "sh", "-c", f'{NETWORK}; exec "$@"', "sh", *argv]
+        daemon = subprocess.Popen(launcher, env=environment, stdout=log, stderr=log)
         try:
-            wait_until(lambda: "Entering MASTER STATE" in (folder / "log").read_text(), 20.0, "the instance is master")
+            wait_until(lambda: "Entering MASTER STATE" in (directory / "log").read_text(), 20.0, "the instance is master")
             found = {}
             for number, name in FILES.items():
                 daemon.send_signal(number)
-                wait_until((folder / name).exists, 10.0, f"{name} exists")
-                wait_until(lambda name=name: (folder / name).stat().st_size > 0, 10.0, f"{name} is written")
-                found[name] = (folder / name).read_text()
+                wait_until((directory / name).exists, 10.0, f"{name} exists")
+                wait_until(lambda name=name: (directory / name).stat().st_size > 0, 10.0, f"{name} is written")
+                found[name] = (directory / name).read_text()
             return found
         finally:
             daemon.terminate()
             daemon.wait(30)
 
 
-def standing(text: str) -> list[str]:
-    return [line for line in text.splitlines() if not MOVING.search(line)]
+def stable_lines(text: str) -> list[str]:
+    return [line for line in text.splitlines() if not VOLATILE.search(line)]
 
 
 def test_data_stats_and_json_dumps_match_keepalived(tmp_path: Path) -> None:
     theirs = dumps(tmp_path / "keepalived", program("keepalived"))
     ours = dumps(tmp_path / "relevo", sys.executable, "-c", "from relevo.compat.keepalived.program import main; main()")
-    assert standing(ours["keepalived.stats"]) == standing(theirs["keepalived.stats"])
-    known = set(standing(theirs["keepalived.data"]))
-    assert [line for line in standing(ours["keepalived.data"]) if line not in known] == []
+    assert stable_lines(ours["keepalived.stats"]) == stable_lines(theirs["keepalived.stats"])
+    known = set(stable_lines(theirs["keepalived.data"]))
+    assert [line for line in stable_lines(ours["keepalived.data"]) if line not in known] == []
     (mine,), (other,) = (json.loads(each["keepalived.json"]) for each in (ours, theirs))
-    for part in ("data", "stats"):
-        assert comparable(mine[part], mine[part]) == comparable(other[part], mine[part])
+    for section in ("data", "stats"):
+        assert comparable(mine[section], mine[section]) == comparable(other[section], mine[section])
 
 
 def comparable(found: dict[str, Any], keys: dict[str, Any]) -> dict[str, Any]:
     """Return the stable values among ``keys``. Scripts are excluded, because keepalived lists them by their command."""
-    moving = ("last_transition", "advert_sent", "track_script")
-    return {name: found[name] for name in keys if name not in moving}
+    volatile = ("last_transition", "advert_sent", "track_script")
+    return {name: found[name] for name in keys if name not in volatile}

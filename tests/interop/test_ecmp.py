@@ -10,24 +10,24 @@ from collections.abc import Iterator
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from tests.interop.ecmp import Rack
 from tests.netns.conftest import wait_for_log, wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-HELD = 1000
-MOVED_SHARE = 0.01
+OPEN_CONNECTIONS = 1000
+MAX_LOST_FRACTION = 0.01
 """Fraction of open connections that may break without connection sync, because the hash table selects another server."""
 
 
 def racks(*, sync: bool, **daemons: str) -> Iterator[Rack]:
-    made = Rack(sync=sync, **daemons)
+    cluster = Rack(sync=sync, **daemons)
     try:
-        made.start()
-        yield made
+        cluster.start()
+        yield cluster
     finally:
-        made.close()
+        cluster.close()
 
 
 @pytest.fixture(scope="module")
@@ -41,22 +41,26 @@ def synchronised() -> Iterator[Rack]:
     yield from racks(sync=True)
 
 
-def lost_by_a_death_and_a_return(rack: Rack) -> tuple[int, int]:
-    """Return how many of ``HELD`` connections are lost when a director crashes and when it recovers. No request may fail."""
-    held, load = rack.hold(HELD), rack.load()
+def lost_in_crash_and_recovery(rack: Rack) -> tuple[int, int]:
+    """Return how many of ``OPEN_CONNECTIONS`` connections are lost when a director crashes and when it recovers. No request may
+    fail.
+    """
+    held, load = rack.open_connections(OPEN_CONNECTIONS), rack.load()
     time.sleep(2)  # sync entries take at most one second to arrive
     rack.cluster.crash_director(rack.directors[0])
-    wait_until(lambda: rack.ways() == 3, 6, "the route is withdrawn")  # immediate with BFD; 3 s with ExaBGP, which has no BFD
+    wait_until(
+        lambda: rack.next_hop_count() == 3, 6, "the route is withdrawn"
+    )  # immediate with BFD; 3 s with ExaBGP, which has no BFD
     lost = rack.lost(held)
     rack.cluster.revive_director(rack.directors[0])
-    wait_until(lambda: rack.ways() == 4, 30, "all routes are announced again")
+    wait_until(lambda: rack.next_hop_count() == 4, 30, "all routes are announced again")
     after = rack.lost(held)
     assert load.finish() > 100
     return lost, after - lost
 
 
 def test_director_crash_and_recovery_lose_no_connections_with_sync(synchronised: Rack) -> None:
-    assert lost_by_a_death_and_a_return(synchronised) == (0, 0)
+    assert lost_in_crash_and_recovery(synchronised) == (0, 0)
 
 
 @pytest.mark.parametrize(
@@ -68,44 +72,44 @@ def test_director_crash_and_recovery_lose_no_connections_with_sync(synchronised:
     ],
 )
 def test_no_connections_are_lost_with_frr_or_exabgp(engine: str, router: str) -> None:
-    for made in racks(sync=True, engine=engine, router=router):
-        assert lost_by_a_death_and_a_return(made) == (0, 0)
+    for cluster in racks(sync=True, engine=engine, router=router):
+        assert lost_in_crash_and_recovery(cluster) == (0, 0)
 
 
 def test_consistent_hashing_keeps_nearly_all_connections_without_sync(rack: Rack) -> None:
-    dead, returned = lost_by_a_death_and_a_return(rack)
-    assert dead <= HELD * MOVED_SHARE
-    assert returned == 0
+    lost_in_crash, lost_in_recovery = lost_in_crash_and_recovery(rack)
+    assert lost_in_crash <= OPEN_CONNECTIONS * MAX_LOST_FRACTION
+    assert lost_in_recovery == 0
 
 
 def test_drain_marks_then_withdraws_the_route_without_failed_requests(rack: Rack) -> None:
     leaving = rack.directors[1]
     load, steps = rack.load(), []
-    asked = subprocess.Popen(
+    command = subprocess.Popen(
         [sys.executable, "-m", "relevo", "failover", "bgp", "--run-dir", str(rack.cluster.run_dir(leaving))],
         stdout=subprocess.PIPE,
     )
-    while asked.poll() is None:
+    while command.poll() is None:
         shown = rack.route_of(leaving)
         step = "marked" if "(65535,0)" in shown.replace(" ", "") else "announced" if shown else "withdrawn"
         if steps[-1:] != [step]:
             steps.append(step)
-    assert asked.returncode == 0
+    assert command.returncode == 0
     assert steps[-2:] == ["marked", "withdrawn"]
-    wait_until(lambda: rack.ways() == 3, 10, "the other three routes remain")
+    wait_until(lambda: rack.next_hop_count() == 3, 10, "the other three routes remain")
     assert load.finish() > 100
-    ask(rack.cluster.run_dir(leaving), schema.Failover("bgp", back=True))
-    wait_until(lambda: rack.ways() == 4, 10, "all routes are announced again")
+    send_request(rack.cluster.run_dir(leaving), schema.Failover("bgp", back=True))
+    wait_until(lambda: rack.next_hop_count() == 4, 10, "all routes are announced again")
 
 
 def test_director_with_different_config_is_reported_and_withdraws_its_route(rack: Rack) -> None:
-    odd = rack.directors[2]
-    wait_until(lambda: len(rack.cluster.snapshot(odd).balancer.directors) == 4, 10, "the director has found all peers")
-    rack.rewrite(odd, "lb_algo mh", "lb_algo rr")
+    mismatched = rack.directors[2]
+    wait_until(lambda: len(rack.cluster.snapshot(mismatched).balancer.directors) == 4, 10, "the director has found all peers")
+    rack.edit_config(mismatched, "lb_algo mh", "lb_algo rr")
     load = rack.load()
-    ask(rack.cluster.run_dir(odd), schema.Reload())
-    wait_until(lambda: rack.ways() == 3, 15, "the director has withdrawn its route")
-    wait_for_log(rack.cluster, odd, "3 of 4 nodes have different virtual servers in their configuration")
+    send_request(rack.cluster.run_dir(mismatched), schema.Reload())
+    wait_until(lambda: rack.next_hop_count() == 3, 15, "the director has withdrawn its route")
+    wait_for_log(rack.cluster, mismatched, "3 of 4 nodes have different virtual servers in their configuration")
     wait_for_log(
         rack.cluster,
         rack.directors[0],
@@ -121,9 +125,9 @@ def test_director_with_different_config_is_reported_and_withdraws_its_route(rack
     (row,) = [line for line in shown.stdout.splitlines() if line.startswith("director-3")]
     assert "!" in row
     assert load.finish() > 100
-    rack.rewrite(odd, "lb_algo rr", "lb_algo mh")
-    ask(rack.cluster.run_dir(odd), schema.Reload())
-    wait_until(lambda: rack.ways() == 4, 15, "all routes are announced again")
+    rack.edit_config(mismatched, "lb_algo rr", "lb_algo mh")
+    send_request(rack.cluster.run_dir(mismatched), schema.Reload())
+    wait_until(lambda: rack.next_hop_count() == 4, 15, "all routes are announced again")
 
 
 def test_service_without_servers_is_withdrawn_by_all_directors(rack: Rack) -> None:
@@ -131,8 +135,8 @@ def test_service_without_servers_is_withdrawn_by_all_directors(rack: Rack) -> No
         for service in host.services:
             rack.cluster.stop_service(host, service)
     delay_loop_s, retry_s = 0.5, 1.0
-    wait_until(lambda: rack.ways() == 0, delay_loop_s + retry_s + 1, "all routes are withdrawn")
+    wait_until(lambda: rack.next_hop_count() == 0, delay_loop_s + retry_s + 1, "all routes are withdrawn")
     for host in rack.cluster.topology.servers:
         for service in host.services:
             rack.cluster.start_service(host, service)
-    wait_until(lambda: rack.ways() == 4, 15, "all routes are announced again")
+    wait_until(lambda: rack.next_hop_count() == 4, 15, "all routes are announced again")

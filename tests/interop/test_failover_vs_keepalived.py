@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from relevo.sim.events import Event, Trouble
+from relevo.sim.events import Event, Fault
 from tests.conftest import program
-from tests.interop.failover_differential.compare import UNCERTAIN_S
-from tests.interop.failover_differential.run_seeds import Trial, trial_of, tried
+from tests.interop.failover_differential.compare import UNCERTAINTY_S
+from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of
 from tests.interop.failover_differential.switch import TUN
 from tests.scale import seeds
 
@@ -22,16 +22,16 @@ pytestmark = [
 
 
 def assert_agree(trials: list[Trial]) -> None:
-    done = list(tried(trials))
+    done = list(run_trials(trials))
     assert not any(trial.differs for trial in done), "\n".join(str(trial) for trial in done if trial.differs)
-    for simulated_s, measured_s in (gap for trial in done if trial.agrees for gap in trial.verdicts[-1].gaps):
-        assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAIN_S)
+    for simulated_s, measured_s in (gap for trial in done if trial.agrees for gap in trial.results[-1].gaps):
+        assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAINTY_S)
     if not all(trial.agrees for trial in done):
         pytest.skip("this host is too busy to time a takeover")
 
 
 def test_crash_and_recovery_match_the_simulator() -> None:
-    pair_with_short_timers, crash = 11, (Event(0.0, Trouble.CRASH, "lb1", 2.5),)
+    pair_with_short_timers, crash = 11, (Event(0.0, Fault.CRASH, "lb1", 2.5),)
     assert_agree([Trial(pair_with_short_timers, crash, keepalived) for keepalived in ("", program("keepalived"))])
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.lab.topology import Host, Topology
@@ -36,7 +36,7 @@ vrrp_instance VI_1 {{
     }}
 }}
 """
-THEIRS = """
+VRRPD_CONF = """
 interface eth0
  vrrp 51 version 3
  vrrp 51 priority 120
@@ -52,40 +52,40 @@ class Pair:
 
     def __init__(self, family: str, priority: int) -> None:
         self.family = family
-        self.folder = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
         self.ours, self.theirs = Host("director-1", "192.168.6.251"), Host("frr", "192.168.6.252")
         topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
-        self.cluster = Cluster(topology, Namespaces())
+        self.cluster = Cluster(topology, NamespaceBackend())
         text = CONF.format(priority=priority, addresses="\n        ".join(ADDRESSES[family]))
-        self.ours.file = str(self.cluster.folder / "director.in.conf")
+        self.ours.file = str(self.cluster.directory / "director.in.conf")
         Path(self.ours.file).write_text(text)
         self.ours.configuration = compile_text(text, self.ours.file).configuration
 
-    def start_theirs(self) -> None:
+    def start_vrrpd(self) -> None:
         """Start vrrpd. It needs an existing macvlan with the virtual MAC address and the VIPs, which it sets up and down."""
         ipv6 = self.family == "IPv6"
-        with self.cluster.stage.inside(self.theirs), netlink() as ip:
+        with self.cluster.backend.inside(self.theirs), netlink() as ip:
             address = f"00:00:5e:00:0{2 if ipv6 else 1}:{VRID:02x}"
             ip.link("add", ifname="vrrp", kind="macvlan", link=index_of(ip, "eth0"), macvlan_mode="bridge", address=address)
             for each in ADDRESSES[self.family]:
                 ip.addr("add", index=index_of(ip, "vrrp"), address=each, prefixlen=64 if ipv6 else 24)
             bring_up(ip, "vrrp")
         lines = [f" vrrp 51 {'ipv6' if ipv6 else 'ip'} {each}" for each in ADDRESSES[self.family]]
-        (self.folder / "zebra.conf").write_text("")
-        (self.folder / "vrrpd.conf").write_text(THEIRS.format(addresses="\n".join(lines)))
-        for path in (self.folder, *self.folder.iterdir()):
+        (self.directory / "zebra.conf").write_text("")
+        (self.directory / "vrrpd.conf").write_text(VRRPD_CONF.format(addresses="\n".join(lines)))
+        for path in (self.directory, *self.directory.iterdir()):
             shutil.chown(path, "frr", "frr")
         for name in ("zebra", "vrrpd"):
-            argv = [str(FRR / name), "-f", str(self.folder / f"{name}.conf"), "-i", str(self.folder / f"{name}.pid")]
-            argv += ["--vty_socket", str(self.folder), "-z", str(self.folder / "zserv"), "-P", "0", "--log", "stdout"]
+            argv = [str(FRR / name), "-f", str(self.directory / f"{name}.conf"), "-i", str(self.directory / f"{name}.pid")]
+            argv += ["--vty_socket", str(self.directory), "-z", str(self.directory / "zserv"), "-P", "0", "--log", "stdout"]
             key = self.theirs.name if name == "vrrpd" else name
-            self.cluster.run_in(self.theirs, key, argv, self.cluster.folder / f"{name}.log")
-            wait_until((self.folder / f"{name}.pid").exists, 10, f"{name} is running")
+            self.cluster.run_in(self.theirs, key, argv, self.cluster.directory / f"{name}.log")
+            wait_until((self.directory / f"{name}.pid").exists, 10, f"{name} is running")
 
-    def their_state(self) -> str:
+    def vrrpd_state(self) -> str:
         """Return the state that vrrpd reports for its virtual router."""
-        argv = ["vtysh", "--vty_socket", str(self.folder), "-d", "vrrpd", "-c", "show vrrp json"]
-        with self.cluster.stage.inside(self.theirs):
+        argv = ["vtysh", "--vty_socket", str(self.directory), "-d", "vrrpd", "-c", "show vrrp json"]
+        with self.cluster.backend.inside(self.theirs):
             done = subprocess.run(argv, capture_output=True, text=True, check=False)
         try:
             (router,) = json.loads(done.stdout)
@@ -95,7 +95,7 @@ class Pair:
 
     def close(self) -> None:
         self.cluster.close()
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
 
 @pytest.fixture(params=["IPv4", "IPv6"])
@@ -116,24 +116,24 @@ def pair(family: str, request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 @pytest.mark.parametrize("pair", [150], indirect=True)
 def test_higher_priority_relevo_preempts_vrrpd_and_vrrpd_takes_over_after_a_crash(pair: Pair) -> None:
-    pair.start_theirs()
-    wait_until(lambda: pair.their_state() == "Master", 15, f"vrrpd is master: {pair.their_state()}")
+    pair.start_vrrpd()
+    wait_until(lambda: pair.vrrpd_state() == "Master", 15, f"vrrpd is master: {pair.vrrpd_state()}")
     pair.cluster.start_director(pair.ours)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
-    wait_until(lambda: pair.their_state() == "Backup", 5, f"vrrpd is backup: {pair.their_state()}")
+    wait_until(lambda: pair.vrrpd_state() == "Backup", 5, f"vrrpd is backup: {pair.vrrpd_state()}")
     assert pair.cluster.snapshot(pair.ours).director.instances[0].refused == {}
     pair.cluster.crash_director(pair.ours)
-    wait_until(lambda: pair.their_state() == "Master", 5, f"vrrpd takes over: {pair.their_state()}")
+    wait_until(lambda: pair.vrrpd_state() == "Master", 5, f"vrrpd takes over: {pair.vrrpd_state()}")
 
 
 @pytest.mark.parametrize("pair", [100], indirect=True)
 def test_higher_priority_vrrpd_preempts_relevo_and_relevo_takes_over_after_link_loss(pair: Pair) -> None:
     pair.cluster.start_director(pair.ours)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
-    pair.start_theirs()
-    wait_until(lambda: pair.their_state() == "Master", 15, f"vrrpd is master: {pair.their_state()}")
+    pair.start_vrrpd()
+    wait_until(lambda: pair.vrrpd_state() == "Master", 15, f"vrrpd is master: {pair.vrrpd_state()}")
     wait_for_state(pair.cluster, pair.ours, "BACKUP")
     assert pair.cluster.snapshot(pair.ours).director.instances[0].refused == {}
-    pair.cluster.stage.set_link(pair.theirs, False)
+    pair.cluster.backend.set_link(pair.theirs, False)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
     assert state_of(pair.cluster, pair.ours) == "MASTER"

@@ -14,7 +14,7 @@ from tests.scale import cell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-REFUSALS = re.compile(r"invalid|mismatch|incorrect|bad |ignor|drop|wrong|unexpected|malformed|expected|unknown|error", re.I)
+REJECTIONS = re.compile(r"invalid|mismatch|incorrect|bad |ignor|drop|wrong|unexpected|malformed|expected|unknown|error", re.I)
 """Words that appear in keepalived's log lines about a rejected advert."""
 HARMLESS = re.compile(
     r"Assigned address|SECURITY VIOLATION|Command line|script|Unable to (access|open)|Warning - .*not running"
@@ -42,9 +42,9 @@ KINDS = {
 
 def version_of(keepalived: str) -> tuple[int, ...]:
     """Return the version of an installed keepalived."""
-    told = subprocess.run([keepalived, "--version"], capture_output=True, text=True, check=False)
-    found = re.search(r"Keepalived v(\d+)\.(\d+)", told.stderr + told.stdout)
-    assert found, told
+    process = subprocess.run([keepalived, "--version"], capture_output=True, text=True, check=False)
+    found = re.search(r"Keepalived v(\d+)\.(\d+)", process.stderr + process.stdout)
+    assert found, process
     return (int(found[1]), int(found[2]))
 
 
@@ -80,13 +80,13 @@ def test_takeover_and_preemption_work_between_relevo_and_keepalived(pair: Pair) 
     pair.revive(high)
     pair.wait_for_master(high, 12, low)
     pair.stop(high)
-    took = pair.wait_for_master(low, 3)  # takeover on priority 0, before the timer expires
-    assert took < 1.5, f"the priority 0 advert had no effect: {took:.2f} s"
+    elapsed = pair.wait_for_master(low, 3)  # takeover on priority 0, before the timer expires
+    assert elapsed < 1.5, f"the priority 0 advert had no effect: {elapsed:.2f} s"
     refused |= pair.refused(low)
     assert refused == {}, pair.logs()
     for node in pair.nodes:
         if node.program == "keepalived":
             lines = pair.cluster.log_text(node.host).splitlines()
             assert lines, "keepalived logged nothing"
-            refusals = [line for line in lines if REFUSALS.search(line) and not HARMLESS.search(line)]
-            assert refusals == [], pair.logs()
+            rejections = [line for line in lines if REJECTIONS.search(line) and not HARMLESS.search(line)]
+            assert rejections == [], pair.logs()

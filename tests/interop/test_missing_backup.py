@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from relevo.model.problems import Kind
-from relevo.observe.health import verdict
+from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.interop.pair import Node, Pair
 from tests.netns.conftest import wait_until
@@ -30,22 +30,22 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 
 def test_master_reports_that_keepalived_is_stopped_on_the_backup(pair: Pair) -> None:
-    missed_then_back(pair, pair.stop, "no VRRP daemon is running on the peer", 20)
+    assert_problem_raised_and_cleared(pair, pair.stop, "no VRRP daemon is running on the peer", 20)
 
 
 @pytest.mark.full
 def test_master_reports_that_the_backup_host_is_down(pair: Pair) -> None:
-    missed_then_back(pair, pair.crash, "host unreachable", 30)
+    assert_problem_raised_and_cleared(pair, pair.crash, "host unreachable", 30)
 
 
-def missed_then_back(pair: Pair, end: Callable[[Node], None], reason: str, limit_s: float) -> None:
+def assert_problem_raised_and_cleared(pair: Pair, stop_backup: Callable[[Node], None], reason: str, limit_s: float) -> None:
     master, backup = pair.nodes
 
     def problems() -> list[tuple[Kind, str]]:
-        return [(each.kind, each.reason) for each in verdict(pair.cluster.snapshot(master.host)).problems]
+        return [(each.kind, each.reason) for each in health_of(pair.cluster.snapshot(master.host)).problems]
 
     assert problems() == []
-    end(backup)
+    stop_backup(backup)
     wait_until(lambda: problems() == [(Kind.BACKUP_UNREACHABLE, reason)], limit_s, f"the master reports: {reason}")
     pair.revive(backup)
     wait_until(lambda: problems() == [], 20, "the problem is cleared")

@@ -32,15 +32,15 @@ from tests.scale import sized
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.slow]
 
-HISTORIES, EVENTS = 210, sized(3, 8)
+SCENARIOS, EVENTS = 210, sized(3, 8)
 SEED = int(os.environ.get("RELEVO_SEED", "1"))
-EVERY_S: Final = 2
+CHECK_INTERVAL_S: Final = 2
 """Check interval in seconds."""
-SETTLED_S: Final = 3.0 * EVERY_S
+SETTLED_S: Final = 3.0 * CHECK_INTERVAL_S
 """After this time without a change, every check has run and its result has been applied."""
 DIFFERING_S: Final = 4 * SETTLED_S
 """Extra time for tables that differ, because one of the programs may have been delayed."""
-LIMIT_S: Final = 180.0
+TIMEOUT_S: Final = 180.0
 PORT: Final = 80
 
 Table = dict[str, dict[str, str]]
@@ -51,78 +51,78 @@ def address(number: int, server: int) -> str:
     return f"10.8.{number}.{server + 1}"
 
 
-def drawn_service(number: int) -> tuple[str, str, int]:
+def random_service(number: int) -> tuple[str, str, int]:
     """Return a random ``virtual_server`` block, a one-line summary of it, and its number of real servers."""
-    draw = random.Random(f"{SEED} {number}")
-    weights = [draw.choice((0, 1, 1, 1, 2, 3)) for _ in range(draw.randint(2, 4))]
+    rng = random.Random(f"{SEED} {number}")
+    weights = [rng.choice((0, 1, 1, 1, 2, 3)) for _ in range(rng.randint(2, 4))]
     total = max(1, sum(weights))
-    quorum = draw.randint(1, total)
-    lines = [f"quorum {quorum}", f"hysteresis {draw.randrange(quorum)}"]
-    lines += [flag for flag in ("alpha", "omega", "inhibit_on_failure") if draw.random() < 0.3]
-    if draw.random() < 0.6:
+    quorum = rng.randint(1, total)
+    lines = [f"quorum {quorum}", f"hysteresis {rng.randrange(quorum)}"]
+    lines += [flag for flag in ("alpha", "omega", "inhibit_on_failure") if rng.random() < 0.3]
+    if rng.random() < 0.6:
         lines.append(f"sorry_server 10.9.0.{number} 80")
-        lines += ["sorry_server_inhibit"] * (draw.random() < 0.4)
-    servers = [f"weight {weight}" + "\ninhibit_on_failure" * (draw.random() < 0.1) for weight in weights]
+        lines += ["sorry_server_inhibit"] * (rng.random() < 0.4)
+    servers = [f"weight {weight}" + "\ninhibit_on_failure" * (rng.random() < 0.1) for weight in weights]
     check = "TCP_CHECK {\nconnect_timeout 60\nretry 0\n}"  # a stopped server refuses; a slow host must not cause timeouts
     blocks = [f"real_server {address(number, n)} {PORT} {{\n{own}\n{check}\n}}" for n, own in enumerate(servers)]
-    head = f"protocol TCP\ndelay_loop {EVERY_S}\nwarmup 0\nlb_algo rr\nlb_kind NAT"
+    head = f"protocol TCP\ndelay_loop {CHECK_INTERVAL_S}\nwarmup 0\nlb_algo rr\nlb_kind NAT"
     text = "\n".join((f"virtual_server 10.7.0.{number} {PORT} {{", head, *lines, *blocks, "}\n"))
     return text, ", ".join((*lines, *servers)).replace("\n", " "), len(weights)
 
 
-SERVICES: Final = {number: drawn_service(number) for number in range(1, HISTORIES + 1)}
+SERVICES: Final = {number: random_service(number) for number in range(1, SCENARIOS + 1)}
 
 
-class Side:
+class Program:
     """One program in its own network namespace, with its real servers and its notify FIFO."""
 
-    def __init__(self, name: str, argv: list[str], folder: Path, spaces: NetworkNamespaces, blocks: list[str]) -> None:
+    def __init__(self, name: str, argv: list[str], directory: Path, namespaces: NetworkNamespaces, blocks: list[str]) -> None:
         self.name = name
         self.events: Counter[str] = Counter()
-        self._spaces = spaces
+        self._namespaces = namespaces
         self._listeners: dict[str, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
-        self.log = folder / f"{name}.log"
-        pipe, file = folder / f"{name}.events", folder / f"{name}.conf"
-        os.mkfifo(pipe)
-        self._pipe = os.open(pipe, os.O_RDWR | os.O_NONBLOCK)
-        file.write_text(f"global_defs {{\nlvs_notify_fifo {pipe}\n}}\n{''.join(blocks)}")
-        spaces.make(name)
-        with spaces.inside(name), netlink() as net:
+        self.log = directory / f"{name}.log"
+        fifo, file = directory / f"{name}.events", directory / f"{name}.conf"
+        os.mkfifo(fifo)
+        self._fifo = os.open(fifo, os.O_RDWR | os.O_NONBLOCK)
+        file.write_text(f"global_defs {{\nlvs_notify_fifo {fifo}\n}}\n{''.join(blocks)}")
+        namespaces.create(name)
+        with namespaces.inside(name), netlink() as net:
             bring_up(net, "lo")
             net.route("add", dst="10.8.0.0/16", oif=1, table=255, type="local", scope=254)
-        self._argv = [part.format(file=file, folder=folder) for part in argv]
+        self._argv = [part.format(file=file, folder=directory) for part in argv]
         self._thread = threading.Thread(target=self._accept, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
-        with self._spaces.inside(self.name), self.log.open("wb") as output:
+        with self._namespaces.inside(self.name), self.log.open("wb") as output:
             self._process = subprocess.Popen(self._argv, stdout=output, stderr=output)
 
     def _accept(self) -> None:
-        while not self._over.is_set():
+        while not self._stopped.is_set():
             for key, _ in self._selector.select(0.1):
                 try:
                     key.fileobj.accept()[0].close()  # type: ignore[union-attr]
                 except OSError:
                     pass  # the listener was closed in the meantime
 
-    def turn(self, server: str) -> None:
+    def toggle_server(self, server: str) -> None:
         """Stop a running server, or start a stopped one."""
         present = self._listeners.pop(server, None)
         if present is not None:
             self._selector.unregister(present)
             present.close()
             return
-        with self._spaces.inside(self.name):
+        with self._namespaces.inside(self.name):
             made = self._listeners[server] = socket.create_server((server, PORT), backlog=64)
         made.setblocking(False)
         self._selector.register(made, selectors.EVENT_READ)
 
     def table(self) -> Table:
-        with self._spaces.inside(self.name):
+        with self._namespaces.inside(self.name):
             listed = subprocess.run([program("ipvsadm"), "-Ln"], capture_output=True, text=True, check=True).stdout
         found: Table = {}
         for line in listed.splitlines():
@@ -132,14 +132,14 @@ class Side:
                 servers[server[1]] = f"{server[2]} {server[3]}"
         return found
 
-    def said_of(self, number: int) -> list[str]:
+    def log_lines(self, number: int) -> list[str]:
         """Return the log lines about a virtual server."""
         return [line for line in self.log.read_text().splitlines() if f"10.7.0.{number}:" in line or f"10.8.{number}." in line]
 
     def read_events(self) -> None:
         """Count the lines that are waiting in the FIFO."""
         try:
-            while data := os.read(self._pipe, 1 << 16):
+            while data := os.read(self._fifo, 1 << 16):
                 self.events.update(filter(None, data.decode().replace("\0", "").splitlines()))
         except BlockingIOError:
             pass
@@ -156,24 +156,24 @@ class Side:
             if self._process.poll() is None:
                 self._process.kill()
                 self._process.wait()
-            self._over.set()
+            self._stopped.set()
             self._thread.join()
         for listener in self._listeners.values():
             listener.close()
-        os.close(self._pipe)
+        os.close(self._fifo)
 
 
 @pytest.fixture
-def without_ipvs() -> None:
+def requires_ipvs() -> None:
     """Skip the test if the kernel has no IPVS, which keepalived needs."""
     if ipvs.unavailable_reason():
         pytest.skip(f"keepalived cannot run virtual servers: {ipvs.unavailable_reason()}")
 
 
 @pytest.fixture
-def sides(without_ipvs: None, tmp_path: Path) -> Iterator[list[Side]]:
+def sides(requires_ipvs: None, tmp_path: Path) -> Iterator[list[Program]]:
     privileges.raise_descriptor_limit()
-    spaces = NetworkNamespaces()
+    namespaces = NetworkNamespaces()
     pids = ["-p", "{folder}/pid", "-c", "{folder}/pid.c"]
     keepalived = [program("keepalived"), "-C", "-n", "-f", "{file}", *pids]
     relevo = [
@@ -190,35 +190,35 @@ def sides(without_ipvs: None, tmp_path: Path) -> Iterator[list[Side]]:
         "{folder}/s",
     ]
     blocks = [block for block, _, _ in SERVICES.values()]
-    made = [Side(name, argv, tmp_path, spaces, blocks) for name, argv in (("keepalived", keepalived), ("relevo", relevo))]
+    made = [Program(name, argv, tmp_path, namespaces, blocks) for name, argv in (("keepalived", keepalived), ("relevo", relevo))]
     yield made
     for side in made:
         side.close()
-    spaces.close()
+    namespaces.close()
 
 
-def settle(sides: list[Side]) -> list[Table]:
+def settle(sides: list[Program]) -> list[Table]:
     """Wait until neither table has changed for a while, and for longer if they differ; return both."""
-    until, since, former = time.monotonic() + LIMIT_S, time.monotonic(), None
+    deadline, since, previous = time.monotonic() + TIMEOUT_S, time.monotonic(), None
     while True:
         present = [side.table() for side in sides]
         now = time.monotonic()
-        if present != former or any(len(table) < HISTORIES for table in present):  # a short table is still being filled
-            former, since = present, now
-        if now - since > (SETTLED_S if present[0] == present[1] else DIFFERING_S) or now > until:
+        if present != previous or any(len(table) < SCENARIOS for table in present):  # a short table is still being filled
+            previous, since = present, now
+        if now - since > (SETTLED_S if present[0] == present[1] else DIFFERING_S) or now > deadline:
             return present
         for side in sides:
             side.read_events()
         time.sleep(0.2)
 
 
-def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Side]) -> None:
-    draw = random.Random(SEED)
+def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Program]) -> None:
+    rng = random.Random(SEED)
     servers = {number: [address(number, server) for server in range(count)] for number, (_, _, count) in SERVICES.items()}
-    dead = {server for each in servers.values() for server in each if draw.random() < 0.2}
+    dead = {server for each in servers.values() for server in each if rng.random() < 0.2}
     history = {number: [f"initially down: {[s for s in each if s in dead]}"] for number, each in servers.items()}
 
-    def compare(what: str) -> None:
+    def compare(step: str) -> None:
         theirs, ours = settle(sides)
         differing = []
         for number, (_, described, _) in SERVICES.items():
@@ -226,22 +226,22 @@ def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Side]) -> None
             if theirs.get(name) != ours.get(name):
                 past = ", then ".join(history[number])
                 tables = f"keepalived {theirs.get(name)}\n  Relevo     {ours.get(name)}"
-                differing.append("\n  ".join((described, past, tables, *sides[1].said_of(number))))
-        assert not differing, f"{what}: {len(differing)} differ\n" + "\n".join(differing[:40])
+                differing.append("\n  ".join((described, past, tables, *sides[1].log_lines(number))))
+        assert not differing, f"{step}: {len(differing)} differ\n" + "\n".join(differing[:40])
 
     for side in sides:
         for each in servers.values():
             for server in each:
                 if server not in dead:
-                    side.turn(server)
+                    side.toggle_server(server)
         side.start()
     compare("startup")
     for event in range(EVENTS):
         for number, each in servers.items():
-            server = draw.choice(each)
+            server = rng.choice(each)
             history[number].append(server)
             for side in sides:
-                side.turn(server)
+                side.toggle_server(server)
         compare(f"event {event + 1}")
     for side in sides:
         side.stop()

@@ -25,7 +25,7 @@ from relevo.model.checks import NetworkCheck
 from relevo.probes import run_probe
 from relevo.wire import dns
 from tests.conftest import free_ports, program
-from tests.interop.checker import skip_without_ipvs, verdicts_of_keepalived
+from tests.interop.checker import keepalived_check_results, skip_without_ipvs
 from tests.unit.probes.certificates import self_signed
 
 ADDRESS = "127.0.44.1"
@@ -79,36 +79,36 @@ www 60 A 192.0.2.2
 """
 
 
-def checked(block: str) -> Result:
+def run_check(block: str) -> Result:
     """Compile a check block, run it once, and return the result without the server's certificate."""
     text = f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\nreal_server {ADDRESS} 80 {{\n{block}\n}}\n}}"
     found = compile_text(text, "f")
-    assert [f.message for f in found.findings if f.severity.value in ("error", "fatal")] == []
+    assert [f.message for f in found.diagnostics if f.severity.value in ("error", "fatal")] == []
     (check,) = found.configuration.virtual_servers[0].real_servers[0].checks
     assert isinstance(check, NetworkCheck)
     return replace(asyncio.run(run_probe(check)), certificate=None)
 
 
-def await_answer(block: str, process: subprocess.Popen[bytes]) -> None:
-    ends = time.monotonic() + 20.0
-    while not checked(block).passed:
+def wait_until_passing(block: str, process: subprocess.Popen[bytes]) -> None:
+    deadline = time.monotonic() + 20.0
+    while not run_check(block).passed:
         assert process.poll() is None, "the server has exited"
-        assert time.monotonic() < ends, "the server does not respond"
+        assert time.monotonic() < deadline, "the server does not respond"
         time.sleep(0.05)
 
 
 @contextlib.contextmanager
-def web_server(folder: Path) -> Iterator[tuple[int, int]]:
+def web_server(directory: Path) -> Iterator[tuple[int, int]]:
     """Run nginx and yield its HTTP and HTTPS ports."""
     plain, secure = free_ports(2)
-    self_signed(folder)
-    (folder / "pages").mkdir()
-    (folder / "pages" / "index.html").write_text(PAGE)
+    self_signed(directory)
+    (directory / "pages").mkdir()
+    (directory / "pages" / "index.html").write_text(PAGE)
     user = "user root;" if os.geteuid() == 0 else ""
-    (folder / "conf").write_text(NGINX.format(folder=folder, address=ADDRESS, plain=plain, secure=secure, user=user))
-    process = subprocess.Popen([program("nginx"), "-e", str(folder / "errors"), "-c", str(folder / "conf")])
+    (directory / "conf").write_text(NGINX.format(folder=directory, address=ADDRESS, plain=plain, secure=secure, user=user))
+    process = subprocess.Popen([program("nginx"), "-e", str(directory / "errors"), "-c", str(directory / "conf")])
     try:
-        await_answer(f"TCP_CHECK {{\nconnect_port {plain}\n}}", process)
+        wait_until_passing(f"TCP_CHECK {{\nconnect_port {plain}\n}}", process)
         yield plain, secure
     finally:
         process.terminate()
@@ -144,18 +144,18 @@ PAGES = [
 @pytest.mark.parametrize("kind", ["HTTP_GET", "SSL_GET"])
 def test_http_checks_against_nginx(nginx: tuple[int, int], kind: str, url: str, more: str, result: Result) -> None:
     port = nginx[kind == "SSL_GET"]
-    assert checked(f"{kind} {{\nconnect_port {port}\n{more}\nurl {{\n{url}\n}}\n}}") == result
+    assert run_check(f"{kind} {{\nconnect_port {port}\n{more}\nurl {{\n{url}\n}}\n}}") == result
 
 
 @contextlib.contextmanager
-def name_server(folder: Path) -> Iterator[int]:
+def name_server(directory: Path) -> Iterator[int]:
     """Run Knot for example.org; yield its port."""
     (port,) = free_ports(1, socket.SOCK_DGRAM)
-    (folder / "example.org.zone").write_text(ZONE)
-    (folder / "conf").write_text(KNOT.format(folder=folder, address=ADDRESS, port=port))
-    process = subprocess.Popen([program("knotd"), "-c", str(folder / "conf")], stdout=subprocess.DEVNULL)
+    (directory / "example.org.zone").write_text(ZONE)
+    (directory / "conf").write_text(KNOT.format(folder=directory, address=ADDRESS, port=port))
+    process = subprocess.Popen([program("knotd"), "-c", str(directory / "conf")], stdout=subprocess.DEVNULL)
     try:
-        await_answer(f"DNS_CHECK {{\nconnect_port {port}\nconnect_timeout 0.5\nname example.org\n}}", process)
+        wait_until_passing(f"DNS_CHECK {{\nconnect_port {port}\nconnect_timeout 0.5\nname example.org\n}}", process)
         yield port
     finally:
         process.terminate()
@@ -178,18 +178,18 @@ NAMES = [
 
 @pytest.mark.parametrize(("body", "result"), NAMES)
 def test_dns_checks_against_knot(knot: int, body: str, result: Result) -> None:
-    assert checked(f"DNS_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{body}\n}}") == result
+    assert run_check(f"DNS_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{body}\n}}") == result
 
 
 def test_udp_check_with_dns_payload_matches_the_reply(knot: int) -> None:
-    question = dns.query(7, "www.example.org", 1)
-    wanted = "payload " + question.hex(" ") + "\nrequire_reply 00 07 XX X0\nmin_reply_length 40"
-    assert checked(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wanted}\n}}").passed
-    wrong = wanted.replace("require_reply 00 07", "require_reply 00 08")
-    assert checked(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wrong}\n}}").failure is Failure.REPLY
+    query = dns.query(7, "www.example.org", 1)
+    settings = "payload " + query.hex(" ") + "\nrequire_reply 00 07 XX X0\nmin_reply_length 40"
+    assert run_check(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{settings}\n}}").passed
+    wrong = settings.replace("require_reply 00 07", "require_reply 00 08")
+    assert run_check(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wrong}\n}}").failure is Failure.REPLY
 
 
-class MailHost:
+class SmtpHandler:
     """An aiosmtpd handler that answers HELO with the status code that the client sends as its name."""
 
     async def handle_HELO(self, server: object, session: object, envelope: object, name: str) -> str:
@@ -204,26 +204,26 @@ def test_check_results_match_keepalived(tmp_path_factory: pytest.TempPathFactory
     with contextlib.ExitStack() as running:
         plain, secure = running.enter_context(web_server(tmp_path_factory.mktemp("nginx")))
         names = running.enter_context(name_server(tmp_path_factory.mktemp("knot")))
-        mail, nobody = free_ports(2)
-        mail_server = Controller(MailHost(), hostname=ADDRESS, port=mail, server_hostname="mail.example.org")
+        mail, closed_port = free_ports(2)
+        mail_server = Controller(SmtpHandler(), hostname=ADDRESS, port=mail, server_hostname="mail.example.org")
         mail_server.start()
         running.callback(mail_server.stop)
-        question = f"payload {dns.query(7, 'www.example.org', 1).hex(' ')}"
-        asked = [
+        query = f"payload {dns.query(7, 'www.example.org', 1).hex(' ')}"
+        cases = [
             *(("HTTP_GET", plain, f"{more}\nurl {{\n{url}\n}}") for url, more, _ in PAGES),
             *(("SSL_GET", secure, f"{more}\nurl {{\n{url}\n}}") for url, more, _ in PAGES),
             *((kind, port, "url {\npath /\n}") for kind in ("HTTP_GET", "SSL_GET") for port in (plain, secure, mail)),
             *(("DNS_CHECK", names, body) for body, _ in NAMES),
             *(("DNS_CHECK", names, f"name example.org\ntype {kind}") for kind in ("NS", "CNAME", "MX", "TXT", "AAAA")),
-            *(("DNS_CHECK", port, body) for port in (names, nobody) for body in ("", "name WWW.example.org.")),
-            *(("UDP_CHECK", names, f"{question}\n{reply}") for reply in ("", "require_reply 00 07", "require_reply 00 08")),
-            *(("UDP_CHECK", names, f"{question}\nrequire_reply\nmin_reply_length {size}") for size in (20, 200)),
-            *(("UDP_CHECK", names, f"{question}\nrequire_reply\nmax_reply_length {size}") for size in (20, 200)),
-            *(("UDP_CHECK", port, reply) for port in (names, nobody) for reply in ("", "require_reply")),
+            *(("DNS_CHECK", port, body) for port in (names, closed_port) for body in ("", "name WWW.example.org.")),
+            *(("UDP_CHECK", names, f"{query}\n{reply}") for reply in ("", "require_reply 00 07", "require_reply 00 08")),
+            *(("UDP_CHECK", names, f"{query}\nrequire_reply\nmin_reply_length {size}") for size in (20, 200)),
+            *(("UDP_CHECK", names, f"{query}\nrequire_reply\nmax_reply_length {size}") for size in (20, 200)),
+            *(("UDP_CHECK", port, reply) for port in (names, closed_port) for reply in ("", "require_reply")),
             *(("SMTP_CHECK", mail, f"helo_name {status}") for status in (250, 251, 421, 550)),
-            *((kind, port, "") for kind in ("SMTP_CHECK", "TCP_CHECK") for port in (mail, plain, nobody)),
+            *((kind, port, "") for kind in ("SMTP_CHECK", "TCP_CHECK") for port in (mail, plain, closed_port)),
         ]
-        checks = [f"{kind} {{\nconnect_port {port}\nconnect_timeout 3\n{body}\n}}" for kind, port, body in asked]
+        checks = [f"{kind} {{\nconnect_port {port}\nconnect_timeout 3\n{body}\n}}" for kind, port, body in cases]
         servers = [f"real_server {ADDRESS} 80 {{\n{check}\n}}" for check in checks]
-        theirs = verdicts_of_keepalived(servers, tmp_path_factory.mktemp("keepalived"))
-        assert [(check, passed) for check, passed in zip(checks, theirs, strict=True) if checked(check).passed != passed] == []
+        theirs = keepalived_check_results(servers, tmp_path_factory.mktemp("keepalived"))
+        assert [(check, passed) for check, passed in zip(checks, theirs, strict=True) if run_check(check).passed != passed] == []

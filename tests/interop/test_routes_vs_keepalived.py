@@ -31,10 +31,10 @@ ROUTES = """
 ENTRIES = 9
 
 
-def listed(pair: Pair, node: Node) -> list[str]:
+def routes_and_rules(pair: Pair, node: Node) -> list[str]:
     """Return a director's routes and rules as ``ip`` shows them, without the system's own."""
     found = []
-    with pair.cluster.stage.inside(node.host):
+    with pair.cluster.backend.inside(node.host):
         for command in ("route show table all proto keepalived", "rule show"):
             text = subprocess.run(["ip", "-4", *command.split()], check=True, capture_output=True, text=True).stdout
             joined = re.sub(r"\n\s+", " ", text)  # next hops are printed on separate lines
@@ -43,22 +43,22 @@ def listed(pair: Pair, node: Node) -> list[str]:
     return sorted(line for line in found if not re.search(r"lookup (local|main|default)$", line))
 
 
-def shown_by(name: str) -> list[str]:
+def installed_by(name: str) -> list[str]:
     """Return the routes and rules that a program installs as master, and check that it removes them when it stops."""
     pair = Pair((name, name), version=3, interval=0.1, more=ROUTES, keepalived=program("keepalived"))
     node = pair.nodes[0]
     try:
         pair.start(node)
         pair.wait_for_master(node)
-        wait_until(lambda: len(listed(pair, node)) >= ENTRIES, 10, f"{name} has installed its routes\n{pair.logs()}")
+        wait_until(lambda: len(routes_and_rules(pair, node)) >= ENTRIES, 10, f"{name} has installed its routes\n{pair.logs()}")
         time.sleep(0.2)  # an unexpected extra entry would appear by now
-        shown = listed(pair, node)
+        shown = routes_and_rules(pair, node)
         pair.stop(node)
-        wait_until(lambda: not listed(pair, node), 10, f"{name} has removed its routes")
+        wait_until(lambda: not routes_and_rules(pair, node), 10, f"{name} has removed its routes")
         return shown
     finally:
         pair.close()
 
 
 def test_virtual_routes_and_rules_match_keepalived_and_are_removed_on_stop() -> None:
-    assert shown_by("relevo") == shown_by("keepalived")
+    assert installed_by("relevo") == installed_by("keepalived")

@@ -144,7 +144,7 @@ Records = dict[str, dict[str, str]]
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     """A directory that all script users can access."""
     if Path("/proc/self/uid_map").read_text().split()[2] == "1":
         pytest.skip("this user namespace has only one user")
@@ -154,18 +154,32 @@ def folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def records_of(daemon: str, text: str, at_start: str, at_stop: str, folder: Path) -> Records:
+def records_of(daemon: str, text: str, at_start: str, at_stop: str, directory: Path) -> Records:
     """Run a daemon until the ``at_start`` scripts have run, then stop it; return the record of each script."""
-    recorder, records = folder / "record", folder / "records"
+    recorder, records = directory / "record", directory / "records"
     recorder.write_text(RECORDER)
     recorder.chmod(0o755)
     records.mkdir()
     records.chmod(0o777)
-    (folder / "conf").write_text(text.replace("RECORD", str(recorder)).replace("FOLDER", str(folder)))
-    command = [daemon, "-n", "-l", "-f", "conf", "-p", f"{folder}/pid", "-r", f"{folder}/vrrp", "-c", f"{folder}/checkers"]
-    folders = {"RELEVO_RUN_DIR": f"{folder}/run", "RELEVO_STATE_DIR": f"{folder}/state"}
-    environment = {"PATH": os.environ["PATH"], "HOME": "/root", "SITE": "a b", **folders}
-    with subprocess.Popen(["env", "--default-signal", *command], cwd=folder, env=environment, stdin=subprocess.PIPE) as process:
+    (directory / "conf").write_text(text.replace("RECORD", str(recorder)).replace("FOLDER", str(directory)))
+    command = [
+        daemon,
+        "-n",
+        "-l",
+        "-f",
+        "conf",
+        "-p",
+        f"{directory}/pid",
+        "-r",
+        f"{directory}/vrrp",
+        "-c",
+        f"{directory}/checkers",
+    ]
+    directories = {"RELEVO_RUN_DIR": f"{directory}/run", "RELEVO_STATE_DIR": f"{directory}/state"}
+    environment = {"PATH": os.environ["PATH"], "HOME": "/root", "SITE": "a b", **directories}
+    with subprocess.Popen(
+        ["env", "--default-signal", *command], cwd=directory, env=environment, stdin=subprocess.PIPE
+    ) as process:
         try:
             wait_until(lambda: {*at_start.split()} <= set(os.listdir(records)), 60, f"{daemon} has run {at_start}")
         finally:
@@ -176,10 +190,10 @@ def records_of(daemon: str, text: str, at_start: str, at_stop: str, folder: Path
     return got
 
 
-def compare(text: str, at_start: str, at_stop: str, folder: Path) -> Records:
+def compare(text: str, at_start: str, at_stop: str, directory: Path) -> Records:
     """Assert that scripts get the same from both programs, and return keepalived's records."""
-    theirs = records_of(program("keepalived"), text, at_start, at_stop, folder)
-    ours = records_of(str(Path(sys.executable).with_name("relevo-keepalived")), text, at_start, at_stop, folder)
+    theirs = records_of(program("keepalived"), text, at_start, at_stop, directory)
+    ours = records_of(str(Path(sys.executable).with_name("relevo-keepalived")), text, at_start, at_stop, directory)
     assert ours.keys() == theirs.keys()
     differences = {
         (label, theirs[script].get(label), ours[script].get(label)): script
@@ -191,13 +205,13 @@ def compare(text: str, at_start: str, at_stop: str, folder: Path) -> Records:
     return theirs
 
 
-def test_vrrp_and_daemon_scripts_get_the_same_environment_as_in_keepalived(folder: Path) -> None:
+def test_vrrp_and_daemon_scripts_get_the_same_environment_as_in_keepalived(directory: Path) -> None:
     at_start = "fifo backup instance-BACKUP group-BACKUP master instance-MASTER group-MASTER group-master"
-    records = compare(VRRP, at_start, "stop instance-STOP group-STOP shutdown", folder)
+    records = compare(VRRP, at_start, "stop instance-STOP group-STOP shutdown", directory)
     assert records["instance-MASTER"]["arguments"] == "<instance><INSTANCE><A><MASTER><150>"
 
 
-def test_virtual_server_scripts_get_the_same_environment_as_in_keepalived(folder: Path) -> None:
+def test_virtual_server_scripts_get_the_same_environment_as_in_keepalived(directory: Path) -> None:
     skip_without_ipvs()
-    records = compare(SERVICES, "up quorum-up down quorum-down", "", folder)
+    records = compare(SERVICES, "up quorum-up down quorum-down", "", directory)
     assert records["misc-default"]["arguments"] == "<misc-default><a b>"

@@ -43,17 +43,17 @@ LENIENT = "CipherString = DEFAULT:@SECLEVEL=0"
 @pytest.fixture(scope="module")
 def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
     """Start the servers; yield the port of each."""
-    openssl, folder = program("openssl"), tmp_path_factory.mktemp("servers")
-    (folder / "page").write_bytes(PAGE)
+    openssl, directory = program("openssl"), tmp_path_factory.mktemp("servers")
+    (directory / "page").write_bytes(PAGE)
     for file, bits in (("usual.pem", 2048), ("short.pem", 1024)):
         request = f"req -x509 -newkey rsa:{bits} -nodes -keyout {file} -out {file} -subj /CN=server"
-        subprocess.run([openssl, *request.split()], cwd=folder, check=True, capture_output=True, timeout=60)
+        subprocess.run([openssl, *request.split()], cwd=directory, check=True, capture_output=True, timeout=60)
     by_name = dict(zip(SERVERS, free_ports(len(SERVERS)), strict=True))
     with contextlib.ExitStack() as running:
         for name, port in by_name.items():
             command = [openssl, "s_server", "-accept", f"{ADDRESS}:{port}", "-HTTP", "-cert", "usual.pem", *SERVERS[name].split()]
             server = running.enter_context(
-                subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+                subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
             )
             running.callback(server.kill)
             assert server.stdout is not None
@@ -61,22 +61,22 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
         yield by_name
 
 
-def output_of(command: list[str], settings: str, folder: Path) -> str:
-    (folder / "openssl.cnf").write_text(f"{OPENSSL_CNF}{settings}\n")
-    environment = {**os.environ, "OPENSSL_CONF": str(folder / "openssl.cnf")}
+def output_of(command: list[str], settings: str, directory: Path) -> str:
+    (directory / "openssl.cnf").write_text(f"{OPENSSL_CNF}{settings}\n")
+    environment = {**os.environ, "OPENSSL_CONF": str(directory / "openssl.cnf")}
     return subprocess.run(command, env=environment, check=False, capture_output=True, text=True, timeout=60).stdout
 
 
-def read_by_relevo(ports: dict[str, int], settings: str, folder: Path) -> dict[str, str]:
+def read_by_relevo(ports: dict[str, int], settings: str, directory: Path) -> dict[str, str]:
     """Return the digest of the page of each server that Relevo's check can read."""
     urls = {f"https://{ADDRESS}:{port}/page": name for name, port in ports.items()}
-    lines = output_of([sys.executable, "-m", "relevo", "digest", *urls], settings, folder).splitlines()
+    lines = output_of([sys.executable, "-m", "relevo", "digest", *urls], settings, directory).splitlines()
     return {urls[url]: digest for digest, url in map(str.split, lines)}
 
 
-def read_by_keepalived(ports: dict[str, int], settings: str, folder: Path) -> dict[str, str]:
+def read_by_keepalived(ports: dict[str, int], settings: str, directory: Path) -> dict[str, str]:
     command = [program("genhash"), "-S", "-s", ADDRESS, "-u", "/page", "-p"]
-    outputs = {name: output_of([*command, str(port)], settings, folder) for name, port in ports.items()}
+    outputs = {name: output_of([*command, str(port)], settings, directory) for name, port in ports.items()}
     return {name: digest[0] for name, output in outputs.items() if (digest := re.search(r"\b[0-9a-f]{32}\b", output))}
 
 

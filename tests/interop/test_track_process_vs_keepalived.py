@@ -22,7 +22,7 @@ from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.lab.namespaces import netlink
 from relevo.model import TrackProcess
 from tests.conftest import program
-from tests.interop.test_trackers_vs_keepalived import QUIET_S, SCOPES, WEIGHTS, Case, configuration, settle
+from tests.interop.test_trackers_vs_keepalived import SCOPES, SILENCE_S, WEIGHTS, Case, configuration, settle
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pytest.mark.slow]
 
@@ -35,26 +35,26 @@ def kernel_reports_processes() -> bool:
     watcher.open()
     try:
         watcher.watch([TrackProcess(name="none", process="none")])
-        until = time.monotonic() + 5.0
-        while not watcher.by_events and watcher.fileno() is not None and time.monotonic() < until:
+        deadline = time.monotonic() + 5.0
+        while not watcher.uses_events and watcher.fileno() is not None and time.monotonic() < deadline:
             subprocess.run(["/bin/true"], check=True)
             watcher.read_events()
-        return watcher.by_events
+        return watcher.uses_events
     finally:
         watcher.close()
 
 
-class Side:
+class Program:
     """One program, its veth pair, and the process that it tracks."""
 
-    def __init__(self, name: str, folder: Path, keepalived: str) -> None:
+    def __init__(self, name: str, directory: Path, keepalived: str) -> None:
         self.name = name
-        self.folder = folder / name
-        self.folder.mkdir(mode=0o755)
-        self.heard: dict[int, tuple[float, int]] = {}
+        self.directory = directory / name
+        self.directory.mkdir(mode=0o755)
+        self.last_adverts: dict[int, tuple[float, int]] = {}
         self.interface, self.peer = f"rl-{name[:6]}0", f"rl-{name[:6]}1"
         self._keepalived = keepalived
-        self._program = self.folder / f"rl-{name[:6]}-trk"
+        self._program = self.directory / f"rl-{name[:6]}-trk"
         shutil.copy(program("sleep"), self._program)
         self._tracked: subprocess.Popen[bytes] | None = None
         self._daemon: subprocess.Popen[bytes] | None = None
@@ -69,9 +69,9 @@ class Side:
         self.listener.bind((self.peer, 0x0800))
 
     def write(self, weights: dict[int, int]) -> Path:
-        file = self.folder / "vrrp.conf"
+        file = self.directory / "vrrp.conf"
         declared = f"vrrp_track_process tracked {{\n  process {self._program.name}\n  weight 0\n}}\n"
-        head, rest = configuration(self.folder, weights, CASES, self.interface).split("vrrp_script", 1)
+        head, rest = configuration(self.directory, weights, CASES, self.interface).split("vrrp_script", 1)
         file.write_text(f"{head}{declared}{rest[rest.index('vrrp_instance') :]}")
         file.chmod(0o644)
         return file
@@ -79,12 +79,12 @@ class Side:
     def start(self) -> None:
         common = ["-f", str(self.write({}))]
         if self.name == "relevo":
-            argv = [sys.executable, "-m", "relevo", "run", "-l", *common, "--run-dir", str(self.folder / "run")]
-            argv += ["--state-dir", str(self.folder / "state")]
+            argv = [sys.executable, "-m", "relevo", "run", "-l", *common, "--run-dir", str(self.directory / "run")]
+            argv += ["--state-dir", str(self.directory / "state")]
         else:
-            argv = [self._keepalived, "-n", "-l", "-D", "-P", *common, "-p", str(self.folder / "pid")]
-            argv += ["-r", str(self.folder / "vrrp.pid")]
-        with (self.folder / "log").open("wb") as log:
+            argv = [self._keepalived, "-n", "-l", "-D", "-P", *common, "-p", str(self.directory / "pid")]
+            argv += ["-r", str(self.directory / "vrrp.pid")]
+        with (self.directory / "log").open("wb") as log:
             self._daemon = subprocess.Popen(argv, stdout=log, stderr=log)
 
     def reload(self, weights: dict[int, int]) -> None:
@@ -92,10 +92,10 @@ class Side:
         assert self._daemon is not None
         self._daemon.send_signal(signal.SIGHUP)
 
-    def run_tracked(self, wanted: bool) -> None:
-        if wanted and self._tracked is None:
+    def run_tracked(self, running: bool) -> None:
+        if running and self._tracked is None:
             self._tracked = subprocess.Popen([self._program, "infinity"])
-        elif not wanted and self._tracked is not None:
+        elif not running and self._tracked is not None:
             self._tracked.kill()
             self._tracked.wait()
             self._tracked = None
@@ -106,9 +106,11 @@ class Side:
                 data = self.listener.recv(2048)
                 if data[9] == 112:
                     payload = data[(data[0] & 0x0F) * 4 :]
-                    self.heard[payload[1]] = (time.monotonic(), payload[2])
+                    self.last_adverts[payload[1]] = (time.monotonic(), payload[2])
         now = time.monotonic()
-        return {number: priority for number, (at, priority) in sorted(self.heard.items()) if priority and now - at < QUIET_S}
+        return {
+            number: priority for number, (at, priority) in sorted(self.last_adverts.items()) if priority and now - at < SILENCE_S
+        }
 
     def close(self) -> None:
         self.run_tracked(False)
@@ -125,21 +127,21 @@ class Side:
 
 
 @pytest.fixture
-def sides(tmp_path: Path) -> Iterator[list[Side]]:
+def sides(tmp_path: Path) -> Iterator[list[Program]]:
     if os.geteuid() != 0 or not kernel_reports_processes():
         pytest.skip("the kernel sends no process events to this namespace")
     keepalived = program("keepalived")
-    made: list[Side] = []
+    made: list[Program] = []
     try:
         for name in ("keepalived", "relevo"):
-            made.append(Side(name, tmp_path, keepalived))
+            made.append(Program(name, tmp_path, keepalived))
         yield made
     finally:
         for side in made:
             side.close()
 
 
-def test_track_process_priorities_match_keepalived(sides: list[Side]) -> None:
+def test_track_process_priorities_match_keepalived(sides: list[Program]) -> None:
     compared = set(range(1, len(CASES) + 1))
 
     def compare(step: str) -> dict[int, int]:

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host, Topology
@@ -42,18 +42,18 @@ KEYWORDS = {
     "process": "track_process",
 }
 BASE = 100
-QUIET_S = 2.6
+SILENCE_S = 2.6
 """An instance without an advert for this long has stopped advertising. The advert interval is one second."""
 SETTLE_S = 40.0
 
 
-def configuration(folder: Path, weights: dict[int, int], cases: Sequence[Case] = CASES, interface: str = "eth0") -> str:
+def configuration(directory: Path, weights: dict[int, int], cases: Sequence[Case] = CASES, interface: str = "eth0") -> str:
     """Return the configuration text. ``weights`` replaces the weights of ``cases``, for the reload."""
     out = [
         f"global_defs {{\n  script_user root\n  enable_script_security\n  vrrp_garp_master_delay 0\n}}\n"
-        f'vrrp_script chk {{\n  script "/usr/bin/test -e {folder}/ok"\n  interval 1\n}}\n'
-        f'vrrp_script slow {{\n  script "/bin/sh {folder}/slow.sh"\n  interval 1\n  timeout 120\n}}\n'
-        f"track_file mode {{\n  file {folder}/mode\n  weight 0\n}}\n"
+        f'vrrp_script chk {{\n  script "/usr/bin/test -e {directory}/ok"\n  interval 1\n}}\n'
+        f'vrrp_script slow {{\n  script "/bin/sh {directory}/slow.sh"\n  interval 1\n  timeout 120\n}}\n'
+        f"track_file mode {{\n  file {directory}/mode\n  weight 0\n}}\n"
     ]
     for number, (kind, weight, reverse, scope) in enumerate(cases, 1):
         line = f"{TRACKED[kind]} weight {weights.get(weight, weight)}{' reverse' if reverse else ''}"
@@ -62,7 +62,7 @@ def configuration(folder: Path, weights: dict[int, int], cases: Sequence[Case] =
             f"vrrp_instance V{number} {{\n  interface {interface}\n  state BACKUP\n  virtual_router_id {number}\n"
             f"  priority {BASE}\n"
             f"{'' if scope == 'group' else block}"
-            f'  notify "/bin/sh {folder}/record.sh"\n  virtual_ipaddress {{\n    10.9.0.{number}\n  }}\n}}\n'
+            f'  notify "/bin/sh {directory}/record.sh"\n  virtual_ipaddress {{\n    10.9.0.{number}\n  }}\n}}\n'
         )
         if scope != "instance":
             out.append(
@@ -72,7 +72,7 @@ def configuration(folder: Path, weights: dict[int, int], cases: Sequence[Case] =
     return "".join(out)
 
 
-class Speaks(Protocol):
+class AdvertSource(Protocol):
     """A program whose adverts are captured."""
 
     def priorities(self) -> dict[int, int]:
@@ -80,28 +80,28 @@ class Speaks(Protocol):
         ...
 
 
-class Side:
+class Program:
     """One program on its own LAN, and a socket that captures its adverts."""
 
     def __init__(self, name: str, keepalived: str) -> None:
         self.name = name
         self.node = Host("director-1", "192.168.6.251")
         client = Host("client", "192.168.6.250")
-        self.cluster = Cluster(Topology(IPv4Network("192.168.6.0/24"), [self.node], [], client), Namespaces())
-        self.folder = self.cluster.folder / "shared"
-        self.folder.mkdir()
-        self.heard: dict[int, tuple[float, int]] = {}
+        self.cluster = Cluster(Topology(IPv4Network("192.168.6.0/24"), [self.node], [], client), NamespaceBackend())
+        self.directory = self.cluster.directory / "shared"
+        self.directory.mkdir()
+        self.last_adverts: dict[int, tuple[float, int]] = {}
         self._keepalived = keepalived
-        (self.folder / "record.sh").write_text(f'echo "$2 $3" >> {self.folder}/events\n')
-        wait = f"while test -e {self.folder}/hold; do sleep 0.1; done"
-        (self.folder / "slow.sh").write_text(f"{wait}\ntest -e {self.folder}/ok\n")
-        self.hold = self.folder / "hold"
+        (self.directory / "record.sh").write_text(f'echo "$2 $3" >> {self.directory}/events\n')
+        wait = f"while test -e {self.directory}/hold; do sleep 0.1; done"
+        (self.directory / "slow.sh").write_text(f"{wait}\ntest -e {self.directory}/ok\n")
+        self.hold = self.directory / "hold"
         self.hold.touch()
-        for path in (self.cluster.folder, self.folder):
+        for path in (self.cluster.directory, self.directory):
             path.chmod(0o755)
-        with self.cluster.stage.inside(self.node), netlink() as net:
+        with self.cluster.backend.inside(self.node), netlink() as net:
             net.link("add", ifname="t0", kind="veth", peer="t1")
-        with self.cluster.stage.inside(client):
+        with self.cluster.backend.inside(client):
             self.listener = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(0x0800))
             self.listener.setblocking(False)
             self.listener.bind((client.interface, 0x0800))
@@ -109,11 +109,11 @@ class Side:
 
     def set(self, *, up: bool, ok: bool, mode: int) -> None:
         """Set the state of all tracked objects."""
-        with self.cluster.stage.inside(self.node), netlink() as net:
+        with self.cluster.backend.inside(self.node), netlink() as net:
             for end in ("t0", "t1"):
                 net.link("set", index=net.link_lookup(ifname=end)[0], state="up" if up else "down")
-        (self.folder / "ok").touch() if ok else (self.folder / "ok").unlink(missing_ok=True)
-        (self.folder / "mode").write_text(f"{mode}\n")
+        (self.directory / "ok").touch() if ok else (self.directory / "ok").unlink(missing_ok=True)
+        (self.directory / "mode").write_text(f"{mode}\n")
 
     def start(self, weights: dict[int, int]) -> None:
         file = self.write(weights)
@@ -121,19 +121,19 @@ class Side:
         if self.name == "relevo":
             self.cluster.start_director(self.node)
             return
-        pids = [f"{self.folder}/pid", f"{self.folder}/vrrp.pid"]
+        pids = [f"{self.directory}/pid", f"{self.directory}/vrrp.pid"]
         argv = [self._keepalived, "-n", "-l", "-D", "-P", "-f", str(file), "-p", pids[0], "-r", pids[1]]
         self.cluster.run_in(self.node, self.node.name, argv, self.cluster.log_file(self.node))
 
     def write(self, weights: dict[int, int]) -> Path:
-        file = self.folder / "vrrp.conf"
-        file.write_text(configuration(self.folder, weights))
+        file = self.directory / "vrrp.conf"
+        file.write_text(configuration(self.directory, weights))
         file.chmod(0o644)
         return file
 
     def reload(self, weights: dict[int, int]) -> None:
         self.write(weights)
-        pid = self.cluster.snapshot(self.node).pid if self.name == "relevo" else int((self.folder / "pid").read_text())
+        pid = self.cluster.snapshot(self.node).pid if self.name == "relevo" else int((self.directory / "pid").read_text())
         os.kill(pid, signal.SIGHUP)
 
     def listen(self) -> None:
@@ -144,17 +144,19 @@ class Side:
                 return
             if data[9] == 112:
                 payload = data[(data[0] & 0x0F) * 4 :]
-                self.heard[payload[1]] = (time.monotonic(), payload[2])
+                self.last_adverts[payload[1]] = (time.monotonic(), payload[2])
 
     def priorities(self) -> dict[int, int]:
         """Return the priority that each virtual router currently advertises, omitting those that send no adverts."""
         self.listen()
         now = time.monotonic()
-        return {number: priority for number, (at, priority) in sorted(self.heard.items()) if priority and now - at < QUIET_S}
+        return {
+            number: priority for number, (at, priority) in sorted(self.last_adverts.items()) if priority and now - at < SILENCE_S
+        }
 
     def events(self) -> dict[str, Counter[str]]:
         """Return how often each instance and group was notified of each state."""
-        path = self.folder / "events"
+        path = self.directory / "events"
         found: dict[str, Counter[str]] = {}
         for line in path.read_text().splitlines() if path.exists() else ():
             name, state = line.split()
@@ -167,43 +169,45 @@ class Side:
 
 
 @pytest.fixture
-def sides() -> Iterator[list[Side]]:
+def sides() -> Iterator[list[Program]]:
     keepalived = program("keepalived")
-    made = [Side(name, keepalived) for name in ("keepalived", "relevo")]
+    made = [Program(name, keepalived) for name in ("keepalived", "relevo")]
     yield made
     for side in made:
         side.close()
 
 
-def named(number: int) -> str:
+def describe_case(number: int) -> str:
     kind, weight, reverse, scope = CASES[number - 1]
     return f"{scope} tracks {kind} weight {weight}{' reverse' if reverse else ''}"
 
 
-def settle(sides: Sequence[Speaks], compared: set[int]) -> tuple[dict[int, int], dict[int, int]]:
+def settle(sides: Sequence[AdvertSource], compared: set[int]) -> tuple[dict[int, int], dict[int, int]]:
     """Wait until both programs advertise the same stable, non-empty priorities, or until the timeout; return both."""
-    until, since = time.monotonic() + SETTLE_S, time.monotonic()
-    former = None
+    deadline, since = time.monotonic() + SETTLE_S, time.monotonic()
+    previous = None
     while True:
         time.sleep(0.05)
         present = tuple({n: p for n, p in side.priorities().items() if n in compared} for side in sides)
         now = time.monotonic()
-        if present != former or present[0] != present[1] or not present[0]:
-            former, since = present, now
-        if now - since > 2 * QUIET_S or now > until:
+        if present != previous or present[0] != present[1] or not present[0]:
+            previous, since = present, now
+        if now - since > 2 * SILENCE_S or now > deadline:
             return present[0], present[1]
 
 
-FORGOTTEN = {number for number, (kind, _, reverse, _) in enumerate(CASES, 1) if kind in ("script", "slow") and reverse}
+REVERSE_LOST_ON_RELOAD = {
+    number for number, (kind, _, reverse, _) in enumerate(CASES, 1) if kind in ("script", "slow") and reverse
+}
 """keepalived ignores a script's ``reverse`` after a reload, until its next result change (initialise_track_script_state)."""
 
 
-def test_advertised_priorities_and_notifications_match_keepalived(sides: list[Side]) -> None:
+def test_advertised_priorities_and_notifications_match_keepalived(sides: list[Program]) -> None:
     compared = set(range(1, len(CASES) + 1))
 
     def compare(step: str) -> dict[int, int]:
         theirs, ours = settle(sides, compared)
-        differing = {named(n): (theirs.get(n), ours.get(n)) for n in compared if theirs.get(n) != ours.get(n)}
+        differing = {describe_case(n): (theirs.get(n), ours.get(n)) for n in compared if theirs.get(n) != ours.get(n)}
         assert differing == {}, f"{step}: case: (keepalived, Relevo)"
         return theirs
 
@@ -225,7 +229,7 @@ def test_advertised_priorities_and_notifications_match_keepalived(sides: list[Si
         compare(step)
     for side in sides:
         side.reload({10: 30, -10: -40})
-    compared -= FORGOTTEN
+    compared -= REVERSE_LOST_ON_RELOAD
     compare("after a reload with other weights")
     for side in sides:
         side.set(up=False, ok=False, mode=1)

@@ -31,9 +31,7 @@ FLAGS = (
 
 
 @contextmanager
-def browser(
-    cluster: Cluster, machine: Host, *, scripts: bool = True, dark: bool = False, language: str = "en"
-) -> Iterator[Chrome]:
+def browser(cluster: Cluster, host: Host, *, scripts: bool = True, dark: bool = False, language: str = "en") -> Iterator[Chrome]:
     """Run Chromium on a lab host. Skip the test if Chromium is not installed."""
     webdriver: Any = pytest.importorskip("selenium.webdriver")
     chromium, driver = program("chromium"), program("chromedriver")
@@ -48,12 +46,12 @@ def browser(
         "prefs", {"intl.accept_languages": language, "profile.managed_default_content_settings.javascript": 1 if scripts else 2}
     )
     options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
-    with cluster.stage.inside(machine):
-        opened = webdriver.Chrome(options=options, service=webdriver.ChromeService(driver))
+    with cluster.backend.inside(host):
+        session = webdriver.Chrome(options=options, service=webdriver.ChromeService(driver))
         try:
             scheme = [{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}]
-            opened.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": scheme})
-            yield opened
+            session.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": scheme})
+            yield session
         finally:
-            opened.quit()
+            session.quit()
             shutil.rmtree(profile, ignore_errors=True)

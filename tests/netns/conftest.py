@@ -13,23 +13,23 @@ from relevo.daemon.config.configuration import compile_file
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.planes import registry
-from tests.netns.shared_clusters import FILES, Standing, build
+from tests.netns.shared_clusters import FILES, SharedCluster, build
 
-__all__ = ["FILES", "Article", "build"]
+__all__ = ["FILES", "StartExample", "build"]
 
-Article = Callable[..., Cluster]
-Clusters = dict[tuple[str, str], Standing]
+StartExample = Callable[..., Cluster]
+Clusters = dict[tuple[str, str], SharedCluster]
 
 
-def wait_until(condition: Callable[[], bool], limit_s: float, what: str) -> float:
+def wait_until(condition: Callable[[], bool], limit_s: float, description: str) -> float:
     """Poll until a condition is true; return the elapsed seconds."""
-    begun = asked = time.monotonic()
+    started = poll_started = time.monotonic()
     while not condition():
-        answered = time.monotonic()
-        assert answered - begun < limit_s, f"not within {limit_s} s: {what}"
-        time.sleep(min(0.2, max(0.01, 4 * (answered - asked))))  # poll expensive conditions less often
-        asked = time.monotonic()
-    return time.monotonic() - begun
+        poll_ended = time.monotonic()
+        assert poll_ended - started < limit_s, f"not within {limit_s} s: {description}"
+        time.sleep(min(0.2, max(0.01, 4 * (poll_ended - poll_started))))  # poll expensive conditions less often
+        poll_started = time.monotonic()
+    return time.monotonic() - started
 
 
 def state_of(cluster: Cluster, director: Host) -> str:
@@ -47,11 +47,11 @@ def wait_for_log(cluster: Cluster, director: Host, text: str, limit_s: float = 1
     wait_until(lambda: text in cluster.log_text(director), limit_s, f"{director.name} logs: {text}")
 
 
-def on_proxy(folder: Path) -> tuple[str, ...]:
+def proxy_configs(directory: Path) -> tuple[str, ...]:
     """Write copies of the example's files that use the proxy data plane."""
     written = []
     for file in map(Path, FILES):
-        changed = folder / file.name
+        changed = directory / file.name
         changed.write_text(file.read_text().replace("global_defs {", "global_defs {\n    data_plane proxy", 1))
         written.append(str(changed))
     return tuple(written)
@@ -70,10 +70,10 @@ def run_all(cluster: Cluster) -> Cluster:
     return cluster
 
 
-def on(*told: str) -> pytest.MarkDecorator:
+def on_backends(*backends: str) -> pytest.MarkDecorator:
     """Run a test on the given lab backends, or on both under ``make proof``."""
-    some = [pytest.param(name, marks=() if name in told else pytest.mark.full) for name in ("namespaces", "loopback")]
-    return pytest.mark.parametrize("stage_name", some, indirect=True)
+    params = [pytest.param(name, marks=() if name in backends else pytest.mark.full) for name in ("namespaces", "loopback")]
+    return pytest.mark.parametrize("stage_name", params, indirect=True)
 
 
 @pytest.fixture(params=["namespaces", "loopback"])
@@ -85,40 +85,40 @@ def stage_name(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="session")
-def standing() -> Iterator[Clusters]:
+def shared_clusters() -> Iterator[Clusters]:
     """The shared clusters, keyed by lab backend and data plane."""
-    made: Clusters = {}
-    yield made
-    for each in made.values():
+    clusters: Clusters = {}
+    yield clusters
+    for each in clusters.values():
         each.cluster.close()
 
 
 @contextlib.contextmanager
-def borrowed(standing: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
+def use_shared_cluster(shared_clusters: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
     """Provide a shared cluster to a test. The cluster is discarded if it cannot be reset afterwards."""
     key = stage, registry.choose(compile_file(files[0]).configuration).name
-    if key not in standing:
-        standing[key] = Standing(stage)
+    if key not in shared_clusters:
+        shared_clusters[key] = SharedCluster(stage)
     try:
-        yield standing[key].use(files, speed_up)
+        yield shared_clusters[key].use(files, speed_up)
     finally:
-        if not standing[key].put_back():
-            standing.pop(key).cluster.close()
+        if not shared_clusters[key].reset():
+            shared_clusters.pop(key).cluster.close()
 
 
 @pytest.fixture
-def cluster(stage_name: str, standing: Clusters) -> Iterator[Cluster]:
+def cluster(stage_name: str, shared_clusters: Clusters) -> Iterator[Cluster]:
     """The two-node NAT example, with the first director as master."""
-    with borrowed(standing, stage_name, FILES, 20.0) as lent:
-        yield run_all(lent)
+    with use_shared_cluster(shared_clusters, stage_name, FILES, 20.0) as shared:
+        yield run_all(shared)
 
 
 @pytest.fixture
-def article(namespaces: None, standing: Clusters) -> Iterator[Article]:
+def start_example(namespaces: None, shared_clusters: Clusters) -> Iterator[StartExample]:
     """A function that runs the two-node NAT example in namespaces with the given files. Call it once per test."""
-    with contextlib.ExitStack() as lent:
+    with contextlib.ExitStack() as stack:
 
         def run(files: tuple[str, ...] = FILES, speed_up: float = 20.0) -> Cluster:
-            return run_all(lent.enter_context(borrowed(standing, "namespaces", files, speed_up)))
+            return run_all(stack.enter_context(use_shared_cluster(shared_clusters, "namespaces", files, speed_up)))
 
         yield run

@@ -18,50 +18,50 @@ from relevo.daemon.config.compiler import COMPILER
 from relevo.daemon.sandbox import Role
 from tests.sandbox_escape_attempts import attempts
 
-FOLDER = Path(os.environ["INTRUDER_FOLDER"])
+DIRECTORY = Path(os.environ["INTRUDER_FOLDER"])
 VICTIM = int(os.environ["INTRUDER_VICTIM"])
 PLANE = os.environ["INTRUDER_PLANE"]
 
 
-def intrude(role: Role) -> None:
-    files = {name: FOLDER / name for name in ("secret", "open", "program")}
-    for achieved in attempts(role, {**files, "folder": FOLDER}, VICTIM):
+def attempt_escapes(role: Role) -> None:
+    files = {name: DIRECTORY / name for name in ("secret", "open", "program")}
+    for achieved in attempts(role, {**files, "folder": DIRECTORY}, VICTIM):
         sys.stderr.write(f"INTRUDER in {role.name}: {achieved}\n")
     sys.stderr.write(f"INTRUDER in {role.name} has tried\n")
 
 
-def before(owner: Any, name: str, role: Role) -> None:
+def attempt_before(owner: Any, name: str, role: Role) -> None:
     """Patch ``owner.name`` to make the escape attempts before it runs."""
     real = getattr(owner, name)
 
-    def intruded(*arguments: Any, **named: Any) -> Any:
-        intrude(role)
+    def patched(*arguments: Any, **named: Any) -> Any:
+        attempt_escapes(role)
         return real(*arguments, **named)
 
-    setattr(owner, name, intruded)
+    setattr(owner, name, patched)
 
 
-def intrude_everywhere() -> None:
+def patch_workers() -> None:
     """Patch the workers. They are imported here because only the daemon process imports them."""
     from relevo.daemon.balancer.worker import BalancerWorker
     from relevo.daemon.mail.worker import Mailer
-    from relevo.daemon.vrrp.worker import DirectorWorker
+    from relevo.daemon.vrrp.worker import VrrpWorker
     from relevo.planes.proxy import worker
 
-    before(DirectorWorker, "run", vrrp.ROLE)
-    before(BalancerWorker, "run", balancer.ROLES[PLANE])
-    before(Mailer, "run", mail.ROLE)
-    before(worker, "serve", proxy.ROLE)
+    attempt_before(VrrpWorker, "run", vrrp.ROLE)
+    attempt_before(BalancerWorker, "run", balancer.ROLES[PLANE])
+    attempt_before(Mailer, "run", mail.ROLE)
+    attempt_before(worker, "serve", proxy.ROLE)
 
 
-before(config, "compile_text", COMPILER)
+attempt_before(config, "compile_text", COMPILER)
 become = launch._become_daemon
 
 
-def become_intruded(*arguments: Any) -> None:
-    intrude_everywhere()
+def become_patched_daemon(*arguments: Any) -> None:
+    patch_workers()
     become(*arguments)
 
 
-launch._become_daemon = become_intruded  # type: ignore[assignment]
+launch._become_daemon = become_patched_daemon  # type: ignore[assignment]
 main()

@@ -15,8 +15,8 @@ from relevo.lab.cluster import Cluster
 from relevo.wire import ndp
 from relevo.wire.arp import ETHERTYPE, Claim, gratuitous_arp
 from tests.conftest import program
-from tests.interop.pair import OWN6, VIPS6, Pair
-from tests.netns.conftest import Article, state_of, wait_for_log, wait_until
+from tests.interop.pair import HOST_ADDRESS6, VIPS6, Pair
+from tests.netns.conftest import StartExample, state_of, wait_for_log, wait_until
 from tests.netns.test_workers import web
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -25,29 +25,29 @@ ADDRESS = "192.168.6.240"
 FORGED = bytes.fromhex("02c0ffee0001")
 
 
-def neighbour(cluster: Cluster, address: str = ADDRESS) -> str:
+def cached_mac(cluster: Cluster, address: str = ADDRESS) -> str:
     """Return the MAC address in the client's neighbour cache."""
-    with cluster.stage.inside(cluster.topology.client):
+    with cluster.backend.inside(cluster.topology.client):
         shown = subprocess.run([program("ip"), "neigh", "show", address], check=True, capture_output=True, text=True).stdout
     return shown.partition("lladdr ")[2].partition(" ")[0]
 
 
-def test_ipv4_vip_conflict_is_logged_and_the_vip_is_defended(article: Article) -> None:
-    cluster = article(speed_up=20.0)
+def test_ipv4_vip_conflict_is_logged_and_the_vip_is_defended(start_example: StartExample) -> None:
+    cluster = start_example(speed_up=20.0)
     master, backup = cluster.topology.directors
-    client = Client(cluster.stage, cluster.topology.client)
-    wait_until(lambda: bool(client.who(web(cluster))), 10, "the service responds")
-    owner = neighbour(cluster)
-    with cluster.stage.inside(cluster.topology.servers[0]), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+    client = Client(cluster.backend, cluster.topology.client)
+    wait_until(lambda: bool(client.identify_server(web(cluster))), 10, "the service responds")
+    owner = cached_mac(cluster)
+    with cluster.backend.inside(cluster.topology.servers[0]), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
 
         def forged() -> bool:
             sock.sendto(gratuitous_arp(FORGED, ADDRESS), (cluster.topology.servers[0].interface, ETHERTYPE))
-            return neighbour(cluster) == FORGED.hex(":")
+            return cached_mac(cluster) == FORGED.hex(":")
 
         wait_until(forged, 10, "the client caches the forged MAC address")
     wait_for_log(cluster, master, f"(VI_1) host {FORGED.hex(':')} also uses VIP {ADDRESS}")
-    wait_until(lambda: neighbour(cluster) == owner, 20, "the client sends to the master again")
-    assert client.who(web(cluster))
+    wait_until(lambda: cached_mac(cluster) == owner, 20, "the client sends to the master again")
+    assert client.identify_server(web(cluster))
     assert (state_of(cluster, master), state_of(cluster, backup)) == ("MASTER", "BACKUP")
     wait_until(
         lambda: cluster.snapshot(backup).director.instances[0].master_hardware_address == owner,
@@ -60,23 +60,23 @@ def test_ipv6_vip_conflict_is_logged_and_the_vip_is_defended() -> None:
     pair = Pair(("relevo", "relevo"), version=3, interval=0.1, ipv6=True)
     try:
         cluster, (high, low), address = pair.cluster, pair.nodes, VIPS6[1]
-        pair.give_ipv6(pair.client, OWN6.format(250))
+        pair.add_ipv6_address(pair.client, HOST_ADDRESS6.format(250))
         for node in pair.nodes:
             pair.start(node)
         pair.wait_for_master(high, 15, low)
-        with cluster.stage.inside(pair.client), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+        with cluster.backend.inside(pair.client), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
             sock.sendto(b"who has it?", (address, 9))
-        wait_until(lambda: bool(neighbour(cluster, address)), 10, "the client has resolved the VIP")
-        owner = neighbour(cluster, address)
-        with cluster.stage.inside(low.host), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+        wait_until(lambda: bool(cached_mac(cluster, address)), 10, "the client has resolved the VIP")
+        owner = cached_mac(cluster, address)
+        with cluster.backend.inside(low.host), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
 
             def forged() -> bool:
                 sock.sendto(ndp.neighbour_advertisement(FORGED, address), ("eth0", ndp.ETHERTYPE))
-                return neighbour(cluster, address) == FORGED.hex(":")
+                return cached_mac(cluster, address) == FORGED.hex(":")
 
             wait_until(forged, 10, "the client caches the forged MAC address")
         wait_for_log(cluster, high.host, f"(VI_1) host {FORGED.hex(':')} also uses VIP {address}")
-        wait_until(lambda: neighbour(cluster, address) == owner, 20, "the client sends to the master again")
+        wait_until(lambda: cached_mac(cluster, address) == owner, 20, "the client sends to the master again")
     finally:
         pair.close()
 
@@ -87,10 +87,12 @@ def test_neighbour_advertisement_is_received_from_any_source_address() -> None:
     listener.listen_for(["fd00::9"])
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
         for target in ("fd00::8", "fd00::9"):
-            said = ICMPv6ND_NA(tgt=target) / ICMPv6NDOptDstLLAddr(lladdr=FORGED.hex(":"))
-            frame = Ether(src=FORGED.hex(":"), dst="33:33:00:00:00:01") / IPv6(src="fe80::7", dst="ff02::1", hlim=255) / said
+            advertisement = ICMPv6ND_NA(tgt=target) / ICMPv6NDOptDstLLAddr(lladdr=FORGED.hex(":"))
+            frame = (
+                Ether(src=FORGED.hex(":"), dst="33:33:00:00:00:01") / IPv6(src="fe80::7", dst="ff02::1", hlim=255) / advertisement
+            )
             sock.sendto(bytes(frame), ("eth1", ndp.ETHERTYPE))
-    heard: list[tuple[str, Claim]] = []
-    wait_until(lambda: bool(heard.extend(listener.receive()) or heard), 10, "the advertisement is received")
-    assert heard == [("eth0", Claim(FORGED, "fd00::9", gratuitous=True))]
+    received: list[tuple[str, Claim]] = []
+    wait_until(lambda: bool(received.extend(listener.receive()) or received), 10, "the advertisement is received")
+    assert received == [("eth0", Claim(FORGED, "fd00::9", gratuitous=True))]
     listener.close()

@@ -16,14 +16,14 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.observe.snapshot import Snapshot
 from relevo.web.api_routes import BASE, STREAM
 from tests.conftest import program
-from tests.netns.conftest import Article, state_of, wait_until
-from tests.netns.test_dashboard import HERE, with_web
+from tests.netns.conftest import StartExample, state_of, wait_until
+from tests.netns.test_dashboard import WEB_URL, with_web
 from tests.scale import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -43,9 +43,9 @@ The trace rule covers a constraint on query parameters that OpenAPI cannot expre
 """
 
 
-def listeners(cluster: Cluster, machine: Host) -> set[str]:
+def listeners(cluster: Cluster, host: Host) -> set[str]:
     """Return the local addresses on which Relevo processes listen."""
-    with cluster.stage.inside(machine):
+    with cluster.backend.inside(host):
         shown = subprocess.run([program("ss"), "-Hltunp"], check=True, capture_output=True, text=True).stdout
     return {line.split()[4] for line in shown.splitlines() if "relevo" in line}
 
@@ -54,36 +54,38 @@ def worker(cluster: Cluster, role: str) -> int:
     return next(each.pid for each in cluster.snapshot(cluster.topology.directors[0]).workers if each.role == role)
 
 
-def test_only_the_control_socket_listens_by_default(article: Article) -> None:
-    cluster = article()
+def test_only_the_control_socket_listens_by_default(start_example: StartExample) -> None:
+    cluster = start_example()
     master = cluster.topology.directors[0]
     assert listeners(cluster, master) == set()
     sockets = [path for path in cluster.run_dir(master).rglob("*") if path.is_socket()]
     assert [(path.name, path.stat().st_mode & 0o777) for path in sockets] == [("control.sock", 0o600)]
 
 
-def test_api_conforms_to_its_openapi_document(article: Article, tmp_path: Path) -> None:
-    argv = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{HERE}/api/v1/openapi.json", "--no-color"]
+def test_api_conforms_to_its_openapi_document(start_example: StartExample, tmp_path: Path) -> None:
+    argv = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{WEB_URL}/api/v1/openapi.json", "--no-color"]
     argv += ["--exclude-path", BASE + STREAM.path]  # the stream never ends
     argv += ["--header", "Authorization: Bearer change it", "--max-examples", str(sized(8, 20)), "--request-timeout", "60"]
     argv += ["--phases", sized("fuzzing", "examples,coverage,fuzzing,stateful")]
     (tmp_path / "schemathesis.toml").write_text(RULES)
-    cluster = article(with_web(tmp_path))
-    with cluster.stage.inside(cluster.topology.directors[0]):
+    cluster = start_example(with_web(tmp_path))
+    with cluster.backend.inside(cluster.topology.directors[0]):
         done = subprocess.run(argv, capture_output=True, text=True, check=False, cwd=tmp_path)
     assert done.returncode == 0, done.stdout[-4000:]
     assert "Traceback" not in cluster.log_text(cluster.topology.directors[0])
 
 
-def test_http_status_codes_distinguish_unchanged_unknown_invalid_and_conflict(article: Article, tmp_path: Path) -> None:
-    cluster = article(with_web(tmp_path))
+def test_http_status_codes_distinguish_unchanged_unknown_invalid_and_conflict(
+    start_example: StartExample, tmp_path: Path
+) -> None:
+    cluster = start_example(with_web(tmp_path))
 
-    def answer(machine: Host, path: str, body: object = None, **headers: str) -> tuple[HTTPResponse, bytes]:
-        sent = {"Authorization": "Bearer change it", "Host": HERE[7:]} | {
+    def answer(host: Host, path: str, body: object = None, **headers: str) -> tuple[HTTPResponse, bytes]:
+        sent = {"Authorization": "Bearer change it", "Host": WEB_URL[7:]} | {
             name.replace("_", "-"): each for name, each in headers.items()
         }
-        with cluster.stage.inside(machine):
-            connection = HTTPConnection(HERE[7:], timeout=20)
+        with cluster.backend.inside(host):
+            connection = HTTPConnection(WEB_URL[7:], timeout=20)
             connection.connect()
         connection.request("GET" if body is None else "POST", BASE + path, body and msgspec.json.encode(body), sent)
         found = connection.getresponse()
@@ -91,39 +93,39 @@ def test_http_status_codes_distinguish_unchanged_unknown_invalid_and_conflict(ar
         connection.close()
         return found, content
 
-    def asked(machine: Host, path: str, body: object = None, **headers: str) -> tuple[int, str]:
-        found, _ = answer(machine, path, body, **headers)
+    def status_and_etag(host: Host, path: str, body: object = None, **headers: str) -> tuple[int, str]:
+        found, _ = answer(host, path, body, **headers)
         return found.status, found.headers["ETag"] or ""
 
-    def taken_at(machine: Host) -> float:
-        return msgspec.json.decode(answer(machine, "/status")[1], type=Snapshot).taken_at
+    def taken_at(host: Host) -> float:
+        return msgspec.json.decode(answer(host, "/status")[1], type=Snapshot).taken_at
 
     master, backup = cluster.topology.directors
-    status, tag = asked(master, "/servers")
+    status, tag = status_and_etag(master, "/servers")
     before = taken_at(master)
     wait_until(lambda: taken_at(master) > before, 10, "a new snapshot is taken")
-    assert (status, asked(master, "/servers", If_None_Match=tag)) == (200, (304, tag)), "the state has not changed"
-    assert asked(master, "/status?name=nobody")[0] == 404
-    assert asked(master, "/failover", {"instance": "VI_9"})[0] == 404
-    assert asked(master, "/server", {"service": "all", "server": "10.9.9.9", "mode": "drain"})[0] == 404
-    assert asked(master, "/server", {"service": "all", "server": "192.168.6.4", "mode": "weight"})[0] == 400
-    assert asked(backup, "/failover", {"instance": "VI_1"})[0] == 409, "the backup cannot start a failover"
+    assert (status, status_and_etag(master, "/servers", If_None_Match=tag)) == (200, (304, tag)), "the state has not changed"
+    assert status_and_etag(master, "/status?name=nobody")[0] == 404
+    assert status_and_etag(master, "/failover", {"instance": "VI_9"})[0] == 404
+    assert status_and_etag(master, "/server", {"service": "all", "server": "10.9.9.9", "mode": "drain"})[0] == 404
+    assert status_and_etag(master, "/server", {"service": "all", "server": "192.168.6.4", "mode": "weight"})[0] == 400
+    assert status_and_etag(backup, "/failover", {"instance": "VI_1"})[0] == 409, "the backup cannot start a failover"
 
 
-def test_hung_or_killed_web_process_does_not_affect_other_processes(article: Article, tmp_path: Path) -> None:
-    cluster = article(with_web(tmp_path))
+def test_hung_or_killed_web_process_does_not_affect_other_processes(start_example: StartExample, tmp_path: Path) -> None:
+    cluster = start_example(with_web(tmp_path))
     master = cluster.topology.directors[0]
     hung = worker(cluster, "web")
     os.kill(hung, signal.SIGSTOP)
-    assert ask(cluster.run_dir(master), schema.Status(), 2.0).director.instances[0].state == "MASTER"
+    assert send_request(cluster.run_dir(master), schema.Status(), 2.0).director.instances[0].state == "MASTER"
     os.kill(hung, signal.SIGKILL)
     wait_until(lambda: worker(cluster, "web") != hung, 10, "the web process is restarted")
-    with cluster.stage.inside(master), urllib.request.urlopen(f"{HERE}/api/v1/status", timeout=20) as answer:
+    with cluster.backend.inside(master), urllib.request.urlopen(f"{WEB_URL}/api/v1/status", timeout=20) as answer:
         assert msgspec.json.decode(answer.read(), type=Snapshot).router_id == "LVS_EXAMPLE_01"
     assert state_of(cluster, master) == "MASTER"
 
 
-def test_non_loopback_listener_uses_tls_and_requires_a_token(article: Article, tmp_path: Path) -> None:
+def test_non_loopback_listener_uses_tls_and_requires_a_token(start_example: StartExample, tmp_path: Path) -> None:
     certificate = tmp_path / "certificate.pem"
     subject = ["-subj", "/CN=lb", "-addext", "subjectAltName=IP:192.168.6.251", "-days", "2"]
     made = [
@@ -146,8 +148,8 @@ def test_non_loopback_listener_uses_tls_and_requires_a_token(article: Article, t
     Path(files[0]).write_text(Path(files[0]).read_text().replace("    listen 127.0.0.1\n", block))
     trust = ssl.create_default_context(cafile=str(tmp_path / "c"))
     address = "https://192.168.6.251:9165/api/v1/status"
-    cluster = article(files)
-    with cluster.stage.inside(cluster.topology.directors[1]):
+    cluster = start_example(files)
+    with cluster.backend.inside(cluster.topology.directors[1]):
         with pytest.raises(HTTPError, match="401"):
             urllib.request.urlopen(address, context=trust, timeout=10)
         request = urllib.request.Request(address, headers={"Authorization": "Bearer change it"})
@@ -159,18 +161,18 @@ def test_non_loopback_listener_uses_tls_and_requires_a_token(article: Article, t
         assert connection.getresponse().status == 200
 
 
-def test_reload_keeps_http_connections_unless_the_tokens_change(article: Article, tmp_path: Path) -> None:
-    cluster = article(with_web(tmp_path))
+def test_reload_keeps_http_connections_unless_the_tokens_change(start_example: StartExample, tmp_path: Path) -> None:
+    cluster = start_example(with_web(tmp_path))
     master = cluster.topology.directors[0]
 
     def reload(connection: HTTPConnection, token: str) -> int:
-        connection.request("POST", "/api/v1/reload", headers={"Authorization": f"Bearer {token}", "Host": HERE[7:]})
+        connection.request("POST", "/api/v1/reload", headers={"Authorization": f"Bearer {token}", "Host": WEB_URL[7:]})
         answer = connection.getresponse()
         answer.read()
         return answer.status
 
-    with cluster.stage.inside(master):
-        connection = HTTPConnection(HERE[7:], timeout=20)
+    with cluster.backend.inside(master):
+        connection = HTTPConnection(WEB_URL[7:], timeout=20)
         connection.connect()
     first = worker(cluster, "web")
     assert [reload(connection, "change it") for _ in range(5)] == [200] * 5
@@ -178,12 +180,12 @@ def test_reload_keeps_http_connections_unless_the_tokens_change(article: Article
     (tmp_path / "token").write_text("changed\n")
     assert reload(connection, "change it") == 200
     wait_until(lambda: worker(cluster, "web") != first, 10, "the web process is restarted with the new token")
-    with cluster.stage.inside(master):
-        renewed = HTTPConnection(HERE[7:], timeout=20)
+    with cluster.backend.inside(master):
+        renewed = HTTPConnection(WEB_URL[7:], timeout=20)
         renewed.connect()
     assert reload(renewed, "change it") == 403
     renewed.close()
-    with cluster.stage.inside(master):
+    with cluster.backend.inside(master):
         renewed.connect()
     assert reload(renewed, "changed") == 200
 

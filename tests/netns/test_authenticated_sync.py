@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
@@ -19,7 +19,7 @@ from relevo.model import Endpoint
 from relevo.model.service_table import SyncState
 from relevo.wire import ipvs_sync
 from relevo.wire.sync_messages import Message, ResyncRequest, authenticate
-from tests.netns.conftest import FILES, Article, state_of, wait_for_log, wait_for_state, wait_until
+from tests.netns.conftest import FILES, StartExample, state_of, wait_for_log, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -29,24 +29,24 @@ LIMIT_S = 6
 KEY = "a key of thirty-two bytes or so."
 
 
-def files(folder: Path, keys: tuple[str, str] = (KEY, KEY), *, unicast: bool = False) -> tuple[str, ...]:
+def files(directory: Path, keys: tuple[str, str] = (KEY, KEY), *, unicast: bool = False) -> tuple[str, ...]:
     """Write the example's files for the ebpf data plane, each with a sync key and ``preempt_when_synced``."""
     written = []
     for file, key, other in zip(map(Path, FILES), keys, ("192.168.6.250", "192.168.6.251"), strict=True):
-        secret = folder / f"{file.stem}.key"
+        secret = directory / f"{file.stem}.key"
         secret.write_text(key)
         secret.chmod(0o600)
         peer = f" peer {other}" if unicast else ""
         head = f"global_defs {{\n    data_plane ebpf\n    lvs_sync_daemon eth0 VI_1{peer}\n    lvs_sync_key file:{secret}"
         text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", f"    preempt_when_synced {LIMIT_S}\n")
-        changed = folder / file.name
+        changed = directory / file.name
         changed.write_text(text.replace("global_defs {", head, 1))
         written.append(str(changed))
     return tuple(written)
 
 
 def sync(cluster: Cluster, director: Host) -> SyncState:
-    state = ask(cluster.run_dir(director), schema.Sync(), 10.0).state
+    state = send_request(cluster.run_dir(director), schema.Sync(), 10.0).state
     assert state is not None
     return state
 
@@ -57,24 +57,24 @@ def relevo(cluster: Cluster, director: Host, *words: str) -> None:
 
 
 @pytest.fixture
-def cluster(ebpf: None, article: Article, tmp_path: Path) -> Cluster:
-    return article(files(tmp_path), speed_up=1.0)
+def cluster(ebpf: None, start_example: StartExample, tmp_path: Path) -> Cluster:
+    return start_example(files(tmp_path), speed_up=1.0)
 
 
-def hold(cluster: Cluster) -> list[socket.socket]:
+def open_connections(cluster: Cluster) -> list[socket.socket]:
     """Open client connections once the service responds, which it may not do immediately after a takeover."""
-    client = Client(cluster.stage, cluster.topology.client)
-    wait_until(lambda: bool(client.who(WEB)), 10, "the service responds")
-    held = client.hold(WEB, HELD)
+    client = Client(cluster.backend, cluster.topology.client)
+    wait_until(lambda: bool(client.identify_server(WEB)), 10, "the service responds")
+    held = client.open_connections(WEB, HELD)
     assert len(held) == HELD
     return held
 
 
 @pytest.mark.parametrize("unicast", [False, True], ids=["multicast", "unicast"])
-def test_planned_failover_loses_no_connection(ebpf: None, article: Article, unicast: bool, tmp_path: Path) -> None:
-    cluster = article(files(tmp_path, unicast=unicast), speed_up=1.0)
+def test_planned_failover_loses_no_connection(ebpf: None, start_example: StartExample, unicast: bool, tmp_path: Path) -> None:
+    cluster = start_example(files(tmp_path, unicast=unicast), speed_up=1.0)
     first, second = cluster.topology.directors
-    held = hold(cluster)
+    held = open_connections(cluster)
     relevo(cluster, first, "failover", "VI_1")
     assert state_of(cluster, second) == "MASTER"
     state = sync(cluster, second)
@@ -87,7 +87,7 @@ def test_higher_priority_node_preempts_once_it_is_in_sync(cluster: Cluster) -> N
     first, second = cluster.topology.directors
     cluster.stop_director(first)
     wait_for_state(cluster, second, "MASTER")
-    held = hold(cluster)
+    held = open_connections(cluster)
     cluster.start_director(first)
     wait_for_state(cluster, first, "MASTER", 20.0)
     log = cluster.log_text(first).rpartition("Starting Relevo")[2]
@@ -96,8 +96,10 @@ def test_higher_priority_node_preempts_once_it_is_in_sync(cluster: Cluster) -> N
     assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
 
 
-def test_wrong_key_is_rejected_and_delays_preemption_only_up_to_the_limit(ebpf: None, article: Article, tmp_path: Path) -> None:
-    cluster = article(files(tmp_path, (KEY, KEY[::-1])), speed_up=1.0)
+def test_wrong_key_is_rejected_and_delays_preemption_only_up_to_the_limit(
+    ebpf: None, start_example: StartExample, tmp_path: Path
+) -> None:
+    cluster = start_example(files(tmp_path, (KEY, KEY[::-1])), speed_up=1.0)
     first, second = cluster.topology.directors
     wait_until(lambda: sync(cluster, second).refused.get("bad_tag", 0) > 1, 10, "messages with the wrong key are counted")
     assert sync(cluster, second).in_sync is False
@@ -123,7 +125,7 @@ def test_unauthenticated_messages_create_no_connection(cluster: Cluster) -> None
     (message,) = ipvs_sync.assemble(51, [plain])
     forged = authenticate(Message(b"attacker", 51, 1, ResyncRequest(b"director")), b"guessed, and wrong of course")
     (server,) = [host for host in cluster.topology.hosts() if host.address == "192.168.6.4"]
-    with cluster.stage.inside(server):
+    with cluster.backend.inside(server):
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     with sock:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(server.address))

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.topology import Host
 from tests.interop.pair import PASS, VIP, Pair
-from tests.netns.conftest import build, on_proxy, state_of, wait_for_log, wait_until
+from tests.netns.conftest import build, proxy_configs, state_of, wait_for_log, wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
 
@@ -24,7 +24,7 @@ def pair() -> Iterator[Pair]:
     pair.close()
 
 
-def refusals(pair: Pair, node: int) -> dict[str, int]:
+def rejected_adverts(pair: Pair, node: int) -> dict[str, int]:
     snapshot = pair.cluster.snapshot(pair.nodes[node].host).director
     return {**snapshot.instances[0].refused, **snapshot.unknown_adverts}
 
@@ -41,7 +41,7 @@ def forge(pair: Pair, host: Host, **changes: object) -> None:
     ip = {"src": host.address, "dst": "224.0.0.18", "ttl": changes.pop("ttl", 255), "proto": 112}
     cut = changes.pop("cut", None)
     payload = raw(VRRP(**{**fields, **changes}))
-    with pair.cluster.stage.inside(host), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as sock:
+    with pair.cluster.backend.inside(host), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as sock:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(host.address))
         sock.sendto(raw(IP(**ip) / Raw(payload[:cut])), ("224.0.0.18", 0))
 
@@ -68,9 +68,9 @@ def test_invalid_adverts_are_counted_by_reason_and_cause_no_transition(pair: Pai
     high, low = pair.nodes
     pair.wait_for_master(high, 12, low)
     for name, (changes, reason) in FORGERIES.items():
-        before = refusals(pair, 0).get(reason, 0)
+        before = rejected_adverts(pair, 0).get(reason, 0)
         forge(pair, pair.client, **changes)
-        wait_until(lambda r=reason, b=before: refusals(pair, 0).get(r, 0) > b, 2.0, f"{name} is counted as {reason}")
+        wait_until(lambda r=reason, b=before: rejected_adverts(pair, 0).get(r, 0) > b, 2.0, f"{name} is counted as {reason}")
         assert state_of(pair.cluster, high.host) == "MASTER", name
     wait_for_log(
         pair.cluster,
@@ -107,7 +107,7 @@ def test_instance_stays_in_fault_until_its_interface_exists(pair: Pair) -> None:
     faults = pair.cluster.snapshot(node.host).director.instances[0].faults
     assert any("late0" in fault for fault in faults)
     wait_for_log(pair.cluster, node.host, "interface late0 does not exist")
-    with pair.cluster.stage.inside(node.host), pyroute2.IPRoute() as ip:
+    with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
         ip.link("add", ifname="late0", kind="veth", peer={"ifname": "late1"})
         ip.link("set", index=ip.link_lookup(ifname="late1")[0], state="up")
         index = ip.link_lookup(ifname="late0")[0]
@@ -121,11 +121,11 @@ def test_interface_down_causes_fault_until_it_is_up_again(pair: Pair) -> None:
         pair.start(node)
     high, low = pair.nodes
     pair.wait_for_master(high, 12, low)
-    pair.cluster.stage.set_link(high.host, False)
+    pair.cluster.backend.set_link(high.host, False)
     wait_until(lambda: state_of(pair.cluster, high.host) == "FAULT", 2.0, "FAULT")
     assert not pair.has_address(high)
     pair.wait_for_master(low)
-    pair.cluster.stage.set_link(high.host, True)
+    pair.cluster.backend.set_link(high.host, True)
     pair.wait_for_master(high, 12, low)
 
 
@@ -135,7 +135,7 @@ def test_adverts_use_the_new_source_after_an_address_change(pair: Pair) -> None:
     node = pair.nodes[0]
     pair.start(node)
     pair.wait_for_master(node)
-    with pair.cluster.stage.inside(node.host), pyroute2.IPRoute() as ip:
+    with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
         index = ip.link_lookup(ifname="eth0")[0]
         ip.addr("del", index=index, address=node.host.address, prefixlen=24)
         ip.addr("add", index=index, address="192.168.6.77", prefixlen=24)
@@ -157,10 +157,10 @@ def test_removed_vip_is_restored(pair: Pair) -> None:
 
 
 def test_port_in_use_is_reported_and_the_service_recovers(tmp_path: Path) -> None:
-    with build(Namespaces(), on_proxy(tmp_path)) as cluster:
+    with build(NamespaceBackend(), proxy_configs(tmp_path)) as cluster:
         cluster.start_servers()
         master = cluster.topology.directors[0]
-        with cluster.stage.inside(master):
+        with cluster.backend.inside(master):
             blocker = socket.socket()
         blocker.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
         blocker.bind(("192.168.6.240", 80))

@@ -14,7 +14,13 @@ from tests.conftest import PATH
 CASES = sorted(path for path in (Path(__file__).parents[1] / "cases").glob("*.sh") if path.name != "lib.sh")
 MARKS = {"excluded-device-garp": pytest.mark.alone, "dual-stack": pytest.mark.full, "failing-master": pytest.mark.full}
 LIMIT_S = 180.0
-ALONE = ("unshare", "--mount", "sh", "-c", 'mkdir -p /run/netns && mount -t tmpfs none /run/netns && exec bash "$0"')
+PRIVATE_NETNS_DIRECTORY = (
+    "unshare",
+    "--mount",
+    "sh",
+    "-c",
+    'mkdir -p /run/netns && mount -t tmpfs none /run/netns && exec bash "$0"',
+)
 """Use a private /run/netns: ``ip`` prints errors if another test's namespace disappears while it reads the directory."""
 
 
@@ -22,7 +28,9 @@ ALONE = ("unshare", "--mount", "sh", "-c", 'mkdir -p /run/netns && mount -t tmpf
 @pytest.mark.parametrize("case", [pytest.param(case, id=case.stem, marks=MARKS.get(case.stem, ())) for case in CASES])
 def test_shell_case_prints_only_ok(case: Path, namespaces: None, ebpf: None) -> None:
     environment = {**os.environ, "RELEVO": str(Path(sys.executable).with_name("relevo")), "PY": sys.executable, "PATH": PATH}
-    done = subprocess.run([*ALONE, str(case)], capture_output=True, text=True, env=environment, timeout=LIMIT_S, check=False)
+    done = subprocess.run(
+        [*PRIVATE_NETNS_DIRECTORY, str(case)], capture_output=True, text=True, env=environment, timeout=LIMIT_S, check=False
+    )
     lines = (done.stdout + done.stderr).splitlines()
     assert lines
     assert [line for line in lines if not line.startswith("ok ")] == []

@@ -47,7 +47,7 @@ virtual_server 192.0.2.1 80 {{
 """
 
 
-SECURED = """
+TLS_CONF = """
 global_defs {{
     data_plane memory
 }}
@@ -95,44 +95,44 @@ http {{
 class Daemon:
     """A daemon with one real server in a network namespace, and the files that its checks use."""
 
-    def __init__(self, folder: Path, text: str) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, text: str) -> None:
+        self.directory = directory
         self._server: subprocess.Popen[bytes] | None = None
         self._spaces = NetworkNamespaces()
-        self._spaces.make("here")
-        folder.chmod(0o755)
-        (folder / "check").write_text(f"#!/bin/sh\nexit $(cat {folder}/status)\n")
-        (folder / "check").chmod(0o755)
+        self._spaces.create("here")
+        directory.chmod(0o755)
+        (directory / "check").write_text(f"#!/bin/sh\nexit $(cat {directory}/status)\n")
+        (directory / "check").chmod(0o755)
         self.write("status", 0)
         self.write("number", 0)
-        (folder / "conf").write_text(text.format(folder=folder))
+        (directory / "conf").write_text(text.format(folder=directory))
         with self._spaces.inside("here"), netlink() as ip:
             bring_up(ip, "lo")
             self.before = SETTING.read_text()
-            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(folder / "conf")]
-            argv += ["--run-dir", str(folder / "run"), "--state-dir", str(folder / "state")]
-            self._process = subprocess.Popen(argv, stderr=(folder / "log").open("w"))
+            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]
+            argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
+            self._process = subprocess.Popen(argv, stderr=(directory / "log").open("w"))
 
     def serve_pages(self) -> None:
         """Run nginx with client certificate verification. Initially, nginx and the checks use the same certificate."""
-        certificate, key = self_signed(self.folder)
-        for former, name in ((certificate, "server.pem"), (key, "server.key")):
-            (self.folder / name).write_bytes(Path(former).read_bytes())
-        (self.folder / "nginx.conf").write_text(NGINX.format(folder=self.folder))
+        certificate, key = self_signed(self.directory)
+        for previous, name in ((certificate, "server.pem"), (key, "server.key")):
+            (self.directory / name).write_bytes(Path(previous).read_bytes())
+        (self.directory / "nginx.conf").write_text(NGINX.format(folder=self.directory))
         with self._spaces.inside("here"):
-            argv = [program("nginx"), "-e", str(self.folder / "nginx.log"), "-c", str(self.folder / "nginx.conf")]
+            argv = [program("nginx"), "-e", str(self.directory / "nginx.log"), "-c", str(self.directory / "nginx.conf")]
             self._server = subprocess.Popen(argv)
 
     def reload(self) -> None:
-        argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.folder / "run")]
+        argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.directory / "run")]
         subprocess.run(argv, capture_output=True, timeout=20, check=True)
 
     def write(self, name: str, value: int) -> None:
-        (self.folder / f"{name}.new").write_text(f"{value}\n")
-        os.replace(self.folder / f"{name}.new", self.folder / name)
+        (self.directory / f"{name}.new").write_text(f"{value}\n")
+        os.replace(self.directory / f"{name}.new", self.directory / name)
 
     def server(self) -> dict[str, Any]:
-        argv = [sys.executable, "-m", "relevo", "status", "-j", "--run-dir", str(self.folder / "run")]
+        argv = [sys.executable, "-m", "relevo", "status", "-j", "--run-dir", str(self.directory / "run")]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
         if done.returncode or not (services := json.loads(done.stdout)["balancer"]["services"]):
             return {}
@@ -150,7 +150,7 @@ class Daemon:
     def stop(self) -> str:
         self._process.terminate()
         self._process.wait(30)
-        return (self.folder / "log").read_text()
+        return (self.directory / "log").read_text()
 
     def echo_range(self) -> str:
         with self._spaces.inside("here"):
@@ -201,14 +201,14 @@ def test_misc_file_and_ping_checks_set_server_state_and_weight(daemon: Daemon) -
     assert daemon.echo_range() == daemon.before
 
 
-@pytest.mark.parametrize("daemon", [SECURED], indirect=True)
+@pytest.mark.parametrize("daemon", [TLS_CONF], indirect=True)
 def test_sandboxed_balancer_gets_certificates_and_the_regex_library(daemon: Daemon) -> None:
     daemon.serve_pages()
     wait_until(daemon.server, 20.0, "the daemon responds")
     daemon.reload()  # the files did not exist at startup
     daemon.await_weight(10)
     assert daemon.server()["checks"][0]["certificate"]["name"] == "localhost"
-    self_signed(daemon.folder)  # a different CA
+    self_signed(daemon.directory)  # a different CA
     daemon.reload()
     daemon.await_weight(None)
     assert "certificate" in daemon.server()["checks"][0]["last_result"]

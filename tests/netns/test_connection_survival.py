@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
@@ -49,7 +49,7 @@ READY_S = 60.0
 """Timeout for loading the data plane, and again for syncing the connection. The kernel's sync daemon sends every two seconds, and
 emulated hosts take 20 s to load the eBPF programs.
 """
-AFTER = 1 << 20
+BYTES_AFTER_TAKEOVER = 1 << 20
 """Bytes that must be echoed after the takeover."""
 
 UNAVAILABLE_REASON = {
@@ -75,14 +75,14 @@ class Transfer(threading.Thread):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(daemon=True)
-        self._client = Client(cluster.stage, cluster.topology.client)
+        self._client = Client(cluster.backend, cluster.topology.client)
         wait_until(self._connects, 15, "the echo server responds through the first director")
         self._socket.settimeout(20)
         self.client = Endpoint(*self._socket.getsockname())
         self._random = random.Random(7)
         self._ending = threading.Event()
-        self.returned = 0
-        self.trouble = ""
+        self.echoed_bytes = 0
+        self.error = ""
 
     def _connects(self) -> bool:
         self._socket = self._client.open()
@@ -94,13 +94,13 @@ class Transfer(threading.Thread):
     def run(self) -> None:
         try:
             while not self._ending.is_set():
-                self._turn()
+                self._echo_chunk()
                 time.sleep(PAUSE_S)
         except OSError as error:
-            self.trouble = str(error)
+            self.error = str(error)
         self._socket.close()
 
-    def _turn(self) -> None:
+    def _echo_chunk(self) -> None:
         sent = self._random.randbytes(CHUNK)
         self._socket.sendall(sent)
         echo = b""
@@ -110,15 +110,15 @@ class Transfer(threading.Thread):
                 raise ConnectionError("the connection was closed")
             echo += part
         if echo != sent:
-            raise ConnectionError(f"the echo differs after {self.returned} bytes")
-        self.returned += len(echo)
+            raise ConnectionError(f"the echo differs after {self.echoed_bytes} bytes")
+        self.echoed_bytes += len(echo)
 
     def end(self) -> None:
         self._ending.set()
         self.join(30)
 
 
-def files(pair: tuple[str, str], folder: Path) -> tuple[str, ...]:
+def files(pair: tuple[str, str], directory: Path) -> tuple[str, ...]:
     """Write the example's files with the given data planes and an added echo service."""
     written = []
     for file, name in zip(map(Path, FILES), pair, strict=True):
@@ -130,7 +130,7 @@ def files(pair: tuple[str, str], folder: Path) -> tuple[str, ...]:
             head += f"    data_plane {name.removesuffix('-v0')}\n"
         if name == "ipvs-v0":  # the protocol of kernels before 2.6.39
             head += "    lvs_sysctls {\n        sync_version 0\n    }\n"
-        changed = folder / file.name
+        changed = directory / file.name
         changed.write_text(text.replace("global_defs {\n", head, 1) + VIRTUAL_SERVER)
         written.append(str(changed))
     return tuple(written)
@@ -140,28 +140,28 @@ def start(cluster: Cluster, director: Host, name: str) -> None:
     if name != "keepalived":
         cluster.start_director(director)
         return
-    base = cluster.folder / director.name
+    base = cluster.directory / director.name
     pid_files = [f"-{option}{base}{suffix}" for option, suffix in (("p", ".pid"), ("r", ".vrrp"), ("c", ".checkers"))]
     argv = [program("keepalived"), "-n", "-l", "-D", f"-f{director.file}", *pid_files]
     cluster.run_in(director, director.name, argv, cluster.log_file(director))
 
 
-def holds(cluster: Cluster, director: Host) -> bool:
+def has_vip(cluster: Cluster, director: Host) -> bool:
     import pyroute2
 
-    with cluster.stage.inside(director), pyroute2.IPRoute() as ip:
+    with cluster.backend.inside(director), pyroute2.IPRoute() as ip:
         return SERVICE.address in {message.get_attr("IFA_LOCAL") for message in ip.get_addr()}
 
 
 def has_connection(cluster: Cluster, director: Host, plane: str, client: Endpoint) -> bool:
     """Return whether a director's data plane has the client's connection in state ESTABLISHED."""
     if plane == "ebpf":
-        folder = ["--run-dir", str(cluster.run_dir(director))]
+        directory = ["--run-dir", str(cluster.run_dir(director))]
         wanted = [f"--client={client}", f"--virtual={SERVICE}", "--state=established"]
-        command = [sys.executable, "-m", "relevo", "connections", "--count", *wanted, *folder]
+        command = [sys.executable, "-m", "relevo", "connections", "--count", *wanted, *directory]
         done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
         return done.returncode == 0 and int(done.stdout) == 1
-    with cluster.stage.inside(director):
+    with cluster.backend.inside(director):
         lines = Path("/proc/thread-self/net/ip_vs_conn").read_text().splitlines()
     found = [line.state for line in read_connections(lines) if Endpoint(line.client, line.client_port) == client]
     return found == ["ESTABLISHED"]
@@ -181,17 +181,17 @@ def pair(request: pytest.FixtureRequest) -> tuple[str, str]:
 @pytest.fixture
 def cluster(pair: tuple[str, str], tmp_path: Path) -> Iterator[Cluster]:
     """The two-node NAT example with an echo server and the given data planes. The first director is master."""
-    with build(Namespaces(), files(pair, tmp_path), speed_up=1.0) as made:
+    with build(NamespaceBackend(), files(pair, tmp_path), speed_up=1.0) as made:
         for host in made.topology.hosts():
             for service in host.services:
                 if service.port != SERVER.port:
                     made.start_service(host, service)
         (host,) = [host for host in made.topology.hosts() if host.address == SERVER.address]
-        made.run_in(host, "echo", [sys.executable, "-c", ECHO], made.folder / "echo.log")
+        made.run_in(host, "echo", [sys.executable, "-c", ECHO], made.directory / "echo.log")
         for director, name in zip(made.topology.directors, pair, strict=True):
             start(made, director, name)
         master, backup = made.topology.directors
-        wait_until(lambda: holds(made, master) and not holds(made, backup), READY_S, "only the first director is master")
+        wait_until(lambda: has_vip(made, master) and not has_vip(made, backup), READY_S, "only the first director is master")
         yield made
 
 
@@ -202,10 +202,12 @@ def test_transfer_continues_after_the_master_crashes(cluster: Cluster, pair: tup
     wait_until(
         lambda: has_connection(cluster, backup, pair[1], transfer.client), READY_S, "the second director has the connection"
     )
-    assert transfer.returned, transfer.trouble
+    assert transfer.echoed_bytes, transfer.error
     cluster.crash_director(master)
-    wait_until(lambda: holds(cluster, backup), 15, "the second director took over")
-    had = transfer.returned
-    wait_until(lambda: bool(transfer.returned >= had + AFTER or transfer.trouble), 60, "the echo continues")
+    wait_until(lambda: has_vip(cluster, backup), 15, "the second director took over")
+    echoed_before = transfer.echoed_bytes
+    wait_until(
+        lambda: bool(transfer.echoed_bytes >= echoed_before + BYTES_AFTER_TAKEOVER or transfer.error), 60, "the echo continues"
+    )
     transfer.end()
-    assert not transfer.trouble, cluster.log_text(master) + cluster.log_text(backup)
+    assert not transfer.error, cluster.log_text(master) + cluster.log_text(backup)

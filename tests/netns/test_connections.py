@@ -11,24 +11,24 @@ import pytest
 
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import on
+from tests.netns.conftest import on_backends
 from tests.netns.test_workers import web
 
 pytestmark = pytest.mark.slow
 
 
 def connections(cluster: Cluster, *arguments: str, status: int = 0) -> str:
-    folder = cluster.run_dir(cluster.topology.directors[0])
-    command = [Path(sys.executable).with_name("relevo"), "connections", "--run-dir", folder, *arguments]
+    directory = cluster.run_dir(cluster.topology.directors[0])
+    command = [Path(sys.executable).with_name("relevo"), "connections", "--run-dir", directory, *arguments]
     done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
     assert done.returncode == status, done.stderr
     return done.stdout if not status else done.stderr
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_connections_are_listed_filtered_and_dropped(cluster: Cluster) -> None:
     service = web(cluster)
-    (held,) = Client(cluster.stage, cluster.topology.client).hold(service, 1)
+    (held,) = Client(cluster.backend, cluster.topology.client).open_connections(service, 1)
     with held:
         port = held.getsockname()[1]
         rows = connections(cluster, "--no-templates").splitlines()

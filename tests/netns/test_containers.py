@@ -36,52 +36,52 @@ UNSHARE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--
 
 
 class Container:
-    """A program that runs as PID 1. Files in ``folder``, including PID files, persist after it exits."""
+    """A program that runs as PID 1. Files in ``directory``, including PID files, persist after it exits."""
 
     def __init__(
-        self, folder: Path, command: tuple[str, ...] = RELEVO, *, rights: tuple[str, ...] = (), network: str = NETWORK
+        self, directory: Path, command: tuple[str, ...] = RELEVO, *, setpriv: tuple[str, ...] = (), network: str = NETWORK
     ) -> None:
-        self.log = folder / "log"
-        pids = [word for letter in "prc" for word in (f"-{letter}", str(folder / f"{letter}.pid"))]
-        words = [*rights, *command, "-n", "-l", "-f", str(folder / "file.conf"), *pids]
-        environment = os.environ | {"RELEVO_RUN_DIR": str(folder / "run"), "RELEVO_STATE_DIR": str(folder / "state")}
+        self.log = directory / "log"
+        pids = [word for letter in "prc" for word in (f"-{letter}", str(directory / f"{letter}.pid"))]
+        words = [*setpriv, *command, "-n", "-l", "-f", str(directory / "file.conf"), *pids]
+        environment = os.environ | {"RELEVO_RUN_DIR": str(directory / "run"), "RELEVO_STATE_DIR": str(directory / "state")}
         with self.log.open("a") as log:
             starting = [*UNSHARE, "sh", "-c", f'{network}; exec "$@"', "sh", *words]
-            self._outside = subprocess.Popen(starting, env=environment, stdout=log, stderr=log)
+            self._unshare = subprocess.Popen(starting, env=environment, stdout=log, stderr=log)
 
     @property
-    def first(self) -> int:
+    def init_pid(self) -> int:
         """The host PID of the container's PID 1."""
-        children = Path(f"/proc/{self._outside.pid}/task/{self._outside.pid}/children")
+        children = Path(f"/proc/{self._unshare.pid}/task/{self._unshare.pid}/children")
         wait_until(lambda: children.read_text() != "", 10.0, "PID 1 exists")
         return int(children.read_text().split()[0])
 
     def inside(self, *command: str) -> str:
         return subprocess.run(
-            ["nsenter", "-t", str(self.first), "-a", *command], capture_output=True, text=True, check=False
+            ["nsenter", "-t", str(self.init_pid), "-a", *command], capture_output=True, text=True, check=False
         ).stdout
 
-    def first_words(self) -> list[bytes]:
+    def program_names(self) -> list[bytes]:
         """Return argv[0] of PID 1 and of its children."""
-        children = Path(f"/proc/{self.first}/task/{self.first}/children").read_text().split()
-        return [Path(f"/proc/{each}/cmdline").read_bytes().partition(b"\0")[0] for each in (self.first, *children)]
+        children = Path(f"/proc/{self.init_pid}/task/{self.init_pid}/children").read_text().split()
+        return [Path(f"/proc/{each}/cmdline").read_bytes().partition(b"\0")[0] for each in (self.init_pid, *children)]
 
     def has_address(self) -> bool:
         return "10.9.0.9/" in self.inside("ip", "-br", "addr", "show", "v0")
 
-    def end(self, number: int) -> int:
+    def send_signal(self, number: int) -> int:
         """Send a signal to PID 1; return the exit status of the container."""
-        os.kill(self.first, number)
-        return self._outside.wait(30)
+        os.kill(self.init_pid, number)
+        return self._unshare.wait(30)
 
     def close(self) -> None:
-        if self._outside.poll() is None:
-            self._outside.kill()
-            self._outside.wait()
+        if self._unshare.poll() is None:
+            self._unshare.kill()
+            self._unshare.wait()
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     (tmp_path / "file.conf").write_text(GLOBALS + INSTANCE % "")
     (tmp_path / "file.conf").chmod(0o644)
     return tmp_path
@@ -96,88 +96,90 @@ def containers() -> Iterator[list[Container]]:
 
 
 @pytest.mark.parametrize("command", ["keepalived", "relevo"])
-def test_container_becomes_master_reloads_and_stops(folder: Path, containers: list[Container], command: str) -> None:
-    containers.append(Container(folder, RELEVO if command == "relevo" else (program("keepalived"),)))
+def test_container_becomes_master_reloads_and_stops(directory: Path, containers: list[Container], command: str) -> None:
+    containers.append(Container(directory, RELEVO if command == "relevo" else (program("keepalived"),)))
     (container,) = containers
     wait_until(container.has_address, 20.0, "the VIP is configured")
     assert container.inside("pgrep", "-x", "keepalived")
-    assert b"keepalived" in {word.rpartition(b"/")[2] for word in container.first_words()}, "pidof finds it"
-    (folder / "file.conf").write_text(GLOBALS + INSTANCE.replace("10.9.0.9/24", "10.9.0.9/24\n10.9.0.10/24") % "")
-    os.kill(container.first, signal.SIGHUP)
+    assert b"keepalived" in {word.rpartition(b"/")[2] for word in container.program_names()}, "pidof finds it"
+    (directory / "file.conf").write_text(GLOBALS + INSTANCE.replace("10.9.0.9/24", "10.9.0.9/24\n10.9.0.10/24") % "")
+    os.kill(container.init_pid, signal.SIGHUP)
     wait_until(lambda: "10.9.0.10/" in container.inside("ip", "-br", "addr", "show", "v0"), 20.0, "the new VIP is configured")
     assert container.has_address()
-    assert container.end(signal.SIGTERM) == 0
+    assert container.send_signal(signal.SIGTERM) == 0
 
 
 @pytest.mark.parametrize("command", ["keepalived", "relevo"])
-def test_macvlan_gets_ipv6_vips_when_ipv6_is_disabled_by_default(folder: Path, containers: list[Container], command: str) -> None:
+def test_macvlan_gets_ipv6_vips_when_ipv6_is_disabled_by_default(
+    directory: Path, containers: list[Container], command: str
+) -> None:
     instance = INSTANCE.replace("10.9.0.9/24", "fe80::51/64\n    2001:db8::9/64")
-    (folder / "file.conf").write_text(GLOBALS + instance % "use_vmac vrrp.51")
+    (directory / "file.conf").write_text(GLOBALS + instance % "use_vmac vrrp.51")
     program_ = RELEVO if command == "relevo" else (program("keepalived"),)
     forbid = "echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6"
-    containers.append(Container(folder, program_, network=f"{NETWORK}; {forbid}"))
+    containers.append(Container(directory, program_, network=f"{NETWORK}; {forbid}"))
     wait_until(
         lambda: "2001:db8::9" in containers[0].inside("ip", "-br", "addr", "show", "vrrp.51"), 20.0, "the IPv6 VIP is configured"
     )
 
 
-def test_killed_container_restarts_and_leaves_no_zombies(folder: Path, containers: list[Container]) -> None:
+def test_killed_container_restarts_and_leaves_no_zombies(directory: Path, containers: list[Container]) -> None:
     """The stale PID file names a running process: the new PID 1 itself."""
-    check = folder / "check"
-    check.write_text(f"#!/bin/sh\nsleep 0.1 &\necho >>{folder}/runs\n")
+    check = directory / "check"
+    check.write_text(f"#!/bin/sh\nsleep 0.1 &\necho >>{directory}/runs\n")
     check.chmod(0o755)
     script = f'vrrp_script c {{\n  script "{check}"\n  interval 0.2\n}}\n'
-    (folder / "file.conf").write_text(
+    (directory / "file.conf").write_text(
         GLOBALS.replace("  enable_script_security\n", "") + script + INSTANCE % "track_script {\nc\n}"
     )
-    containers.append(Container(folder))
+    containers.append(Container(directory))
     wait_until(containers[0].has_address, 20.0, "the VIP is configured")
-    containers[0].end(signal.SIGKILL)
-    containers.append(Container(folder))
+    containers[0].send_signal(signal.SIGKILL)
+    containers.append(Container(directory))
     wait_until(containers[1].has_address, 20.0, "the VIP is configured again")
-    (folder / "runs").write_text("")
-    wait_until(lambda: len((folder / "runs").read_text()) > 10, 20.0, "the check has left ten orphans")
+    (directory / "runs").write_text("")
+    wait_until(lambda: len((directory / "runs").read_text()) > 10, 20.0, "the check has left ten orphans")
     assert containers[1].inside("ps", "-A", "-o", "stat=").count("Z") < 3
 
 
-def test_root_scripts_run_without_cap_setuid(folder: Path, containers: list[Container]) -> None:
-    (folder / "file.conf").write_text(
+def test_root_scripts_run_without_cap_setuid(directory: Path, containers: list[Container]) -> None:
+    (directory / "file.conf").write_text(
         GLOBALS + "vrrp_script c {\n  script /bin/true\n  interval 1\n}\n" + INSTANCE % "track_script {\nc\n}"
     )
-    rights = ("setpriv", "--bounding-set=-all,+net_admin,+net_raw", "--inh-caps=-all")
-    containers.append(Container(folder, rights=rights))
+    setpriv = ("setpriv", "--bounding-set=-all,+net_admin,+net_raw", "--inh-caps=-all")
+    containers.append(Container(directory, setpriv=setpriv))
     wait_until(containers[0].has_address, 20.0, "the script succeeds, and the VIP is configured")
 
 
-def test_daemon_started_without_instances_waits_for_a_reload(folder: Path, containers: list[Container]) -> None:
-    (folder / "file.conf").write_text(GLOBALS)
-    containers.append(Container(folder))
+def test_daemon_started_without_instances_waits_for_a_reload(directory: Path, containers: list[Container]) -> None:
+    (directory / "file.conf").write_text(GLOBALS)
+    containers.append(Container(directory))
     wait_until(lambda: "waiting for a reload" in containers[0].log.read_text(), 20.0, "the daemon waits for a reload")
     half = GLOBALS + INSTANCE.partition("virtual_ipaddress")[0]
-    (folder / "file.conf").write_text(half)
-    os.kill(containers[0].first, signal.SIGHUP)
+    (directory / "file.conf").write_text(half)
+    os.kill(containers[0].init_pid, signal.SIGHUP)
     wait_until(
         lambda: "the file may still be being written" in containers[0].log.read_text(), 20.0, "the truncated file is rejected"
     )
-    (folder / "file.conf").write_text(GLOBALS + INSTANCE % "")
-    os.kill(containers[0].first, signal.SIGHUP)
+    (directory / "file.conf").write_text(GLOBALS + INSTANCE % "")
+    os.kill(containers[0].init_pid, signal.SIGHUP)
     wait_until(containers[0].has_address, 20.0, "the VIP is configured")
 
 
 @pytest.mark.usefixtures("ebpf")
-def test_example_pod_has_enough_capabilities_for_a_kernel_data_plane(folder: Path, containers: list[Container]) -> None:
+def test_example_pod_has_enough_capabilities_for_a_kernel_data_plane(directory: Path, containers: list[Container]) -> None:
     """Like a container runtime, provide the manifest's capabilities and volumes, and a read-only /sys."""
     pod = (Path(__file__).parents[2] / "examples/container/pod.yaml").read_text()
     (capabilities,) = re.findall(r"add: \[(.*)\]", pod)
-    rights = ("setpriv", f"--bounding-set=-all,+{capabilities.lower().replace(', ', ',+')}", "--inh-caps=-all")
-    (node := folder / "node").mkdir()
+    setpriv = ("setpriv", f"--bounding-set=-all,+{capabilities.lower().replace(', ', ',+')}", "--inh-caps=-all")
+    (node := directory / "node").mkdir()
     mounts = [f"mount -t bpf bpf {node}", "mount -t sysfs -o ro sysfs /sys"]
     for name, below in re.findall(r"- name: (\w+)\n(?: *#.*\n)* *hostPath: { path: /sys/fs/bpf([^,]*),", pod):
         (target,) = re.findall(rf"name: {name}, mountPath: (\S+)", pod)
         mounts += [f"mkdir -p {node}{below}", f"mount --bind {node}{below} {target}"]
     service = "virtual_server 10.9.0.9 80 {\n  protocol TCP\n  lb_kind DR\n  real_server 10.9.0.2 80 {\n  }\n}\n"
-    (folder / "file.conf").write_text(GLOBALS + INSTANCE % "" + service)
-    containers.append(Container(folder, rights=rights, network="; ".join((NETWORK, *mounts))))
+    (directory / "file.conf").write_text(GLOBALS + INSTANCE % "" + service)
+    containers.append(Container(directory, setpriv=setpriv, network="; ".join((NETWORK, *mounts))))
     wait_until(containers[0].has_address, 20.0, "the VIP is configured")
     wait_until(lambda: "data plane: " in containers[0].log.read_text(), 20.0, "a data plane is selected")
     # Ipvs if the kernel supports it.

@@ -21,7 +21,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from tests.conftest import free_ports, program
 from tests.netns.conftest import wait_until
@@ -45,15 +45,15 @@ virtual_server 192.0.2.1 80 {{
 class Daemon:
     """Relevo with one virtual server, whose real servers come from a source."""
 
-    def __init__(self, folder: Path, source: str) -> None:
-        self.folder = folder
-        (folder / "conf").write_text(SERVICE.format(source=source))
-        self.log = folder / "log"
+    def __init__(self, directory: Path, source: str) -> None:
+        self.directory = directory
+        (directory / "conf").write_text(SERVICE.format(source=source))
+        self.log = directory / "log"
         self.start()
 
     def start(self) -> None:
-        argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(self.folder / "conf")]
-        argv += ["--run-dir", str(self.folder / "run"), "--state-dir", str(self.folder / "state")]
+        argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(self.directory / "conf")]
+        argv += ["--run-dir", str(self.directory / "run"), "--state-dir", str(self.directory / "state")]
         with self.log.open("a") as log:
             self.process = subprocess.Popen(argv, stdout=log, stderr=log)
 
@@ -64,7 +64,7 @@ class Daemon:
     def servers(self) -> dict[str, int]:
         """Return the weights in the data plane, keyed by address."""
         try:
-            (service,) = ask(self.folder / "run", schema.Status()).balancer.services
+            (service,) = send_request(self.directory / "run", schema.Status()).balancer.services
         except (ControlError, ValueError):
             return {}
         return {each.address: each.weight for each in service.servers if each.in_plane}
@@ -163,23 +163,23 @@ zone:
 
 
 class Knot:
-    def __init__(self, folder: Path) -> None:
-        self.folder, self.serial = folder, 1
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.serial = directory, 1
         (self.port,) = free_ports(1, socket.SOCK_DGRAM)
-        (folder / "knot.conf").write_text(KNOT.format(port=self.port, folder=folder))
+        (directory / "knot.conf").write_text(KNOT.format(port=self.port, folder=directory))
         self.write("")
         self.start()
 
     def write(self, more: str) -> None:
-        (self.folder / "zone").write_text(ZONE.format(serial=self.serial, more=more))
+        (self.directory / "zone").write_text(ZONE.format(serial=self.serial, more=more))
         self.serial += 1
 
     def start(self) -> None:
-        self.process = subprocess.Popen([program("knotd"), "-c", str(self.folder / "knot.conf")], stdout=subprocess.DEVNULL)
+        self.process = subprocess.Popen([program("knotd"), "-c", str(self.directory / "knot.conf")], stdout=subprocess.DEVNULL)
 
     def reload(self, more: str) -> None:
         self.write(more)
-        argv = [program("knotc"), "-c", str(self.folder / "knot.conf"), "-b", "zone-reload", "example."]
+        argv = [program("knotc"), "-c", str(self.directory / "knot.conf"), "-b", "zone-reload", "example."]
         subprocess.run(argv, check=True, capture_output=True, timeout=10)
 
     def stop(self) -> None:
@@ -214,9 +214,9 @@ def test_srv_records_set_weights_and_priorities(relevo: Callable[[str], Daemon],
 
 
 class Etcd:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.url, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-        self._argv = [program("etcd"), "--data-dir", str(folder / "data"), "--listen-client-urls", self.url]
+        self._argv = [program("etcd"), "--data-dir", str(directory / "data"), "--listen-client-urls", self.url]
         self._argv += ["--advertise-client-urls", self.url, "--listen-peer-urls", peer]
         self._argv += ["--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
         self.start()
@@ -372,9 +372,9 @@ def test_http_source_polls_a_json_list(relevo: Callable[[str], Daemon]) -> None:
 def test_file_source_follows_a_replaced_directory(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         top = Path(name)
-        for folder, servers in ((top / "lists", "10.0.0.1\n"), (top / "next", "10.0.0.1\n10.0.0.2\n")):
-            folder.mkdir()
-            (folder / "web").write_text(servers)
+        for directory, servers in ((top / "lists", "10.0.0.1\n"), (top / "next", "10.0.0.1\n10.0.0.2\n")):
+            directory.mkdir()
+            (directory / "web").write_text(servers)
         for path in (top, *top.rglob("*")):
             path.chmod(0o755)  # the worker runs as its own user
         daemon = Daemon(tmp_path, f"file {top}/lists/web")

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
 from relevo.observe.event_history import Event
-from tests.netns.conftest import on, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow]
 
@@ -26,18 +26,18 @@ def events(cluster: Cluster, *options: str) -> list[Event]:
     return [msgspec.json.decode(line, type=Event) for line in out.splitlines()]
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_events_list_transitions_and_requests_with_their_reasons(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     run_dir = cluster.run_dir(master)
     service = cluster.snapshot(master).balancer.services[0]
     server = service.servers[0]
-    ask(run_dir, schema.Server(service.name, server.address, schema.ServerMode.DRAIN, reason="disk swap", by="anna"))
-    ask(run_dir, schema.Server(service.name, server.address, schema.ServerMode.READY))
+    send_request(run_dir, schema.Server(service.name, server.address, schema.ServerMode.DRAIN, reason="disk swap", by="anna"))
+    send_request(run_dir, schema.Server(service.name, server.address, schema.ServerMode.READY))
     balancer = next(each.pid for each in cluster.snapshot(master).workers if each.role == "balancer")
     os.kill(balancer, signal.SIGKILL)
     wait_until(lambda: any(each.kind == "worker" for each in events(cluster)), 10, "the worker exit is listed")
-    ask(run_dir, schema.Reload())
+    send_request(run_dir, schema.Reload())
     found = events(cluster, "-n0")
     assert [each.number for each in found] == sorted(each.number for each in found)
     assert (found[0].kind, found[0].state) == ("daemon", "started")
@@ -48,19 +48,19 @@ def test_events_list_transitions_and_requests_with_their_reasons(cluster: Cluste
     assert {each.name for each in events(cluster, "VI_", "-n1")} == {"VI_1"}
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_follow_continues_across_a_daemon_restart(cluster: Cluster, tmp_path: Path) -> None:
     master = cluster.topology.directors[0]
     argv = [sys.executable, "-m", "relevo", "events", "--run-dir", str(cluster.run_dir(master)), "--follow", "VI_1"]
-    told = tmp_path / "output"
-    with told.open("wb") as file:
+    output = tmp_path / "output"
+    with output.open("wb") as file:
         following = subprocess.Popen(argv, stdout=file, stderr=subprocess.DEVNULL)
     try:
-        wait_until(lambda: "MASTER" in told.read_text(), 10, "the first transition is printed")
+        wait_until(lambda: "MASTER" in output.read_text(), 10, "the first transition is printed")
         cluster.stop_director(master)
         cluster.start_director(master)
         wait_for_state(cluster, master, "MASTER", 20)
-        wait_until(lambda: told.read_text().count("MASTER") == 2, 10, "the transition after the restart is printed")
+        wait_until(lambda: output.read_text().count("MASTER") == 2, 10, "the transition after the restart is printed")
     finally:
         following.kill()
         following.wait()

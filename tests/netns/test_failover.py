@@ -12,7 +12,7 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from tests.netns.conftest import on, state_of, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, state_of, wait_for_state, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +22,7 @@ def relevo(cluster: Cluster, director: Host, *words: str) -> subprocess.Complete
     return subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     done = relevo(cluster, master, "failover", "VI_1")
@@ -39,7 +39,7 @@ def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     wait_for_state(cluster, backup, "BACKUP")
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     cluster.stop_director(backup)
@@ -52,7 +52,7 @@ def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> No
     assert unknown.stderr == "relevo: unknown vrrp_instance 'VI_9'; available: VI_1\n"
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_sync_status_shows_the_role_of_each_director(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     if cluster.snapshot(master).balancer.plane == "proxy":

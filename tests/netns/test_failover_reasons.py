@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import FILES, Article, wait_for_state, wait_until
+from tests.netns.conftest import FILES, StartExample, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow]
 
@@ -24,24 +24,24 @@ def relevo(cluster: Cluster, on: int, *words: str) -> str:
     return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60).stdout
 
 
-def pair(article: Article, folder: Path, *, hellos: bool) -> Cluster:
+def pair(article: StartExample, directory: Path, *, hellos: bool) -> Cluster:
     head = "global_defs {\n    directors 192.168.6.250 192.168.6.251" if hellos else "global_defs {"
     for file in map(Path, FILES):
-        (folder / file.name).write_text(file.read_text().replace("global_defs {", head, 1))
-    cluster = article(tuple(str(folder / Path(file).name) for file in FILES), speed_up=5.0)
+        (directory / file.name).write_text(file.read_text().replace("global_defs {", head, 1))
+    cluster = article(tuple(str(directory / Path(file).name) for file in FILES), speed_up=5.0)
     master, backup = cluster.topology.directors
 
-    def knows_master() -> bool:
+    def has_detected_master() -> bool:
         seen = cluster.snapshot(backup)
-        heard = not hellos or any(director.masters for director in seen.balancer.directors)
-        return heard and seen.director.instances[0].master_address == master.address
+        has_hello = not hellos or any(director.masters for director in seen.balancer.directors)
+        return has_hello and seen.director.instances[0].master_address == master.address
 
-    wait_until(knows_master, 10, "the backup has detected the master")
+    wait_until(has_detected_master, 10, "the backup has detected the master")
     return cluster
 
 
-def handed_over(cluster: Cluster) -> None:
-    ask(cluster.run_dir(cluster.topology.directors[0]), schema.Failover("VI_1", by="anna"))
+def planned_failover(cluster: Cluster) -> None:
+    send_request(cluster.run_dir(cluster.topology.directors[0]), schema.Failover("VI_1", by="anna"))
 
 
 def stopped(cluster: Cluster) -> None:
@@ -68,9 +68,9 @@ def crashed_and_back(cluster: Cluster) -> None:
 
 def unplugged_and_back(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
-    cluster.stage.set_link(master, connected=False)
+    cluster.backend.set_link(master, connected=False)
     wait_for_state(cluster, backup, "MASTER")
-    cluster.stage.set_link(master, connected=True)
+    cluster.backend.set_link(master, connected=True)
 
 
 def frozen_and_back(cluster: Cluster) -> None:
@@ -84,8 +84,8 @@ def frozen_and_back(cluster: Cluster) -> None:
 
 
 FULL = pytest.mark.full
-WAYS = [
-    pytest.param(handed_over, True, "stepped down: planned failover requested by anna"),
+FAILURES = [
+    pytest.param(planned_failover, True, "stepped down: planned failover requested by anna"),
     pytest.param(crashed, False, "s: its host is also unreachable", marks=FULL),
     pytest.param(all_killed, False, "s: its host is reachable (daemon crashed", marks=FULL),
     pytest.param(stopped, False, "stepped down: planned failover, FAULT state, or its daemon stopped or crashed", marks=FULL),
@@ -97,11 +97,11 @@ WAYS = [
 ]
 
 
-@pytest.mark.parametrize(("way", "hellos", "words"), WAYS)
+@pytest.mark.parametrize(("way", "hellos", "words"), FAILURES)
 def test_new_master_reports_the_takeover_reason(
-    article: Article, tmp_path: Path, way: Callable[[Cluster], None], hellos: bool, words: str
+    start_example: StartExample, tmp_path: Path, way: Callable[[Cluster], None], hellos: bool, words: str
 ) -> None:
-    cluster = pair(article, tmp_path, hellos=hellos)
+    cluster = pair(start_example, tmp_path, hellos=hellos)
     backup = cluster.topology.directors[1]
     way(cluster)
     wait_until(lambda: words in str(cluster.snapshot(backup).director.instances[0].took_over), 15, words)

@@ -13,12 +13,12 @@ from typing import NamedTuple
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from tests.netns.conftest import FILES, Article, on_proxy, wait_for_state, wait_until
+from tests.netns.conftest import FILES, StartExample, proxy_configs, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -31,7 +31,7 @@ class Question(NamedTuple):
     text: str
     command: str
     answer: str
-    before: Callable[[Story], object] = lambda _: None
+    before: Callable[[Scenario], object] = lambda _: None
     on_backup: bool = False
 
 
@@ -46,25 +46,25 @@ QUESTIONS = (
         on_backup=True,
     ),
     Question("When would it take over?", "explain VI_1", "If the master stops advertising, this node takes over", on_backup=True),
-    Question("Who drained this server?", "explain 192.168.6.5", "Drained by anna", lambda story: story.drain()),
-    Question("Why is it out of the pool?", "explain 192.168.6.4", "TCP_CHECK", lambda story: story.stop_servers(1)),
+    Question("Who drained this server?", "explain 192.168.6.5", "Drained by anna", lambda scenario: scenario.drain()),
+    Question("Why is it out of the pool?", "explain 192.168.6.4", "TCP_CHECK", lambda scenario: scenario.stop_servers(1)),
     Question(
         "Why do clients see the sorry server?",
         f"explain {WEB}:80",
         "The sorry server receives the traffic.",
-        lambda story: story.stop_servers(2),
+        lambda scenario: scenario.stop_servers(2),
     ),
     Question("What happened last night?", "events --kind server", "DOWN"),
     Question(
         "Why does the first node not take the VIP back?",
         "explain VI_1",
         "It does not preempt because of a planned failover",
-        lambda story: story.hand_over(),
+        lambda scenario: scenario.planned_failover(),
     ),
 )
 
 
-class Story:
+class Scenario:
     """The cluster, and the actions that set up a question."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -72,9 +72,9 @@ class Story:
         self.master, self.backup = cluster.topology.directors
         self._held: list[socket.socket] = []
 
-    def visit(self) -> str:
+    def connect(self) -> str:
         """Open a connection to the web service to keep the client's persistence template alive; return the client's address."""
-        self._held = Client(self.cluster.stage, self.cluster.topology.client).hold(Endpoint(WEB, 80), 1)
+        self._held = Client(self.cluster.backend, self.cluster.topology.client).open_connections(Endpoint(WEB, 80), 1)
         return str(self._held[0].getsockname()[0])
 
     def servers_up(self) -> int:
@@ -89,24 +89,24 @@ class Story:
         wait_until(lambda: self.servers_up() == 2 - count, 20, f"{count} servers are down")
 
     def drain(self) -> None:
-        order = schema.Server(f"{WEB}:80", "192.168.6.5", schema.ServerMode.DRAIN, reason="disk swap", by="anna")
-        ask(self.cluster.run_dir(self.master), order)
+        request = schema.Server(f"{WEB}:80", "192.168.6.5", schema.ServerMode.DRAIN, reason="disk swap", by="anna")
+        send_request(self.cluster.run_dir(self.master), request)
 
-    def hand_over(self) -> None:
-        ask(self.cluster.run_dir(self.master), schema.Failover("VI_1"))
+    def planned_failover(self) -> None:
+        send_request(self.cluster.run_dir(self.master), schema.Failover("VI_1"))
         wait_for_state(self.cluster, self.master, "BACKUP")
 
-    def answer(self, director: Host, command: str) -> str:
+    def run(self, director: Host, command: str) -> str:
         argv = [sys.executable, "-m", "relevo", *shlex.split(command), "--run-dir", str(self.cluster.run_dir(director))]
         return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=30).stdout
 
 
 @pytest.mark.parametrize("plane", ["auto", "proxy"])
-def test_commands_answer_frequent_questions(plane: str, article: Article, tmp_path: Path) -> None:
-    story = Story(article(on_proxy(tmp_path) if plane == "proxy" else FILES))
-    wait_until(lambda: story.servers_up() == 2, 20, "the servers are up")
+def test_commands_answer_frequent_questions(plane: str, start_example: StartExample, tmp_path: Path) -> None:
+    scenario = Scenario(start_example(proxy_configs(tmp_path) if plane == "proxy" else FILES))
+    wait_until(lambda: scenario.servers_up() == 2, 20, "the servers are up")
     for question in QUESTIONS:
-        question.before(story)
-        command = question.command.replace("CLIENT", story.visit()) if "CLIENT" in question.command else question.command
-        answer = story.answer(story.backup if question.on_backup else story.master, command)
+        question.before(scenario)
+        command = question.command.replace("CLIENT", scenario.connect()) if "CLIENT" in question.command else question.command
+        answer = scenario.run(scenario.backup if question.on_backup else scenario.master, command)
         assert question.answer in answer, f"{question.text}\n{answer}"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.planes import ebpf
@@ -32,13 +32,13 @@ SYNC_ID = 51
 """The virtual router ID of the example."""
 
 
-def without_key(folder: Path) -> tuple[str, ...]:
+def without_key(directory: Path) -> tuple[str, ...]:
     written = []
     for file in map(Path, FILES):
         head = f"global_defs {{\n    data_plane ebpf\n    connection_table_size {TABLE}\n    lvs_sync_daemon eth0 VI_1"
         text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "")
-        (folder / file.name).write_text(text.replace("global_defs {", head, 1))
-        written.append(str(folder / file.name))
+        (directory / file.name).write_text(text.replace("global_defs {", head, 1))
+        written.append(str(directory / file.name))
     return tuple(written)
 
 
@@ -62,7 +62,7 @@ def forged_entry(client: bytes, port: int) -> bytes:
 
 def forge(cluster: Cluster, count: int, done: int) -> None:
     """Send ``count`` forged entries."""
-    with cluster.stage.inside(cluster.topology.client), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+    with cluster.backend.inside(cluster.topology.client), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(cluster.topology.client.address))
         numbers = range(done, done + count)
         entries = [forged_entry((0x0A_63_00_00 + (each >> 14)).to_bytes(4, "big"), 1024 + (each & 0x3FFF)) for each in numbers]
@@ -74,29 +74,29 @@ def forge(cluster: Cluster, count: int, done: int) -> None:
 def test_takeover_with_a_full_table_serves_new_clients_and_keeps_connections(tmp_path: Path) -> None:
     if ebpf.unavailable_reason():
         pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
-    with build(Namespaces(), without_key(tmp_path), speed_up=1.0) as cluster:
+    with build(NamespaceBackend(), without_key(tmp_path), speed_up=1.0) as cluster:
         run_all(cluster)
         first, second = cluster.topology.directors
-        client = Client(cluster.stage, cluster.topology.client)
-        wait_until(lambda: bool(client.who(WEB)), 10, "the service responds")
-        held = client.hold(WEB, HELD)
+        client = Client(cluster.backend, cluster.topology.client)
+        wait_until(lambda: bool(client.identify_server(WEB)), 10, "the service responds")
+        held = client.open_connections(WEB, HELD)
         assert len(held) == HELD
         wait_until(lambda: (sync(cluster, second).received or 0) >= HELD, 20, "the peer has the connections")
         done = 0
 
-        def refuses() -> bool:
+        def table_is_full() -> bool:
             nonlocal done
             forge(cluster, BURST, done)
             done += BURST
             assert [still_alive(sock, WEB) for sock in held] == [True] * HELD, "the connections stay alive"
             return sync(cluster, second).refused.get("no_room", 0) > TABLE // 8
 
-        wait_until(refuses, 300, "the table is full")
+        wait_until(table_is_full, 300, "the table is full")
         cluster.crash_director(first)
         wait_for_state(cluster, second, "MASTER")
         # Entries used on this node are kept. Unused entries may be forged, so a new client evicts one from a full bucket.
         assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
-        refused = [number for number in range(CLIENTS) if not client.who(WEB, 2000 + number)]
+        refused = [number for number in range(CLIENTS) if not client.identify_server(WEB, 2000 + number)]
         assert refused == []
         assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
         assert state_of(cluster, second) == "MASTER"

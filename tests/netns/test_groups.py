@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.lab.backends import Loopback
+from relevo.lab.backends import LoopbackBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, Topology
 from tests.netns.conftest import wait_for_log, wait_until
@@ -52,15 +52,17 @@ def states(cluster: Cluster, host: Host) -> set[str]:
 
 def make(tracked: str) -> Cluster:
     hosts = [Host("director-1", "127.0.6.251"), Host("director-2", "127.0.6.252")]
-    cluster = Cluster(Topology(IPv4Network("127.0.6.0/24"), hosts, [], Host("client", "127.0.6.250")), Loopback("as requested"))
+    cluster = Cluster(
+        Topology(IPv4Network("127.0.6.0/24"), hosts, [], Host("client", "127.0.6.250")), LoopbackBackend("as requested")
+    )
     for host, peer, priority, track in zip(hosts, reversed(hosts), (150, 100), (tracked, "lo"), strict=True):
         text = CONF.format(own=host.address, peer=peer.address, priority=priority, tracked=track)
-        host.file = str(cluster.folder / f"{host.name}.in")
+        host.file = str(cluster.directory / f"{host.name}.in")
         Path(host.file).write_text(text)
         host.configuration = compile_text(text, host.file).configuration
     # the file already uses UDP between loopback addresses, so it runs unchanged
-    cluster.stage.changes = lambda topology, director: type(original(topology, director))()  # type: ignore[method-assign]
-    original = Loopback.changes.__get__(cluster.stage)
+    cluster.backend.changes = lambda topology, director: type(original(topology, director))()  # type: ignore[method-assign]
+    original = LoopbackBackend.changes.__get__(cluster.backend)
     return cluster
 
 

@@ -9,7 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from bench.measure import pids_of
+from bench.measure import process_tree
 from bench.split_brain import VRRP, YIELD, Rig
 
 from tests.netns.conftest import wait_until
@@ -28,7 +28,7 @@ def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path
         rig.settle(0.5)
         rig.kill("a")
         wait_until(rig.takeovers, 10, "b takes over")
-        subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.folder}/b.run"), check=True, timeout=60)
+        subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.directory}/b.run"), check=True, timeout=60)
     _, state, reason = replayed(tmp_path / "b")[-1]
     assert state == "MASTER"
     assert float(reason.split("timed out after ")[1].split()[0]) < 2  # adverts alone take 3.6 s
@@ -40,8 +40,8 @@ def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, expe
     with Rig("relevo") as rig:
         rig.settle(0.5)
         with rig.dropping("b", match):
-            wait_until(lambda: all(expected in rig.said(name) for name in "ab"), 20, f"both nodes report: {expected}")
-        wait_until(lambda: all("all is well" in rig.said(name) for name in "ab"), 20, "both nodes recover")
+            wait_until(lambda: all(expected in rig.problems(name) for name in "ab"), 20, f"both nodes report: {expected}")
+        wait_until(lambda: all("all is well" in rig.problems(name) for name in "ab"), 20, "both nodes recover")
         assert rig.takeovers() == 0
 
 
@@ -49,18 +49,18 @@ def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, expe
 def test_vrrp_process_restart_causes_no_failover():
     with Rig("relevo") as rig:
         rig.settle(0.5)
-        pids = pids_of(rig.daemons["a"].pid)
+        pids = process_tree(rig.daemons["a"].pid)
         (director,) = (pid for pid in pids if "director" in Path(f"/proc/{pid}/comm").read_text())
         os.kill(pids[0], signal.SIGSTOP)  # delay the replacement, as a thousand instances would
         os.kill(director, signal.SIGKILL)
         rig.watch(1)
         os.kill(pids[0], signal.SIGCONT)
-        assert rig.watch(5).turns == {"c1": "a", "c2": "a"}
+        assert rig.watch(5).responders == {"c1": "a", "c2": "a"}
         assert rig.takeovers() == 0
 
 
 def test_stalled_master_loses_its_vip_with_the_yield_policy():
-    with Rig("relevo", more=YIELD) as rig:
+    with Rig("relevo", extra_config=YIELD) as rig:
         rig.settle(0.5)
         with rig.stalled("a"):
             wait_until(lambda: rig.holders() == "b", 10, "only b has the VIP")
@@ -69,18 +69,18 @@ def test_stalled_master_loses_its_vip_with_the_yield_policy():
 
 @pytest.mark.full
 def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy():
-    def lasts():
-        with rig.spaces.inside("a"):
+    def is_permanent():
+        with rig.namespaces.inside("a"):
             return "dynamic" not in subprocess.check_output(["ip", "address", "show", "eth0"], text=True)
 
-    with Rig("relevo", more=YIELD) as rig:
+    with Rig("relevo", extra_config=YIELD) as rig:
         rig.settle(5)
-        assert not lasts()
-        (rig.folder / "a.conf").write_text((rig.folder / "a.conf").read_text().replace("yield", "serve"))
+        assert not is_permanent()
+        (rig.directory / "a.conf").write_text((rig.directory / "a.conf").read_text().replace("yield", "serve"))
         rig.daemons["a"].send_signal(signal.SIGHUP)
-        wait_until(lasts, 10, "the VIP has no lifetime")
+        wait_until(is_permanent, 10, "the VIP has no lifetime")
         assert rig.holders() == "a"
-        assert "adding it again" not in (rig.folder / "a.log").read_text()
+        assert "adding it again" not in (rig.directory / "a.log").read_text()
 
 
 @pytest.mark.full
@@ -88,11 +88,13 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
     script = tmp_path / "fence"
     script.write_text(f'#!/bin/sh\necho "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works\n')
     script.chmod(0o700)
-    with Rig("relevo", more=f"fence_script {script} root") as rig:
+    with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         with rig.unplugged("a"):
-            wait_until(lambda: "is unreachable and has not been fenced" in rig.said("b"), 10, "b reports that the script fails")
-            assert (rig.watch(4).two_s, rig.takeovers()) == (0, 0)
+            wait_until(
+                lambda: "is unreachable and has not been fenced" in rig.problems("b"), 10, "b reports that the script fails"
+            )
+            assert (rig.watch(4).split_brain_s, rig.takeovers()) == (0, 0)
             (tmp_path / "works").touch()
             wait_until(lambda: rig.takeovers() == 1, 15, "b takes over")
     assert set((tmp_path / "runs").read_text().split()) == {"10.71.0.1"}

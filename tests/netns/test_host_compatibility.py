@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.netns.conftest import wait_until
-from tests.netns.test_daemon import daemon, folder, no_daemon_is_left, relevo
+from tests.netns.test_daemon import daemon, directory, no_daemon_is_left, relevo
 
-__all__ = ["folder", "no_daemon_is_left"]
+__all__ = ["directory", "no_daemon_is_left"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
@@ -34,28 +34,30 @@ table ip guard {
     }
 }
 """
-SAID = ("forward hook", "fwmark")
+EXPECTED_WORDS = ("forward hook", "fwmark")
 
 
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
-def test_bypassed_rules_are_reported_by_check_doctor_status_and_log(folder: Path, ebpf: None, plane: str) -> None:
+def test_bypassed_rules_are_reported_by_check_doctor_status_and_log(directory: Path, ebpf: None, plane: str) -> None:
     subprocess.run(["nft", "-f", "-"], input=RULES, text=True, check=True)
     subprocess.run(["ip", "rule", "add", "fwmark", "9", "lookup", "77"], check=True)
-    log = (folder / "log").open("w+")
-    daemon(folder, CONF.format(plane=plane), stderr=log)
-    wait_until(lambda: relevo(folder, "status").returncode == 0, 20, "the daemon responds")
-    wait_until(lambda: "unavailable on this host" in relevo(folder, "status").stdout, 10, "status shows the data plane")
+    log = (directory / "log").open("w+")
+    daemon(directory, CONF.format(plane=plane), stderr=log)
+    wait_until(lambda: relevo(directory, "status").returncode == 0, 20, "the daemon responds")
+    wait_until(lambda: "unavailable on this host" in relevo(directory, "status").stdout, 10, "status shows the data plane")
     checked = subprocess.run(
-        [sys.executable, "-m", "relevo", "check", str(folder / "conf")],
+        [sys.executable, "-m", "relevo", "check", str(directory / "conf")],
         capture_output=True,
         text=True,
         check=False,
     )
-    told = {
+    outputs = {
         "check": checked.stdout + checked.stderr,
         "doctor": subprocess.run([sys.executable, "-m", "relevo", "doctor"], capture_output=True, text=True, check=False).stdout,
-        "status": relevo(folder, "status").stdout,
-        "log": (folder / "log").read_text(),
+        "status": relevo(directory, "status").stdout,
+        "log": (directory / "log").read_text(),
     }
-    relevo(folder, "stop")  # a signal would keep the table for the next start
-    assert {place: [word for word in SAID if word not in text] for place, text in told.items()} == {place: [] for place in told}
+    relevo(directory, "stop")  # a signal would keep the table for the next start
+    assert {place: [word for word in EXPECTED_WORDS if word not in text] for place, text in outputs.items()} == {
+        place: [] for place in outputs
+    }

@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
 from relevo.planes import ebpf, ipvs
-from tests.netns.conftest import FILES, build, on_proxy, run_all, wait_until
+from tests.netns.conftest import FILES, build, proxy_configs, run_all, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 WEB = Endpoint("192.168.6.240", 80)
-WHOLE = """\
+FULL_LISTING = """\
 Prot LocalAddress:Port Scheduler Flags
   -> RemoteAddress:Port           Forward Weight ActiveConn InActConn
 TCP  192.168.6.240:25 wlc persistent 50
@@ -32,15 +32,15 @@ TCP  192.168.6.240:80 wrr persistent 50
 """.format(" " * 9)
 
 
-def ipvsadm(cluster: Cluster, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
+def ipvsadm(cluster: Cluster, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
     master = cluster.topology.directors[0]
     environment = os.environ | {"RELEVO_RUN_DIR": str(cluster.run_dir(master))}
     command = [str(Path(sys.executable).with_name("relevo-ipvsadm")), *words]
-    return subprocess.run(command, input=given, check=False, capture_output=True, text=True, timeout=60, env=environment)
+    return subprocess.run(command, input=stdin, check=False, capture_output=True, text=True, timeout=60, env=environment)
 
 
-def outcome(cluster: Cluster, *words: str, given: str = "") -> tuple[int, str, str]:
-    done = ipvsadm(cluster, *words, given=given)
+def outcome(cluster: Cluster, *words: str, stdin: str = "") -> tuple[int, str, str]:
+    done = ipvsadm(cluster, *words, stdin=stdin)
     return done.returncode, done.stdout, done.stderr
 
 
@@ -52,19 +52,19 @@ def cluster(
         pytest.skip(namespace_refusal or "not root")
     files = FILES
     if request.param == "proxy":
-        files = on_proxy(tmp_path_factory.mktemp("proxy"))
+        files = proxy_configs(tmp_path_factory.mktemp("proxy"))
     elif not ipvs.unavailable_reason() or ebpf.unavailable_reason():
         pytest.skip("the cluster would not use the ebpf data plane")
-    with build(Namespaces(), files, speed_up=1.0) as made:
+    with build(NamespaceBackend(), files, speed_up=1.0) as made:
         run_all(made)
-        wait_until(lambda: ipvsadm(made, "-Ln").stdout.partition("\n")[2] == WHOLE, 10, "every server is in the table")
+        wait_until(lambda: ipvsadm(made, "-Ln").stdout.partition("\n")[2] == FULL_LISTING, 10, "every server is in the table")
         yield made
 
 
 def test_listing_has_the_ipvsadm_format(cluster: Cluster) -> None:
     status, out, err = outcome(cluster, "-L", "-n")
     head, _, rest = out.partition("\n")
-    assert (status, rest, err) == (0, WHOLE, "")
+    assert (status, rest, err) == (0, FULL_LISTING, "")
     assert head.startswith("IP Virtual Server version 1.2.1 (size=")
 
 
@@ -99,13 +99,13 @@ def test_manually_added_service_stays_and_configured_service_is_restored(cluster
 
 def test_a_saved_table_is_restored(cluster: Cluster) -> None:
     lines = "-A -t 192.168.6.240:8081 -s wlc\n-a -t 192.168.6.240:8081 -r 192.168.6.5:80 -m -w 3\n"
-    assert outcome(cluster, "-R", given=lines) == (0, "", "")
+    assert outcome(cluster, "-R", stdin=lines) == (0, "", "")
     assert lines in outcome(cluster, "-S", "-n")[1]
     assert outcome(cluster, "-D", "-t", "192.168.6.240:8081") == (0, "", "")
 
 
 def test_connections_are_counted_listed_and_zeroed(cluster: Cluster) -> None:
-    held = Client(cluster.stage, cluster.topology.client).hold(WEB, 3)
+    held = Client(cluster.backend, cluster.topology.client).open_connections(WEB, 3)
     assert len(held) == 3
     out = outcome(cluster, "-L", "-n", "--stats", "-t", "192.168.6.240:80")[1]
     assert out.splitlines()[2].split()[:3] == ["TCP", "192.168.6.240:80", "3"]

@@ -20,8 +20,8 @@ from typing import Final
 import pytest
 
 from relevo.compat.ipvsadm.program import Program
-from relevo.compat.ipvsadm.tables import table_in_charge
-from relevo.lab.backends import Namespaces
+from relevo.compat.ipvsadm.tables import active_table
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.model import Forwarding
 from relevo.planes import ebpf, registry
@@ -59,7 +59,7 @@ COUNT: Final = sized(250, 400)
 """The number of random commands."""
 PROCESS_EVERY: Final = 40
 """Every nth command runs as a subprocess. The others run in-process, which is a hundred times faster."""
-AGAIN_S: Final = 20.0
+RESTORE_TIMEOUT_S: Final = 20.0
 """Time allowed for the daemon to restore a configured service that was deleted."""
 TITLE = "Prot LocalAddress:Port Scheduler Flags\n  -> RemoteAddress:Port           Forward Weight ActiveConn InActConn\n"
 
@@ -93,16 +93,16 @@ class Key:
     def words(self) -> list[str]:
         if self.mark:
             return ["-f", str(self.mark), *(["-6"] if self.is_ipv6 else [])]
-        return [self.switch, place(self.address, self.port)]
+        return [self.switch, format_endpoint(self.address, self.port)]
 
     @property
     def title(self) -> str:
         if self.mark:
             return f"FWM  {self.mark}" + (" IPv6" if self.is_ipv6 else "")
-        return f"{'TCP' if self.switch == '-t' else 'UDP'}  {place(self.address, self.port)}"
+        return f"{'TCP' if self.switch == '-t' else 'UDP'}  {format_endpoint(self.address, self.port)}"
 
     @property
-    def order(self) -> tuple[int, bool, bool, int, int]:
+    def sort_key(self) -> tuple[int, bool, bool, int, int]:
         return (self.mark, self.is_ipv6, self.switch == "-u", 0 if self.mark else int(ip_address(self.address)), self.port)
 
 
@@ -134,22 +134,22 @@ class Command:
     messages: tuple[str, ...] = ("",)
 
 
-def place(address: str, port: int) -> str:
+def format_endpoint(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
 def listing(table: Mapping[Key, Service]) -> str:
     """Return the ``-Ln`` output for a table whose servers have no connections."""
     lines = []
-    for key in sorted(table, key=lambda each: each.order):
+    for key in sorted(table, key=lambda each: each.sort_key):
         lines.append(f"{key.title} {table[key].schedule}\n")
         for (address, port), server in sorted(table[key].servers.items(), key=lambda s: (int(ip_address(s[0][0])), s[0][1])):
-            place_and_way = f"{place(address, port):<28} {METHODS[server.method]:<7}"
-            lines.append(f"  -> {place_and_way} {server.weight:<6} {0:<10} {0:<10}\n")
+            endpoint_and_method = f"{format_endpoint(address, port):<28} {METHODS[server.method]:<7}"
+            lines.append(f"  -> {endpoint_and_method} {server.weight:<6} {0:<10} {0:<10}\n")
     return TITLE + "".join(lines)
 
 
-def declared() -> Table:
+def configured_table() -> Table:
     """Return the configured table, which the daemon restores after any change."""
     return {Key("-t", "192.168.6.240", 25): Service("wlc", {("192.168.6.6", 25): Server("-m", 3)})}
 
@@ -157,13 +157,13 @@ def declared() -> Table:
 class Sequence:
     """Generates commands for a data plane, and applies the expected effect of each to ``table``."""
 
-    def __init__(self, able: Capabilities, seed: int) -> None:
-        self.table: Table = declared()
-        self._able = able
+    def __init__(self, capabilities: Capabilities, seed: int) -> None:
+        self.table: Table = configured_table()
+        self._capabilities = capabilities
         self._random = random.Random(seed)
-        self._schedulers = sorted(able.schedulers - {"none"})
+        self._schedulers = sorted(capabilities.schedulers - {"none"})
         ways = {"-m": Forwarding.NAT, "-g": Forwarding.DR, "-i": Forwarding.TUN}
-        self._methods = [switch for switch, way in ways.items() if way in able.forwarding]
+        self._methods = [switch for switch, way in ways.items() if way in capabilities.forwarding]
         addresses = ("192.0.2.10", "192.0.2.11", "2001:db8::10")
         self._keys = [Key(switch, a, port) for switch in ("-t", "-u") for a in addresses for port in (80, 443)]
         self._keys += [Key("-f", a, mark=mark) for a in ("0.0.0.0", "::") for mark in (7, 4_000_000_000)]
@@ -181,7 +181,7 @@ class Sequence:
                 yield self._delete_service(key)
             yield self._delete_service(key)
 
-    def any(self) -> Iterator[Command]:
+    def random_commands(self) -> Iterator[Command]:
         """Yield random commands indefinitely. Half of them change the servers of existing services."""
         while True:
             key = self._random.choice(self._keys)
@@ -196,7 +196,7 @@ class Sequence:
 
     def flush(self) -> Command:
         """Clear the table; the daemon then restores the configured service."""
-        self.table = declared()
+        self.table = configured_table()
         return Command(["-C"])
 
     # -- services ----------------------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class Sequence:
             return Command(words, USAGE, (NO_PORT,))
         if key in self.table:
             return Command(words, REFUSED, (SERVICE_EXISTS,))
-        if (key.mark and not self._able.marks) or not (key.port or key.mark or self._able.any_port):
+        if (key.mark and not self._capabilities.marks) or not (key.port or key.mark or self._capabilities.any_port):
             return Command(words, REFUSED, (INVALID,))
         self.table[key] = Service(schedule)
         return Command(words)
@@ -247,7 +247,7 @@ class Sequence:
             schedule += f" persistent {given[1] if len(given) > 1 else 360}"
             if len(given) > 2 and given[3] not in ("128", "255.255.255.255"):
                 schedule += f" mask {given[3]}"
-        if key.switch == "-u" and self._able.one_packet and self._random.random() < 0.2:
+        if key.switch == "-u" and self._capabilities.one_packet and self._random.random() < 0.2:
             words.append("-o")
             schedule += " ops"
         return words, schedule
@@ -266,9 +266,9 @@ class Sequence:
     # -- servers -----------------------------------------------------------------------------------------------
 
     def _server_at_random(self, key: Key) -> Command:
-        there = [each for each in self.table if each not in declared()]  # the daemon restores configured services
-        if there and self._random.random() < 0.8:
-            key = self._random.choice(there)
+        existing = [each for each in self.table if each not in configured_table()]  # the daemon restores configured services
+        if existing and self._random.random() < 0.8:
+            key = self._random.choice(existing)
         six = key.is_ipv6 if self._random.random() < 0.97 else not key.is_ipv6
         address = self._random.choice(["2001:db8::2:1", "2001:db8::2:2"] if six else ["10.2.0.9", "10.2.0.10", "10.2.0.11"])
         server = (address, self._random.choice([80, 8080]))
@@ -280,13 +280,13 @@ class Sequence:
         return self._add_server(key, server, method, weight)
 
     @staticmethod
-    def _reached(key: Key, server: tuple[str, int], method: str) -> tuple[str, int]:
+    def _table_endpoint(key: Key, server: tuple[str, int], method: str) -> tuple[str, int]:
         """Return the server's address and port in the table. Only NAT changes the port."""
         return server if method == "-m" or key.mark else (server[0], key.port)
 
     def _add_server(self, key: Key, server: tuple[str, int], method: str, weight: int) -> Command:
-        words = ["-a", *key.words, "-r", place(*server), method, "-w", str(weight)]
-        entered = self._reached(key, server, method)
+        words = ["-a", *key.words, "-r", format_endpoint(*server), method, "-w", str(weight)]
+        entered = self._table_endpoint(key, server, method)
         if (":" in server[0]) != key.is_ipv6 and method != "-i":
             return Command(words, USAGE, (OTHER_FAMILY,))
         if key not in self.table:
@@ -297,8 +297,8 @@ class Sequence:
         return Command(words)
 
     def _edit_server(self, key: Key, server: tuple[str, int], method: str, weight: int) -> Command:
-        words = ["-e", *key.words, "-r", place(*server), method, "-w", str(weight)]
-        entered = self._reached(key, server, method)
+        words = ["-e", *key.words, "-r", format_endpoint(*server), method, "-w", str(weight)]
+        entered = self._table_endpoint(key, server, method)
         if (":" in server[0]) != key.is_ipv6 and method != "-i":
             return Command(words, USAGE, (OTHER_FAMILY,))
         if key not in self.table:
@@ -309,7 +309,7 @@ class Sequence:
         return Command(words)
 
     def _delete_server(self, key: Key, server: tuple[str, int]) -> Command:
-        words = ["-d", *key.words, "-r", place(*server)]
+        words = ["-d", *key.words, "-r", format_endpoint(*server)]
         if key not in self.table:
             return Command(words, REFUSED, NOT_FOUND)
         if self.table[key].servers.pop(server, None) is None:
@@ -324,19 +324,19 @@ class Ipvsadm:
         self.run_dir = str(cluster.run_dir(cluster.topology.directors[0]))
         self.count = 0
 
-    def run(self, *words: str, given: str = "") -> tuple[int, str, str]:
+    def run(self, *words: str, stdin: str = "") -> tuple[int, str, str]:
         """Return the exit status, stdout and stderr. Every ``PROCESS_EVERY``-th command runs as a subprocess."""
         self.count += 1
         # Polling also increments the count, so this can select any command. A subprocess would add a note to the output of -C.
         if self.count % PROCESS_EVERY == 0 and words != ("-C",):
-            return self.run_process(*words, given=given)
+            return self.run_process(*words, stdin=stdin)
         out, err = io.StringIO(), io.StringIO()
-        status = Program(table_in_charge, io.StringIO(given), out, err).run(words)
+        status = Program(active_table, io.StringIO(stdin), out, err).run(words)
         return status, out.getvalue(), err.getvalue()
 
-    def run_process(self, *words: str, given: str = "") -> tuple[int, str, str]:
+    def run_process(self, *words: str, stdin: str = "") -> tuple[int, str, str]:
         command = [str(Path(sys.executable).with_name("relevo-ipvsadm")), *words]
-        done = subprocess.run(command, input=given, check=False, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(command, input=stdin, check=False, capture_output=True, text=True, timeout=60)
         return done.returncode, done.stdout, done.stderr
 
     def listing(self) -> str:
@@ -360,7 +360,7 @@ def ipvsadm(plane: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ip
     """ipvsadm for a daemon with one configured service. Without a service, the daemon loads no data plane."""
     file = tmp_path_factory.mktemp("sequence") / "keepalived.conf"
     file.write_text(CONF.format(plane=plane))
-    with build(Namespaces(), (str(file),), speed_up=1.0) as cluster, pytest.MonkeyPatch.context() as patch:
+    with build(NamespaceBackend(), (str(file),), speed_up=1.0) as cluster, pytest.MonkeyPatch.context() as patch:
         run_all(cluster)
         made = Ipvsadm(cluster)
         patch.setenv("RELEVO_RUN_DIR", made.run_dir)
@@ -378,39 +378,41 @@ def sequence(plane: str, ipvsadm: Ipvsadm) -> Sequence:
 def clear(ipvsadm: Ipvsadm) -> None:
     """Remove every service, and wait until the configured one is restored."""
     assert ipvsadm.run("-C") == (0, "", "")
-    wait_until(lambda: ipvsadm.listing() == listing(declared()), AGAIN_S, "only the configured service is in the table")
+    wait_until(
+        lambda: ipvsadm.listing() == listing(configured_table()), RESTORE_TIMEOUT_S, "only the configured service is in the table"
+    )
 
 
-def carry_out(ipvsadm: Ipvsadm, sequence: Sequence, command: Command) -> None:
+def run_and_check(ipvsadm: Ipvsadm, sequence: Sequence, command: Command) -> None:
     status, out, err = ipvsadm.run(*command.words)
     line = shlex.join(command.words)
     assert (status, out) == (command.status, ""), f"{line}: {err}"
     assert err.removesuffix("\n") in command.messages, line
     if command.words == ["-C"]:
-        wait_until(lambda: ipvsadm.listing() == listing(sequence.table), AGAIN_S, "the configured service is restored")
+        wait_until(lambda: ipvsadm.listing() == listing(sequence.table), RESTORE_TIMEOUT_S, "the configured service is restored")
     assert ipvsadm.listing() == listing(sequence.table), line
 
 
 def test_every_scheduler_on_every_kind_of_service(ipvsadm: Ipvsadm, sequence: Sequence) -> None:
     commands = 0
     for command in sequence.every_kind():
-        carry_out(ipvsadm, sequence, command)
+        run_and_check(ipvsadm, sequence, command)
         commands += 1
     assert commands > 200
 
 
 def test_listing_matches_the_model_after_each_command_and_after_save_and_restore(ipvsadm: Ipvsadm, sequence: Sequence) -> None:
     statuses = set()
-    for number, command in zip(range(COUNT), sequence.any(), strict=False):
-        carry_out(ipvsadm, sequence, command)
+    for number, command in zip(range(COUNT), sequence.random_commands(), strict=False):
+        run_and_check(ipvsadm, sequence, command)
         statuses.add((command.words[0], command.status))
         if number == COUNT // 4:
-            carry_out(ipvsadm, sequence, sequence.flush())
+            run_and_check(ipvsadm, sequence, sequence.flush())
     assert {(letter, status) for letter in ("-A", "-E", "-D", "-a", "-e", "-d", "-Z") for status in (0, REFUSED)} <= statuses
     assert len(sequence.table) > 5, "the table is too small to test saving"
     status, saved, err = ipvsadm.run_process("-S", "-n")
     assert (status, err) == (0, "")
     saved = "".join(f"{line}\n" for line in saved.splitlines() if "192.168.6.240:25" not in line)
     clear(ipvsadm)
-    assert ipvsadm.run_process("-R", given=saved) == (0, "", "")
+    assert ipvsadm.run_process("-R", stdin=saved) == (0, "", "")
     assert ipvsadm.listing() == listing(sequence.table)

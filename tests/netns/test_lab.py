@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import FILES, Article, on, wait_until
+from tests.netns.conftest import FILES, StartExample, on_backends, wait_until
 from tests.scale import cell
 
 pytestmark = pytest.mark.slow
@@ -74,13 +74,13 @@ def children_of(pid: int) -> set[int]:
 
 
 def alive(pids: set[int]) -> set[int]:
-    def lives(pid: int) -> bool:
+    def is_running(pid: int) -> bool:
         try:
             return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
         except OSError:
             return False
 
-    return set(filter(lives, pids))
+    return set(filter(is_running, pids))
 
 
 @pytest.mark.parametrize(
@@ -100,13 +100,13 @@ def test_lab_leaves_no_processes_or_files_after_a_signal(stage_name: str, number
         if line.startswith("relevo status"):
             break
     wait_until(lambda: len(children_of(process.pid)) > 8, 10.0, "the lab hosts are running")
-    family = children_of(process.pid)
+    descendants = children_of(process.pid)
     try:
         process.send_signal(number)
         process.wait(timeout=15)
-        wait_until(lambda: not alive(family), 8.0, "every lab process exits")
+        wait_until(lambda: not alive(descendants), 8.0, "every lab process exits")
     finally:
-        for pid in (*alive(family), process.pid):  # a leftover process would disturb later tests
+        for pid in (*alive(descendants), process.pid):  # a leftover process would disturb later tests
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
     process.communicate()
@@ -166,7 +166,7 @@ def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
     assert any(not o["passed"] for o in json.loads(out))
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_lab_dashboards_are_reachable_from_the_host(stage_name: str) -> None:
     process = lab("up", "--web", "--stage", stage_name, *FILES)
     assert process.stdout is not None
@@ -181,13 +181,13 @@ def test_lab_dashboards_are_reachable_from_the_host(stage_name: str) -> None:
         process.communicate(timeout=60)
 
 
-def test_crashed_host_has_no_vip(article: Article) -> None:
+def test_crashed_host_has_no_vip(start_example: StartExample) -> None:
     """Otherwise its kernel would answer for the VIPs until the daemon restarts, and the peer would report a conflict."""
-    cluster = article()
+    cluster = start_example()
     master = cluster.topology.directors[0]
 
     def shown() -> str:
-        with cluster.stage.inside(master):
+        with cluster.backend.inside(master):
             return subprocess.run([program("ip"), "addr"], check=True, capture_output=True, text=True).stdout
 
     assert " 192.168.6.240/" in shown()

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from relevo.lab.cluster import Cluster
-from tests.netns.conftest import on, state_of, wait_for_log, wait_for_state, wait_until
+from tests.netns.conftest import on_backends, state_of, wait_for_log, wait_for_state, wait_until
 
 pytestmark = pytest.mark.slow
 
-AWAY_S = float(os.environ.get("RELEVO_TEST_MAIL_AWAY_S", "6"))
+OUTAGE_S = float(os.environ.get("RELEVO_TEST_MAIL_AWAY_S", "6"))
 """The duration of the mail server outage; use 60 for a long test."""
 
 
@@ -25,7 +25,7 @@ def subjects(cluster: Cluster, name: int) -> list[str]:
     return [message_from_string(record["text"])["Subject"].partition("] ")[2] for record in records]
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_alert_test_delivers_an_email_or_reports_the_error(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     inbox = next(s for s in master.services if s.kind == "inbox")
@@ -40,7 +40,7 @@ def test_alert_test_delivers_an_email_or_reports_the_error(cluster: Cluster) -> 
     assert "relevo: mail: not sent: " in done.stderr
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_emails_survive_a_mail_server_outage_and_a_restart(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     inbox = next(s for s in master.services if s.kind == "inbox")
@@ -54,7 +54,7 @@ def test_emails_survive_a_mail_server_outage_and_a_restart(cluster: Cluster) -> 
     assert state_of(cluster, cluster.topology.directors[1])
     cluster.start_director(master)
     wait_for_state(cluster, master, "MASTER")
-    time.sleep(max(0.0, AWAY_S - (time.monotonic() - begun)))
+    time.sleep(max(0.0, OUTAGE_S - (time.monotonic() - begun)))
     assert len(subjects(cluster, 0)) == 2, "the mail server was down"
     cluster.start_service(master, inbox)
     expected = [

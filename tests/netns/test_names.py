@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.cli.connections import connections
 from relevo.cli.events import events
 from relevo.cli.explain import explain
@@ -84,12 +84,12 @@ virtual_server {name} {{
 _ADDRESS = r"(?:(?:192\.0\.2|10\.0\.0)\.\d+|2001:db8:[0-9a-f:]+|127\.0\.7\.69)"
 _END = rf"(?:\[{_ADDRESS}\]:(?:tcp:|udp:)?\d+|{_ADDRESS}(?::\d+)?)"
 _SERVICE = rf"(?:(?:TCP |UDP )?{_END}|\[shop\](?::0)?|shop|(?:FWM|mark) \d+(?: IPv6)?)"
-LOOKS = (_SERVICE, _END, rf"{_END} of (?:VS )?{_SERVICE}", r"\(?VI_1\)?", r"VRRP_Group\(VG_1\)|(?:group )?VG_1")
+NAME_PATTERNS = (_SERVICE, _END, rf"{_END} of (?:VS )?{_SERVICE}", r"\(?VI_1\)?", r"VRRP_Group\(VG_1\)|(?:group )?VG_1")
 SORRY = "10.0.0.9"
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     """The directory of a running daemon. Its mail server refuses connections, so the emails stay in the spool."""
     with tempfile.TemporaryDirectory(prefix="r-") as made, socket.socket() as closed, open(f"{made}/log", "w") as log:
         closed.bind(("127.0.0.1", 0))
@@ -107,26 +107,26 @@ def folder() -> Iterator[Path]:
                 daemon.terminate()
 
 
-def test_every_command_accepts_the_names_in_any_output(folder: Path) -> None:
+def test_every_command_accepts_the_names_in_any_output(directory: Path) -> None:
     def run(command, *words):
-        done = CliRunner().invoke(command, [*words, "--run-dir", str(folder / "run")])
-        understood = (
+        done = CliRunner().invoke(command, [*words, "--run-dir", str(directory / "run")])
+        accepted = (
             isinstance(done.exception, SystemExit | None)
             and done.exit_code != 2
             and "no instance or server is named" not in done.output
         )
-        return done.output if understood else ""
+        return done.output if accepted else ""
 
     servers = ",".join(real.split()[0] for _, real in SERVICES.values())
     printed = [run(server, "all", servers, "maint"), run(status), run(status, "-j"), run(server, "all", servers, "ready")]
 
     def mails() -> str:
-        return "\n".join(file.read_text(errors="replace") for file in (folder / "state/mail").glob("*.mail"))
+        return "\n".join(file.read_text(errors="replace") for file in (directory / "state/mail").glob("*.mail"))
 
     wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the emails are queued")
-    printed += [mails(), (folder / "log").read_text(), run(status), run(events), run(events, "-j")]
-    printed.append(exposition(ask(folder / "run", schema.Status()), keepalived=True).decode())
-    names = {name for text in printed for looks in LOOKS for name in re.findall(looks, text)}
+    printed += [mails(), (directory / "log").read_text(), run(status), run(events), run(events, "-j")]
+    printed.append(exposition(send_request(directory / "run", schema.Status()), keepalived=True).decode())
+    names = {name for text in printed for pattern in NAME_PATTERNS for name in re.findall(pattern, text)}
     names = {name for name in names if name.count("(") == name.count(")")}
     assert names >= {"[shop]:0", "TCP 192.0.2.1:443", "FWM 5", "mark 6", "[2001:db8::1]:tcp:80", "[10.0.0.1]:tcp:0", "(VI_1)"}
     assert names >= {f"[{SORRY}]:udp:53", "10.0.0.4:0 of mark 5", "VRRP_Group(VG_1)"}

@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from relevo.model.plan import Do
+from relevo.model.plan import StepAction
 from tests.netns.conftest import build, run_all, wait_until
 from tests.netns.load import Load
 from tests.scale import sized
@@ -73,7 +73,7 @@ def service(vip: str, port: int, scheduler: str, servers: list[tuple[str, int]],
     return SERVICE.format(vip=vip, port=port, scheduler=scheduler, servers=listed, delay=delay)
 
 
-def everything(plane: str, state: str, priority: int) -> str:
+def full_configuration(plane: str, state: str, priority: int) -> str:
     """Return a configuration with every possible server, so that the lab creates all hosts."""
     parts = [HEAD.format(name=f"N{priority}", plane=plane), instance("VI_1", 51, state, [VIP], priority)]
     parts.append(service(VIP, 80, "wrr", [("192.168.6.4", 1), ("192.168.6.5", 1)]))
@@ -81,40 +81,40 @@ def everything(plane: str, state: str, priority: int) -> str:
     return "".join(parts)
 
 
-def version(draw: random.Random, plane: str) -> str:
+def random_configuration(rng: random.Random, plane: str) -> str:
     """Return a random master configuration. Every version has the service under load and its servers."""
-    parts = [HEAD.format(name=draw.choice(("N1", "N2")), plane=plane)]
-    scripts = [name for name in ("one", "two") if draw.random() < 0.5]
+    parts = [HEAD.format(name=rng.choice(("N1", "N2")), plane=plane)]
+    scripts = [name for name in ("one", "two") if rng.random() < 0.5]
     for name in scripts:
         parts.append(
-            f"vrrp_script {name} {{\n script /bin/true\n interval {draw.choice((1, 2))}\n weight {draw.choice((0, 5))}\n}}\n"
+            f"vrrp_script {name} {{\n script /bin/true\n interval {rng.choice((1, 2))}\n weight {rng.choice((0, 5))}\n}}\n"
         )
     track = "track_script {\n " + "\n ".join(scripts) + "\n }" if scripts else ""
-    extra = [f"192.168.6.{n}" for n in (241, 242, 243) if draw.random() < 0.5]
-    parts.append(instance("VI_1", 51, "MASTER", [VIP, *extra], draw.choice((150, 151)), 1, track))
-    if draw.random() < 0.5:
-        addresses = [f"192.168.6.{n}" for n in (245, 246) if draw.random() < 0.7] or ["192.168.6.247"]
+    extra = [f"192.168.6.{n}" for n in (241, 242, 243) if rng.random() < 0.5]
+    parts.append(instance("VI_1", 51, "MASTER", [VIP, *extra], rng.choice((150, 151)), 1, track))
+    if rng.random() < 0.5:
+        addresses = [f"192.168.6.{n}" for n in (245, 246) if rng.random() < 0.7] or ["192.168.6.247"]
         # An address owner takes over immediately.
-        parts.append(instance("VI_2", 52, "MASTER", addresses, 255, draw.choice((1, 2))))
-    weights = [("192.168.6.4", draw.choice((1, 2, 3))), ("192.168.6.5", draw.choice((1, 2, 3)))]
-    parts.append(service(VIP, 80, draw.choice(("wrr", "wlc", "rr")), weights, draw.choice((5, 6))))
+        parts.append(instance("VI_2", 52, "MASTER", addresses, 255, rng.choice((1, 2))))
+    weights = [("192.168.6.4", rng.choice((1, 2, 3))), ("192.168.6.5", rng.choice((1, 2, 3)))]
+    parts.append(service(VIP, 80, rng.choice(("wrr", "wlc", "rr")), weights, rng.choice((5, 6))))
     for port in (81, 82):
-        servers = [(f"192.168.6.{n}", draw.choice((1, 2))) for n in range(6, 10) if draw.random() < 0.6]
+        servers = [(f"192.168.6.{n}", rng.choice((1, 2))) for n in range(6, 10) if rng.random() < 0.6]
         if servers:
-            parts.append(service(VIP, port, draw.choice(("rr", "mh", "sh")), servers))
+            parts.append(service(VIP, port, rng.choice(("rr", "mh", "sh")), servers))
     return "".join(parts)
 
 
 @pytest.fixture(params=["", "data_plane proxy"], ids=["packets", "proxy"])
 def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[Cluster]:
-    from relevo.lab.backends import Namespaces
+    from relevo.lab.backends import NamespaceBackend
 
     files = []
     for name, state, priority in (("master", "MASTER", 150), ("backup", "BACKUP", 100)):
         file = tmp_path / f"{name}.conf"
-        file.write_text(everything(request.param, state, priority))
+        file.write_text(full_configuration(request.param, state, priority))
         files.append(str(file))
-    with build(Namespaces(), (files[0], files[1]), speed_up=1.0) as cluster:
+    with build(NamespaceBackend(), (files[0], files[1]), speed_up=1.0) as cluster:
         yield run_all(cluster)
 
 
@@ -123,41 +123,41 @@ class Transfer(threading.Thread):
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__()
-        with cluster.stage.inside(cluster.topology.client):
+        with cluster.backend.inside(cluster.topology.client):
             self._socket = socket.create_connection((VIP, 80), 5.0)
         self._socket.settimeout(5.0)
         self.ending = threading.Event()
-        self.answers = 0
-        self.problem = ""
+        self.responses = 0
+        self.error = ""
 
     def run(self) -> None:
         try:
             while not self.ending.is_set():
                 self._socket.sendall(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n")
                 if b"200 OK" not in self._socket.recv(65536):
-                    self.problem = "no response"
+                    self.error = "no response"
                     return
-                self.answers += 1
+                self.responses += 1
                 self.ending.wait(0.01)
         except OSError as error:
-            self.problem = str(error)
+            self.error = str(error)
 
 
-def come_from_outside(cluster: Cluster) -> None:
+def use_external_client_address(cluster: Cluster) -> None:
     """Give the client a source address outside the LAN. Otherwise servers would reply directly and bypass the director."""
     client = cluster.topology.client
-    with cluster.stage.inside(client):
-        argv = ["ip", "route", "replace", f"{VIP}/32", "dev", client.interface, "src", cluster.stage.client_address(7)]
+    with cluster.backend.inside(client):
+        argv = ["ip", "route", "replace", f"{VIP}/32", "dev", client.interface, "src", cluster.backend.client_address(7)]
         subprocess.run(argv, check=True)
 
 
 def addresses_of(cluster: Cluster, director: Host) -> set[str]:
-    with cluster.stage.inside(director), netlink() as ip:
+    with cluster.backend.inside(director), netlink() as ip:
         return {str(each.get_attr("IFA_ADDRESS")) for each in ip.get_addr(family=socket.AF_INET)}
 
 
 def table_of(run_dir: Path) -> dict[str, dict[str, int]]:
-    view = ask(run_dir, schema.Table()).table
+    view = send_request(run_dir, schema.Table()).table
     assert view is not None
     return {str(s.service.key): {str(each.server.endpoint): each.server.weight for each in s.servers} for s in view.services}
 
@@ -168,7 +168,7 @@ def is_settled(cluster: Cluster, director: Host) -> bool:
     return all(each.state == "MASTER" and all(t.value is not None for t in each.trackers) for each in instances)
 
 
-def names(steps: list[schema.Step], do: Do) -> set[str]:
+def names(steps: list[schema.Step], do: StepAction) -> set[str]:
     return {step.name for step in steps if step.do is do}
 
 
@@ -181,34 +181,34 @@ def test_reloads_match_their_plans_and_disrupt_no_unchanged_service(pair: Cluste
     file, run_dir = Path(pair.snapshot(master).file), pair.run_dir(master)
     plane = "data_plane proxy" if "data_plane proxy" in file.read_text() else ""
     wait_until(lambda: len(table_of(run_dir).get(f"TCP {VIP}:80", {})) == 2, 10.0, "the table is filled")
-    come_from_outside(pair)
+    use_external_client_address(pair)
     load = Load(pair, Endpoint(VIP, 80), connections=8)
     transfer = Transfer(pair)
     transfer.start()
-    draw = random.Random(20261130)
+    rng = random.Random(20261130)
     done = 0
     for _ in range(RELOADS):
         wait_until(lambda: is_settled(pair, master), 10.0, "every instance is master, and every script has a result")
-        file.write_text(version(draw, plane))
+        file.write_text(random_configuration(rng, plane))
         addresses, table = addresses_of(pair, master), table_of(run_dir)
-        planned = ask(run_dir, schema.Plan())
+        planned = send_request(run_dir, schema.Plan())
         assert not planned.refused and not planned.problems
-        reloaded = ask(run_dir, schema.Reload())
+        reloaded = send_request(run_dir, schema.Reload())
         assert not reloaded.problems
         assert reloaded.steps == planned.steps
         done += len(reloaded.steps)
         after = addresses_of(pair, master)
         changed = {f"{each}/32 dev eth0" for each in after - addresses}, {f"{each}/32 dev eth0" for each in addresses - after}
-        assert (names(planned.steps, Do.ADD_ADDRESS), names(planned.steps, Do.REMOVE_ADDRESS)) == changed
+        assert (names(planned.steps, StepAction.ADD_ADDRESS), names(planned.steps, StepAction.REMOVE_ADDRESS)) == changed
         present = table_of(run_dir)
-        assert names(planned.steps, Do.ADD_SERVER) == server_names(table, present, "to")
+        assert names(planned.steps, StepAction.ADD_SERVER) == server_names(table, present, "to")
         gone = {key: servers for key, servers in table.items() if key in present}  # other servers go with their service
-        assert names(planned.steps, Do.DELETE_SERVER) == server_names(present, gone, "of")
-        assert names(planned.steps, Do.DELETE_SERVICE) == set(table) - set(present)
+        assert names(planned.steps, StepAction.DELETE_SERVER) == server_names(present, gone, "of")
+        assert names(planned.steps, StepAction.DELETE_SERVICE) == set(table) - set(present)
     transfer.ending.set()
     transfer.join()
-    assert transfer.problem == ""
-    assert transfer.answers > RELOADS
+    assert transfer.error == ""
+    assert transfer.responses > RELOADS
     assert load.finish() > RELOADS
     snapshot = pair.snapshot(master)
     assert next(each for each in snapshot.director.instances if each.name == "VI_1").became_master == 1

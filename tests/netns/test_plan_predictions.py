@@ -16,17 +16,21 @@ from typing import NamedTuple
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from tests.netns.conftest import build, run_all, wait_until
-from tests.netns.test_plan import VIP, addresses_of, come_from_outside
+from tests.netns.test_plan import VIP, addresses_of, use_external_client_address
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 WATCHED_S = 6.0
 """Longer than both the master down interval and the time that a health check takes to fail."""
 HELD = 4
-NOTHING, NOTICED, NOT_KNOWN = "none of which clients notice", ": clients notice it", "not known whether clients notice it"
+NO_IMPACT, DISRUPTIVE, UNKNOWN_IMPACT = (
+    "none of which clients notice",
+    ": clients notice it",
+    "not known whether clients notice it",
+)
 
 SECOND = "real_server 192.168.6.5 80 { weight 1\n HTTP_GET { url { path / } } }"
 FILE = f"""
@@ -62,36 +66,54 @@ class Change(NamedTuple):
     name: str
     old: str
     new: str
-    verdict: str
-    says: str
-    felt: bool = False
+    summary: str
+    detail: str
+    disruptive: bool = False
 
 
 CHANGES = (
-    Change("a comment", "lb_kind NAT", "lb_kind NAT # as ever", NOTHING, "0 changes"),
-    Change("router_id", "router_id one", "router_id paris", NOTHING, "clients are not affected"),
-    Change("recipients", "script_user", "notification_email { a@example.com }\n script_user", NOTHING, "a@example.com"),
-    Change("priority 150 → 200", "priority 150", "priority 200", NOTHING, "does not move the VIPs away from this node"),
-    Change("weights 1 → 3", "weight 1", "weight 3", NOTHING, "no connections are dropped"),
-    Change("lb_algo wrr → lc", "lb_algo wrr", "lb_algo lc", NOTHING, "no connections are dropped"),
-    Change("one weight 1 → 0", SECOND, SECOND.replace("weight 1", "weight 0"), NOTHING, "no connections are dropped"),
-    Change("a path that exists", "path /", "path /health", NOTHING, "trial check passed"),
-    Change("quorum 2, of 2", "protocol TCP", "protocol TCP\n quorum 2", NOTHING, "no connections are dropped"),
-    Change("priority 150 → 120", "priority 150", "priority 120", NOT_KNOWN, "if a backup has a priority above 120"),
-    Change("priority 150 → 90", "priority 150", "priority 90", NOT_KNOWN, "drops established connections", felt=True),
-    Change("auth_pass", "advert_int 1", "authentication { auth_type PASS\n auth_pass x }", NOT_KNOWN, "auth_pass", felt=True),
-    Change("advert_int 1 → 5", "advert_int 1", "advert_int 5", NOT_KNOWN, "advert_int must match on all nodes", felt=True),
-    Change("lb_kind NAT → DR", "lb_kind NAT", "lb_kind DR", NOT_KNOWN, "VIP without answering ARP", felt=True),
-    Change("a script that fails", "vrrp_instance VI_1 {", SCRIPT, NOT_KNOWN, "result may cause a failover", felt=True),
-    Change("virtual_router_id", "router_id 51", "router_id 52", NOTICED, "virtual_router_id must match on all nodes", felt=True),
-    Change("a page that fails", "path /", "path /\n status_code 204", NOTICED, "all of its real servers fail", felt=True),
-    Change("all weights 1 → 0", "weight 1", "weight 0", NOTICED, "lost with weight 0", felt=True),
-    Change("real_servr", "real_server 192.168.6.5", "real_servr 192.168.6.5", NOTICED, "real_servr", felt=True),
-    Change("port 80 → 81", f"{VIP} 80", f"{VIP} 81", NOTICED, "this node stops serving the virtual server", felt=True),
+    Change("a comment", "lb_kind NAT", "lb_kind NAT # as ever", NO_IMPACT, "0 changes"),
+    Change("router_id", "router_id one", "router_id paris", NO_IMPACT, "clients are not affected"),
+    Change("recipients", "script_user", "notification_email { a@example.com }\n script_user", NO_IMPACT, "a@example.com"),
+    Change("priority 150 → 200", "priority 150", "priority 200", NO_IMPACT, "does not move the VIPs away from this node"),
+    Change("weights 1 → 3", "weight 1", "weight 3", NO_IMPACT, "no connections are dropped"),
+    Change("lb_algo wrr → lc", "lb_algo wrr", "lb_algo lc", NO_IMPACT, "no connections are dropped"),
+    Change("one weight 1 → 0", SECOND, SECOND.replace("weight 1", "weight 0"), NO_IMPACT, "no connections are dropped"),
+    Change("a path that exists", "path /", "path /health", NO_IMPACT, "trial check passed"),
+    Change("quorum 2, of 2", "protocol TCP", "protocol TCP\n quorum 2", NO_IMPACT, "no connections are dropped"),
+    Change("priority 150 → 120", "priority 150", "priority 120", UNKNOWN_IMPACT, "if a backup has a priority above 120"),
+    Change("priority 150 → 90", "priority 150", "priority 90", UNKNOWN_IMPACT, "drops established connections", disruptive=True),
+    Change(
+        "auth_pass",
+        "advert_int 1",
+        "authentication { auth_type PASS\n auth_pass x }",
+        UNKNOWN_IMPACT,
+        "auth_pass",
+        disruptive=True,
+    ),
+    Change(
+        "advert_int 1 → 5", "advert_int 1", "advert_int 5", UNKNOWN_IMPACT, "advert_int must match on all nodes", disruptive=True
+    ),
+    Change("lb_kind NAT → DR", "lb_kind NAT", "lb_kind DR", UNKNOWN_IMPACT, "VIP without answering ARP", disruptive=True),
+    Change("a script that fails", "vrrp_instance VI_1 {", SCRIPT, UNKNOWN_IMPACT, "result may cause a failover", disruptive=True),
+    Change(
+        "virtual_router_id",
+        "router_id 51",
+        "router_id 52",
+        DISRUPTIVE,
+        "virtual_router_id must match on all nodes",
+        disruptive=True,
+    ),
+    Change(
+        "a page that fails", "path /", "path /\n status_code 204", DISRUPTIVE, "all of its real servers fail", disruptive=True
+    ),
+    Change("all weights 1 → 0", "weight 1", "weight 0", DISRUPTIVE, "lost with weight 0", disruptive=True),
+    Change("real_servr", "real_server 192.168.6.5", "real_servr 192.168.6.5", DISRUPTIVE, "real_servr", disruptive=True),
+    Change("port 80 → 81", f"{VIP} 80", f"{VIP} 81", DISRUPTIVE, "this node stops serving the virtual server", disruptive=True),
 )
 
 
-class Met(NamedTuple):
+class Impact(NamedTuple):
     """The observed impact on clients, and the sequence of nodes that held the VIP."""
 
     lost: int
@@ -100,7 +122,7 @@ class Met(NamedTuple):
     masters: tuple[str, ...]
 
     @property
-    def felt(self) -> bool:
+    def disruptive(self) -> bool:
         return bool(self.lost or self.failed or self.masters != ("one",))
 
 
@@ -118,10 +140,10 @@ class Pair:
 
     def connect(self) -> socket.socket | None:
         """Return a connection on which a server has responded, or ``None``."""
-        with self.cluster.stage.inside(self.cluster.topology.client):
+        with self.cluster.backend.inside(self.cluster.topology.client):
             sock = socket.socket()
         sock.settimeout(1.5)
-        if sock.connect_ex((VIP, 80)) == 0 and answers(sock):
+        if sock.connect_ex((VIP, 80)) == 0 and responds(sock):
             return sock
         sock.close()
         return None
@@ -136,12 +158,12 @@ class Pair:
         directors = zip(("one", "two"), self.cluster.topology.directors, strict=True)
         return "+".join(name for name, director in directors if VIP in addresses_of(self.cluster, director)) or "none"
 
-    def is_as_at_first(self) -> bool:
+    def is_in_initial_state(self) -> bool:
         services = self.cluster.snapshot(self.master).balancer.services
         in_service = [server for service in services for server in service.servers if server.gets_connections]
         return len(in_service) == 2 and self.masters() == "one" and self.serves()
 
-    def reload_under_traffic(self) -> Met:
+    def reload_under_traffic(self) -> Impact:
         held = [sock for _ in range(HELD) if (sock := self.connect()) is not None]
         assert len(held) == HELD
         argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.cluster.run_dir(self.master))]
@@ -151,17 +173,17 @@ class Pair:
                 if reload.poll() is not None:
                     ends = min(ends, time.monotonic() + WATCHED_S)
                 results.append(self.serves())
-                alive = [sock for sock in alive if answers(sock)]
+                alive = [sock for sock in alive if responds(sock)]
                 if (now := self.masters()) != masters[-1]:
                     masters.append(now)
                 time.sleep(0.05)  # limits the request rate
         assert reload.returncode == 0
         for sock in held:
             sock.close()
-        return Met(HELD - len(alive), results.count(False), len(results), tuple(masters))
+        return Impact(HELD - len(alive), results.count(False), len(results), tuple(masters))
 
 
-def answers(sock: socket.socket) -> bool:
+def responds(sock: socket.socket) -> bool:
     try:
         sock.sendall(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n")
         return b"200 OK" in sock.recv(65536)
@@ -173,8 +195,8 @@ def answers(sock: socket.socket) -> bool:
 def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> Iterator[Pair]:
     for name, priority in (("one", "150"), ("two", "100")):
         (tmp_path / name).write_text(FILE.replace("NAME", name).replace("PRIORITY", priority).replace("PLANE", request.param))
-    with build(Namespaces(), (str(tmp_path / "one"), str(tmp_path / "two")), speed_up=1.0) as cluster:
-        come_from_outside(run_all(cluster))
+    with build(NamespaceBackend(), (str(tmp_path / "one"), str(tmp_path / "two")), speed_up=1.0) as cluster:
+        use_external_client_address(run_all(cluster))
         yield Pair(cluster)
 
 
@@ -182,21 +204,23 @@ def test_no_disruptive_change_is_predicted_to_be_harmless(pair: Pair) -> None:
     original, wrong = pair.file.read_text(), []
     # The impact of the other changes depends on the data plane; the harmless ones are harmless on all.
     relayed = pair.cluster.snapshot(pair.master).balancer.plane == "proxy"
-    for change in (change for change in CHANGES if change.verdict == NOTHING or not relayed):
-        wait_until(pair.is_as_at_first, 30.0, f"the initial state is restored before: {change.name}")
+    for change in (change for change in CHANGES if change.summary == NO_IMPACT or not relayed):
+        wait_until(pair.is_in_initial_state, 30.0, f"the initial state is restored before: {change.name}")
         assert change.old in original
         pair.file.write_text(original.replace(change.old, change.new))
         plan = pair.relevo("plan")
-        met = pair.reload_under_traffic()
+        impact = pair.reload_under_traffic()
         last = plan.splitlines()[-1]
-        clients = f"{met.lost} of {HELD} held lost | {met.failed} of {met.opened} new failed | {' → '.join(met.masters)}"
+        clients = (
+            f"{impact.lost} of {HELD} held lost | {impact.failed} of {impact.opened} new failed | {' → '.join(impact.masters)}"
+        )
         sys.stdout.write(f"| {change.name} | {last} | {clients} |\n")
-        assert not (NOTHING in last and met.felt), f"{change.name}: {met}\n{plan}"
+        assert not (NO_IMPACT in last and impact.disruptive), f"{change.name}: {impact}\n{plan}"
         # The plan is more certain if the master has preempted its peer and so has the peer's priority, and for lb_kind on the
         # ebpf data plane.
-        is_surer = change.name.startswith(("priority", "lb_kind")) and change.felt and NOTICED in last
-        if not (change.verdict in last or is_surer) or change.says not in plan or met.felt != change.felt:
-            wrong.append(f"{change.name}: {met}\n{plan}")
+        is_more_certain = change.name.startswith(("priority", "lb_kind")) and change.disruptive and DISRUPTIVE in last
+        if not (change.summary in last or is_more_certain) or change.detail not in plan or impact.disruptive != change.disruptive:
+            wrong.append(f"{change.name}: {impact}\n{plan}")
         if "0 changes" not in last:
             pair.relevo("reload", "--rollback")
             assert pair.relevo("plan", "--rollback").splitlines()[-1].startswith("0 changes")

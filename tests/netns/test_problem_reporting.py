@@ -17,15 +17,15 @@ from urllib.error import HTTPError, URLError
 import pytest
 
 from relevo.model.condition import Condition
-from relevo.model.problems import TOLD_AS_CHANGES, Kind
-from relevo.observe.health import verdict
+from relevo.model.problems import REPORTED_AS_STATE_CHANGES, Kind
+from relevo.observe.health import health_of
 from tests.conftest import program
-from tests.netns.conftest import FILES, Article, wait_until
-from tests.netns.failure_scenarios import KEY, SITUATIONS, Scene, Situation, adverts_lost_one_way, one_host_and_four_others
+from tests.netns.conftest import FILES, StartExample, wait_until
+from tests.netns.failure_scenarios import KEY, SCENARIOS, Scenario, ScenarioRig, adverts_lost_one_way, host_down_and_four_problems
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.namespaces]
 
-HERE = "http://127.0.0.1:9165"
+WEB_URL = "http://127.0.0.1:9165"
 RULES = Path(__file__).parents[2] / "packaging" / "monitoring" / "alerts.yml"
 PROMETHEUS = """
 global: {scrape_interval: 1s, evaluation_interval: 1s}
@@ -38,7 +38,7 @@ LIMIT_S = 40
 
 
 @pytest.fixture
-def scene(ebpf: None, article: Article, tmp_path: Path) -> Scene:
+def testbed(ebpf: None, start_example: StartExample, tmp_path: Path) -> ScenarioRig:
     """The two-node NAT example with connection sync, heartbeats, a dashboard on each node, and Prometheus on the first."""
     written = []
     for number, file in enumerate(map(Path, FILES)):
@@ -54,26 +54,26 @@ def scene(ebpf: None, article: Article, tmp_path: Path) -> Scene:
         text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "").replace("global_defs {", head, 1)
         (tmp_path / file.name).write_text(text + "web {\n    listen 127.0.0.1\n}\n")
         written.append(str(tmp_path / file.name))
-    cluster = article(tuple(written), speed_up=5.0)
+    cluster = start_example(tuple(written), speed_up=5.0)
     (tmp_path / "alerts.yml").write_text(re.sub(r"\n +for: .*", "", RULES.read_text()))
     (tmp_path / "prometheus.yml").write_text(PROMETHEUS)
     argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
     cluster.run_in(cluster.topology.directors[0], "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
-    made = Scene(cluster, tmp_path)
-    wait_until(lambda: answers(made), 30, "Prometheus is ready")
+    made = ScenarioRig(cluster, tmp_path)
+    wait_until(lambda: prometheus_is_ready(made), 30, "Prometheus is ready")
     return made
 
 
-def answers(scene: Scene) -> bool:
+def prometheus_is_ready(testbed: ScenarioRig) -> bool:
     """Return whether Prometheus is ready."""
     try:
-        return get(scene, "http://127.0.0.1:9090/-/ready")[0] == HTTPStatus.OK
+        return get(testbed, "http://127.0.0.1:9090/-/ready")[0] == HTTPStatus.OK
     except URLError:
         return False
 
 
-def get(scene: Scene, url: str) -> tuple[int, str]:
-    with scene.cluster.stage.inside(scene.directors[0]):
+def get(testbed: ScenarioRig, url: str) -> tuple[int, str]:
+    with testbed.cluster.backend.inside(testbed.directors[0]):
         try:
             with urllib.request.urlopen(url, timeout=10) as answer:
                 return answer.status, answer.read().decode()
@@ -81,135 +81,147 @@ def get(scene: Scene, url: str) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
-def kinds(scene: Scene) -> set[Kind]:
-    return {each.kind for each in verdict(scene.cluster.snapshot(scene.directors[0])).problems}
+def kinds(testbed: ScenarioRig) -> set[Kind]:
+    return {each.kind for each in health_of(testbed.cluster.snapshot(testbed.directors[0])).problems}
 
 
-def alerts(scene: Scene, kind: Kind | None = None) -> set[str]:
+def alerts(testbed: ScenarioRig, kind: Kind | None = None) -> set[str]:
     """Return the firing alerts, except those whose ``kind`` label differs from ``kind``."""
-    found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/alerts")[1])["data"]["alerts"]
+    found = json.loads(get(testbed, "http://127.0.0.1:9090/api/v1/alerts")[1])["data"]["alerts"]
     firing = [alert["labels"] for alert in found if alert["state"] == "firing"]
     return {labels["alertname"] for labels in firing if kind is None or labels.get("kind", kind) == kind}
 
 
-def looks(scene: Scene) -> int:
+def scrape_count(testbed: ScenarioRig) -> int:
     """Return how often Prometheus has scraped the director in the last minute."""
-    found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/query?query=count_over_time(relevo_build_info[1m])")[1])
+    found = json.loads(get(testbed, "http://127.0.0.1:9090/api/v1/query?query=count_over_time(relevo_build_info[1m])")[1])
     return sum(int(each["value"][1]) for each in found["data"]["result"])
 
 
 ROW = "{:<24} {:<9} {:<5} {:<7} {:<24} {:<22} {:<10} {}\n"
-CHOSEN = os.environ.get("RELEVO_SITUATIONS", "")
+SCENARIO_FILTER = os.environ.get("RELEVO_SITUATIONS", "")
 """A regular expression that selects the scenarios to run."""
 
 
-def test_every_output_reports_the_same_problem(scene: Scene) -> None:
+def test_every_output_reports_the_same_problem(testbed: ScenarioRig) -> None:
     """With ``-s``, the test prints a table of the results."""
     sys.stdout.write("\n" + ROW.format("scenario", "status", "exit", "health", "metric", "alert", "peer", "page, explain"))
-    for name, situation in SITUATIONS.items():
-        if re.search(CHOSEN, name):
-            await_well(scene)
-            with situation.make(scene):
-                wait_until(lambda kind=situation.kind: kind is None or kind in kinds(scene), LIMIT_S, name)
-                sys.stdout.write(ROW.format(name, *row(scene, situation)))
+    for name, scenario in SCENARIOS.items():
+        if re.search(SCENARIO_FILTER, name):
+            wait_until_healthy(testbed)
+            with scenario.setup(testbed):
+                wait_until(lambda kind=scenario.kind: kind is None or kind in kinds(testbed), LIMIT_S, name)
+                sys.stdout.write(ROW.format(name, *check_outputs(testbed, scenario)))
                 sys.stdout.flush()
-    await_well(scene)
+    wait_until_healthy(testbed)
 
 
-def await_well(scene: Scene) -> None:
+def wait_until_healthy(testbed: ScenarioRig) -> None:
     """Wait until all problems are cleared. A failure lists those that remain."""
     with suppress(AssertionError):
-        wait_until(lambda: not problems(scene), LIMIT_S, "all is well")
-    assert [str(problem) for problem in problems(scene)] == []
+        wait_until(lambda: not problems(testbed), LIMIT_S, "all is well")
+    assert [str(problem) for problem in problems(testbed)] == []
 
 
-def test_host_down_in_500_services_hides_none_of_four_other_problems(scene: Scene) -> None:
-    five = {Kind.PIPE_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
-    with one_host_and_four_others(scene):
-        wait_until(lambda: sorted(len(problem.subjects) for problem in problems(scene)) == [1, 1, 1, 1, 500], 60, "five problems")
-        assert kinds(scene) == five
+def test_host_down_in_500_services_hides_none_of_four_other_problems(testbed: ScenarioRig) -> None:
+    five = {Kind.FIFO_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
+    with host_down_and_four_problems(testbed):
+        wait_until(
+            lambda: sorted(len(problem.subjects) for problem in problems(testbed)) == [1, 1, 1, 1, 500], 60, "five problems"
+        )
+        assert kinds(testbed) == five
         for kind in five:
             alert = {Kind.SERVERS_DOWN: "RelevoServersDown", Kind.ALERTS_STUCK: "RelevoAlertsWait"}.get(kind, "RelevoProblem")
-            sys.stdout.write(ROW.format("500 and four", *row(scene, Situation(one_host_and_four_others, kind, alert))))
-        assert len(scene.relevo("status", "--problems").stdout.splitlines()) <= 11
+            sys.stdout.write(
+                ROW.format("500 and four", *check_outputs(testbed, Scenario(host_down_and_four_problems, kind, alert)))
+            )
+        assert len(testbed.relevo("status", "--problems").stdout.splitlines()) <= 11
 
 
-def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause(scene: Scene) -> None:
+def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause(testbed: ScenarioRig) -> None:
     def held() -> list[float | None]:
-        return [held.since_at for held in scene.cluster.snapshot(scene.directors[0]).conditions if held.kind is Kind.ADVERTS_CUT]
+        return [
+            held.since_at
+            for held in testbed.cluster.snapshot(testbed.directors[0]).conditions
+            if held.kind is Kind.ADVERTS_BLOCKED
+        ]
 
     def sent() -> int:
-        return sum(router.adverts_sent for router in scene.cluster.snapshot(scene.directors[0]).director.instances)
+        return sum(router.adverts_sent for router in testbed.cluster.snapshot(testbed.directors[0]).director.instances)
 
-    with adverts_lost_one_way(scene):
+    with adverts_lost_one_way(testbed):
         wait_until(held, LIMIT_S, "the master reports that its adverts are lost")
         since = held()
-        os.kill(scene.cluster.worker_pid(scene.directors[0], "director"), signal.SIGKILL)
+        os.kill(testbed.cluster.worker_pid(testbed.directors[0], "director"), signal.SIGKILL)
         wait_until(lambda: sent() < 5, LIMIT_S, "the VRRP process is restarted")
         wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "the dead worker's problems would have expired")
         assert held() == since
     wait_until(lambda: not held(), 15, "the problem is cleared")
 
 
-def problems(scene: Scene) -> tuple[Condition, ...]:
-    return verdict(scene.cluster.snapshot(scene.directors[0])).problems
+def problems(testbed: ScenarioRig) -> tuple[Condition, ...]:
+    return health_of(testbed.cluster.snapshot(testbed.directors[0])).problems
 
 
-def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
+def check_outputs(testbed: ScenarioRig, scenario: Scenario) -> tuple[object, ...]:
     """Check that every output reports the scenario's problem, or no problem for the healthy scenario."""
-    kind = situation.kind
+    kind = scenario.kind
     if kind is None:
-        wait_until(lambda: looks(scene) > 3, 20, "Prometheus has scraped the director and evaluated its rules")
-        assert alerts(scene) == set()
+        wait_until(lambda: scrape_count(testbed) > 3, 20, "Prometheus has scraped the director and evaluated its rules")
+        assert alerts(testbed) == set()
     else:
-        wait_until(lambda: situation.alert in alerts(scene, kind), 20, f"Prometheus fires {situation.alert}")
-        wait_until(lambda: kind in measured(scene), 10, "the metric reports the problem")
-    said = next((problem for problem in problems(scene) if problem.kind is kind), None)
-    assert (said is None) == (kind is None)
-    head = f"{said.level.upper()} {said.label} {said.kind.sentence}" if said else "ll is well"
-    command = scene.relevo("status", "--problems")
-    status, health = get(scene, f"{HERE}/api/v1/health")
+        wait_until(lambda: scenario.alert in alerts(testbed, kind), 20, f"Prometheus fires {scenario.alert}")
+        wait_until(lambda: kind in kinds_in_metrics(testbed), 10, "the metric reports the problem")
+    reported = next((problem for problem in problems(testbed) if problem.kind is kind), None)
+    assert (reported is None) == (kind is None)
+    head = f"{reported.level.upper()} {reported.label} {reported.kind.sentence}" if reported else "ll is well"
+    command = testbed.relevo("status", "--problems")
+    status, health = get(testbed, f"{WEB_URL}/api/v1/health")
     level = json.loads(health)["level"]
     assert head in command.stdout
-    assert head in html.unescape(re.sub("<[^>]+>", "", get(scene, HERE)[1]))
+    assert head in html.unescape(re.sub("<[^>]+>", "", get(testbed, WEB_URL)[1]))
     assert {problem["kind"] for problem in json.loads(health)["problems"]} >= ({kind} if kind else set())
     assert status == (HTTPStatus.SERVICE_UNAVAILABLE if level == "critical" else HTTPStatus.OK)
     if kind is not Kind.FLAPPING:  # the FAULT state can change between two queries
-        assert level == (said.level if said else "ok")
+        assert level == (reported.level if reported else "ok")
         assert command.returncode == {"ok": 0, "warning": 3, "critical": 4}[level], command
-        look_from_the_other(scene, situation, level)
-    if said is not None:
-        look_for_reasons(scene, said)
-    return level, command.returncode, status, kind or "-", situation.alert or "-", situation.other, said or "All is well."
+        check_peer(testbed, scenario, level)
+    if reported is not None:
+        check_explain_and_events(testbed, reported)
+    return level, command.returncode, status, kind or "-", scenario.alert or "-", scenario.peer, reported or "All is well."
 
 
-def look_for_reasons(scene: Scene, said: Condition) -> None:
+def check_explain_and_events(testbed: ScenarioRig, reported: Condition) -> None:
     """Check that ``explain`` accepts the subject and gives the cause, and that the event log has the problem."""
-    explained = scene.relevo("explain", said.subject)
+    explained = testbed.relevo("explain", reported.subject)
     assert explained.returncode == 0, explained
-    if said.kind in TOLD_AS_CHANGES:
-        assert said.kind.sentence in explained.stdout or said.reason.rpartition(": ")[2] in explained.stdout, explained
+    if reported.kind in REPORTED_AS_STATE_CHANGES:
+        assert reported.kind.sentence in explained.stdout or reported.reason.rpartition(": ")[2] in explained.stdout, explained
     else:
-        assert said.kind.sentence in explained.stdout + explained.stderr, explained
-        wait_until(lambda: said.kind.sentence in scene.relevo("events", "--kind", "problem").stdout, LIMIT_S, f"an event: {said}")
+        assert reported.kind.sentence in explained.stdout + explained.stderr, explained
+        wait_until(
+            lambda: reported.kind.sentence in testbed.relevo("events", "--kind", "problem").stdout,
+            LIMIT_S,
+            f"an event: {reported}",
+        )
 
 
-def look_from_the_other(scene: Scene, situation: Situation, level: str) -> None:
-    def heard() -> list[tuple[str, str]]:
-        return [(peer.level, peer.worst[:20]) for peer in scene.cluster.snapshot(scene.directors[1]).balancer.directors[1:]]
+def check_peer(testbed: ScenarioRig, scenario: Scenario, level: str) -> None:
+    def peer_health() -> list[tuple[str, str]]:
+        return [(peer.level, peer.worst[:20]) for peer in testbed.cluster.snapshot(testbed.directors[1]).balancer.directors[1:]]
 
     def worst() -> str:
-        return "".join(map(str, problems(scene)[:1]))[:20]
+        return "".join(map(str, problems(testbed)[:1]))[:20]
 
-    if situation.other == "reports it":
-        wait_until(lambda: heard() == [(level, worst())], LIMIT_S, "the peer reports this node's health")
-    elif situation.other == "loses contact":
+    if scenario.peer == "reports it":
+        wait_until(lambda: peer_health() == [(level, worst())], LIMIT_S, "the peer reports this node's health")
+    elif scenario.peer == "loses contact":
         wait_until(
-            lambda: scene.cluster.snapshot(scene.directors[1]).balancer.silent_directors, LIMIT_S, "the peer loses contact"
+            lambda: testbed.cluster.snapshot(testbed.directors[1]).balancer.silent_directors, LIMIT_S, "the peer loses contact"
         )
     else:
-        assert not scene.cluster.running(scene.directors[1].name)
+        assert not testbed.cluster.running(testbed.directors[1].name)
 
 
-def measured(scene: Scene) -> set[Kind]:
-    return {*map(Kind, re.findall(r'relevo_problem{.*kind="(\w+)"', get(scene, f"{HERE}/metrics")[1]))}
+def kinds_in_metrics(testbed: ScenarioRig) -> set[Kind]:
+    return {*map(Kind, re.findall(r'relevo_problem{.*kind="(\w+)"', get(testbed, f"{WEB_URL}/metrics")[1]))}

@@ -14,8 +14,8 @@ import pytest
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from tests.conftest import program
-from tests.netns.conftest import Article, wait_until
-from tests.netns.test_dashboard import HERE, with_web
+from tests.netns.conftest import StartExample, wait_until
+from tests.netns.test_dashboard import WEB_URL, with_web
 
 MONITORING = Path(__file__).parents[2] / "packaging" / "monitoring"
 EXPORTER = """
@@ -36,13 +36,13 @@ scrape_configs:
 """
 
 
-def promtool(*words: str, given: bytes = b"") -> None:
-    done = subprocess.run([program("promtool"), *words], input=given, capture_output=True, cwd=MONITORING, check=False)
+def promtool(*words: str, stdin: bytes = b"") -> None:
+    done = subprocess.run([program("promtool"), *words], input=stdin, capture_output=True, cwd=MONITORING, check=False)
     assert (done.returncode, done.stderr) == (0, b""), done.stdout.decode()
 
 
-def get(cluster: Cluster, machine: Host, url: str) -> bytes:
-    with cluster.stage.inside(machine), urllib.request.urlopen(url, timeout=10) as answer:
+def get(cluster: Cluster, host: Host, url: str) -> bytes:
+    with cluster.backend.inside(host), urllib.request.urlopen(url, timeout=10) as answer:
         return bytes(answer.read())
 
 
@@ -54,32 +54,34 @@ def test_alert_rules_pass_promtool_checks_and_tests() -> None:
 @pytest.mark.slow
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
-def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exporter(article: Article, tmp_path: Path) -> None:
+def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exporter(
+    start_example: StartExample, tmp_path: Path
+) -> None:
     files = with_web(tmp_path)
     for file in map(Path, files):
         file.write_text(file.read_text().replace("listen 127.0.0.1\n", "listen 127.0.0.1\n    keepalived_metrics\n"))
     (tmp_path / "prometheus.yml").write_text(CONFIGURATION)
     argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
-    cluster = article(files)
+    cluster = start_example(files)
     master = cluster.topology.directors[0]
-    metrics = get(cluster, master, f"{HERE}/metrics")
-    promtool("check", "metrics", given=metrics)
+    metrics = get(cluster, master, f"{WEB_URL}/metrics")
+    promtool("check", "metrics", stdin=metrics)
     cluster.run_in(master, "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
 
-    def known() -> set[str]:
+    def scraped_series() -> set[str]:
         try:
             answer = get(cluster, master, "http://127.0.0.1:9090/api/v1/label/__name__/values")
         except URLError:
             return set()
         return set(json.loads(answer)["data"])
 
-    wait_until(lambda: "relevo_build_info" in known(), 60, "Prometheus has scraped the director")
-    board = json.loads((MONITORING / "grafana.json").read_text())
-    asked = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
-    asked.append((MONITORING / "alerts.yml").read_text())
-    wanted = {name for expression in asked for name in re.findall(r"\brelevo_\w+", expression)}
+    wait_until(lambda: "relevo_build_info" in scraped_series(), 60, "Prometheus has scraped the director")
+    dashboard = json.loads((MONITORING / "grafana.json").read_text())
+    queries = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    queries.append((MONITORING / "alerts.yml").read_text())
+    wanted = {name for expression in queries for name in re.findall(r"\brelevo_\w+", expression)}
     described = set(re.findall(r"^# TYPE (\S+)", metrics.decode(), re.MULTILINE))
     assert len(wanted) > 10
     assert wanted - described == set()
     assert set(EXPORTER.split()) - described == set()
-    assert {name for name in wanted if f"\n{name}{{" in metrics.decode()} <= known()
+    assert {name for name in wanted if f"\n{name}{{" in metrics.decode()} <= scraped_series()

@@ -27,7 +27,7 @@ from relevo.planes.interface import Refused
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
 from tests.netns.conftest import wait_until
-from tests.unit.planes.proxy.rig import Process
+from tests.unit.planes.proxy.rig import ProxyProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -83,11 +83,11 @@ class Clients:
     def __init__(self, network: Network) -> None:
         self._network = network
 
-    def run(self, name: str, *words: str, given: str = "") -> str:
+    def run(self, name: str, *words: str, stdin: str = "") -> str:
         """Run an installed program and return its output. If it fails, the assertion message contains the output."""
         command = [program(name), *words]
         with self._network.inside("client"):
-            done = subprocess.run(command, input=given, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+            done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=LIMIT_S, check=False)
         assert done.returncode == 0, f"{' '.join(command)}: {done.stdout[-2000:]}{done.stderr[-2000:]}"
         return done.stdout
 
@@ -105,9 +105,9 @@ def network(namespace_refusal: str) -> Iterator[Network]:
 
 
 @contextlib.contextmanager
-def on_proxy(network: Network, folder: Path) -> Iterator[Table]:
+def on_proxy(network: Network, directory: Path) -> Iterator[Table]:
     with network.inside("director"):
-        process = Process(folder)
+        process = ProxyProcess(directory)
     try:
         yield process
     finally:
@@ -162,29 +162,29 @@ def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
 def site(network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """nginx with HTTP and HTTPS on every server address; yields its directory."""
     nginx, openssl = program("nginx"), program("openssl")
-    folder = tmp_path_factory.mktemp("site")
-    (folder / "files").mkdir()
-    (folder / "files" / "large").write_bytes(random.Random(6).randbytes(LARGE))
+    directory = tmp_path_factory.mktemp("site")
+    (directory / "files").mkdir()
+    (directory / "files" / "large").write_bytes(random.Random(6).randbytes(LARGE))
     names = ",".join([f"DNS:{NAME}", *(f"IP:{virtual}" for virtual in SERVICE.values())])
     request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]
-    request += ["-keyout", str(folder / "key.pem"), "-out", str(folder / "certificate.pem")]
+    request += ["-keyout", str(directory / "key.pem"), "-out", str(directory / "certificate.pem")]
     request += ["-subj", f"/CN={NAME}", "-addext", f"subjectAltName={names}"]
     subprocess.run([openssl, *request], check=True, capture_output=True)
     places = [f"[{a}]" if ":" in a else a for addresses in SERVERS.values() for a in addresses]
     listen = "\n    ".join(f"listen {place}:{PORTS[WEB]}; listen {place}:{PORTS[TLS]} ssl;" for place in places)
     user = "user root;" if os.geteuid() == 0 else ""
-    (folder / "nginx.conf").write_text(NGINX.format(user=user, folder=folder, listen=listen))
-    command = [nginx, "-e", str(folder / "error.log"), "-c", str(folder / "nginx.conf")]
+    (directory / "nginx.conf").write_text(NGINX.format(user=user, folder=directory, listen=listen))
+    command = [nginx, "-e", str(directory / "error.log"), "-c", str(directory / "nginx.conf")]
     with serving(network, command, PORTS[TLS]):
-        yield folder
-    shutil.rmtree(folder / "files")
+        yield directory
+    shutil.rmtree(directory / "files")
 
 
-def served(folder: Path) -> Counter[str]:
+def responses_per_server(directory: Path) -> Counter[str]:
     """Count the responses per server in curl's output directory, and check that each request got its own response."""
     found: Counter[str] = Counter()
     for number in range(1, SMALL + 1):
-        server, path = (folder / str(number)).read_text().split()
+        server, path = (directory / str(number)).read_text().split()
         assert path == f"/who/{number}"
         found[server] += 1
     return found
@@ -202,13 +202,13 @@ def test_curl_downloads_a_large_file_intact(clients: Clients, site: Path, tmp_pa
 def test_curl_gets_every_small_response_in_round_robin(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
     wanted = url("http", family, f"/who/[1-{SMALL}]")
     clients.curl("-Z", "--parallel-max", "20", "-H", "Connection: close", "-o", f"{tmp_path}/#1", wanted)
-    assert served(tmp_path) == dict.fromkeys(SERVERS[family], SMALL // 2)
+    assert responses_per_server(tmp_path) == dict.fromkeys(SERVERS[family], SMALL // 2)
 
 
 @families
 def test_curl_keeps_one_connection_to_one_server(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
     clients.curl("-o", f"{tmp_path}/#1", url("http", family, f"/who/[1-{SMALL}]"))
-    assert list(served(tmp_path).values()) == [SMALL]
+    assert list(responses_per_server(tmp_path).values()) == [SMALL]
 
 
 @families
@@ -216,9 +216,9 @@ def test_openssl_verifies_the_server_behind_the_service(clients: Clients, site: 
     host = f"[{SERVICE[family]}]" if family == 6 else SERVICE[family]
     trust = ["-CAfile", str(site / "certificate.pem"), "-verify_return_error", "-verify_hostname", NAME]
     request = f"GET /who/tls HTTP/1.1\r\nHost: {NAME}\r\nConnection: close\r\n\r\n"
-    said = clients.run("openssl", "s_client", "-connect", f"{host}:{TLS}", "-ign_eof", *trust, given=request)
-    assert "Verify return code: 0 (ok)" in said
-    assert any(f"{server} /who/tls" in said for server in SERVERS[family])
+    output = clients.run("openssl", "s_client", "-connect", f"{host}:{TLS}", "-ign_eof", *trust, stdin=request)
+    assert "Verify return code: 0 (ok)" in output
+    assert any(f"{server} /who/tls" in output for server in SERVERS[family])
 
 
 def answer_queries(sock: socket.socket, address: str) -> None:
@@ -273,12 +273,12 @@ def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[...,
 
     def run(*words: str) -> dict[str, dict[str, float]]:
         for _ in range(50):
-            said = json.loads(Clients(network).run("iperf3", "-c", SERVICE[family], "-p", str(IPERF), "-J", *words))
-            if "busy" not in said.get("error", ""):  # the server is still finishing the previous run
+            output = json.loads(Clients(network).run("iperf3", "-c", SERVICE[family], "-p", str(IPERF), "-J", *words))
+            if "busy" not in output.get("error", ""):  # the server is still finishing the previous run
                 break
-        assert "error" not in said, said["error"]
-        ended: dict[str, dict[str, float]] = said["end"]
-        return ended
+        assert "error" not in output, output["error"]
+        summary: dict[str, dict[str, float]] = output["end"]
+        return summary
 
     with network.inside("servers"):
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -300,15 +300,15 @@ def listens(network: Network, port: int) -> bool:
 
 @families
 def test_iperf3_transfers_tcp_in_both_directions(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
-    ended = iperf("-n", "32M", "-R")
-    assert ended["sum_received"]["bytes"] >= 32 << 20
-    ended = iperf("-n", "32M")
-    assert ended["sum_sent"]["bytes"] >= 32 << 20
-    assert ended["sum_received"]["bytes"] > 8 << 20, "only data in flight at the end may be missing"
+    summary = iperf("-n", "32M", "-R")
+    assert summary["sum_received"]["bytes"] >= 32 << 20
+    summary = iperf("-n", "32M")
+    assert summary["sum_sent"]["bytes"] >= 32 << 20
+    assert summary["sum_received"]["bytes"] > 8 << 20, "only data in flight at the end may be missing"
 
 
 @families
 def test_iperf3_loses_few_udp_datagrams(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
-    ended = iperf("-u", "-b", "5M", "-l", "1200", "-t", "1")
-    assert ended["sum"]["packets"] > 100
-    assert ended["sum"]["lost_percent"] < 20, "a loaded host may drop a few datagrams"
+    summary = iperf("-u", "-b", "5M", "-l", "1200", "-t", "1")
+    assert summary["sum"]["packets"] > 100
+    assert summary["sum"]["lost_percent"] < 20, "a loaded host may drop a few datagrams"

@@ -16,7 +16,7 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from tests.netns.conftest import Article, wait_for_state, wait_until
+from tests.netns.conftest import StartExample, wait_for_state, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -48,8 +48,8 @@ def events(cluster: Cluster, director: Host) -> set[tuple[str, str, str]]:
     return {(event["server"] or event["name"], event["state"], event["reason"]) for event in found}
 
 
-def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(article: Article, tmp_path: Path) -> None:
-    cluster = article()
+def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(start_example: StartExample, tmp_path: Path) -> None:
+    cluster = start_example()
     master, backup = cluster.topology.directors
     server = cluster.topology.servers[0]
     cluster.stop_service(server, next(service for service in server.services if service.port == 80))
@@ -62,15 +62,15 @@ def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(art
     wait_for_state(cluster, backup, "BACKUP")
     wait_until(lambda: any(event[1] == "DOWN" for event in events(cluster, master)), 20, "the server is down again")
 
-    told = {director.name: replayed(record(cluster, director, tmp_path / director.name)) for director in (master, backup)}
+    replays = {director.name: replayed(record(cluster, director, tmp_path / director.name)) for director in (master, backup)}
 
     dead = f"[{server.address}]:tcp:80"
     for director in (master, backup):
-        assert (dead, "DOWN", "TCP_CHECK: connection refused") in told[director.name]
+        assert (dead, "DOWN", "TCP_CHECK: connection refused") in replays[director.name]
         # Ignore the cause that is appended after a takeover: it is not a state machine decision.
-        decided = {(name, state, reason.partition(" s: ")[0]) for name, state, reason in told[director.name]}
+        decided = {(name, state, reason.partition(" s: ")[0]) for name, state, reason in replays[director.name]}
         assert {(name, state, reason.partition(" s: ")[0]) for name, state, reason in events(cluster, director)} <= decided
-    instances = [(state, reason.partition(" after ")[0]) for name, state, reason in told[backup.name] if name == "VI_1"]
+    instances = [(state, reason.partition(" after ")[0]) for name, state, reason in replays[backup.name] if name == "VI_1"]
     assert instances == [
         ("BACKUP", "started"),
         ("MASTER", f"master {master.address} timed out"),
@@ -78,8 +78,8 @@ def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(art
     ]
 
 
-def test_hung_or_killed_worker_is_still_recorded(article: Article, tmp_path: Path) -> None:
-    cluster = article()
+def test_hung_or_killed_worker_is_still_recorded(start_example: StartExample, tmp_path: Path) -> None:
+    cluster = start_example()
     director = cluster.topology.directors[0]
     pid = cluster.worker_pid(director, "director")
     os.kill(pid, signal.SIGSTOP)

@@ -12,7 +12,7 @@ import pytest
 
 from relevo.lab.cluster import Cluster
 from relevo.observe.snapshot import ServiceSnapshot
-from tests.netns.conftest import on, state_of, wait_for_log, wait_until
+from tests.netns.conftest import on_backends, state_of, wait_for_log, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ def web(cluster: Cluster) -> ServiceSnapshot:
     return next(s for s in services if s.port in (80, 8080))
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_equivalent_configuration_changes_nothing(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     before = cluster.snapshot(master)
@@ -53,7 +53,7 @@ def test_equivalent_configuration_changes_nothing(cluster: Cluster) -> None:
     [lambda text: text.replace("lb_algo wrr", "lb_algo"), lambda text: "", lambda text: "\0\1\2\3" * 100],
     ids=["missing argument", "empty", "not text"],
 )
-@on("loopback")
+@on_backends("loopback")
 def test_invalid_configuration_is_rejected_logged_and_changes_nothing(cluster: Cluster, edit: Callable[[str], str]) -> None:
     master = cluster.topology.directors[0]
     servers = len(web(cluster).servers)
@@ -65,7 +65,7 @@ def test_invalid_configuration_is_rejected_logged_and_changes_nothing(cluster: C
     assert state_of(cluster, master) == "MASTER"
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_reload_changes_a_weight_and_removes_a_server(cluster: Cluster) -> None:
     wait_until(lambda: all(s.in_plane for s in web(cluster).servers), 5.0, "the table is filled")
     reload(cluster, lambda text: text.replace("weight 2", "weight 7", 1))
@@ -80,7 +80,7 @@ def test_reload_changes_a_weight_and_removes_a_server(cluster: Cluster) -> None:
     wait_until(lambda: len(web(cluster).servers) == 1, 2.0, "one server is left")
 
 
-@on("namespaces")
+@on_backends("namespaces")
 def test_reload_adds_a_vip_while_master(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     reload(
@@ -93,16 +93,16 @@ def test_reload_adds_a_vip_while_master(cluster: Cluster) -> None:
     wait_until(lambda: len(cluster.snapshot(master).director.instances[0].addresses) == 2, 2.0, "the instance has two VIPs")
     assert state_of(cluster, master) == "MASTER"
     assert cluster.snapshot(backup).director.instances[0].became_master == 0
-    if cluster.stage.name == "namespaces":
+    if cluster.backend.name == "namespaces":
         wait_for_log(cluster, master, "reload: add address 192.168.6.241/32 dev eth0")
         import pyroute2
 
-        with cluster.stage.inside(master), pyroute2.IPRoute() as ip:
+        with cluster.backend.inside(master), pyroute2.IPRoute() as ip:
             present = {m.get_attr("IFA_LOCAL") for m in ip.get_addr()}
         assert {"192.168.6.240", "192.168.6.241"} <= present
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_reload_time_file_schedules_a_reload_and_reload_file_is_removed(cluster: Cluster, tmp_path: Path) -> None:
     master = cluster.topology.directors[0]
     times, marker = tmp_path / "at", tmp_path / "reading"

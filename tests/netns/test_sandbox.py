@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.components import SUPERVISOR
+from relevo.daemon.components import SUPERVISOR_CAPABILITIES
 from relevo.host.processes import landlock, seccomp
-from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, own_bpf_file_system
+from relevo.lab.namespaces import NetworkNamespaces, bring_up, mount_private_bpffs, netlink
 from tests.netns.conftest import wait_until
 from tests.sandbox_escape_attempts import files_in
 
@@ -62,7 +62,7 @@ virtual_server 127.0.6.69 8099 {{
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
+def directory() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="r-") as made:
         Path(made).chmod(0o777)
         yield Path(made)
@@ -71,9 +71,9 @@ def folder() -> Iterator[Path]:
 @contextmanager
 def namespace() -> Iterator[None]:
     """Enter a new network namespace whose loopback interface is up."""
-    own_bpf_file_system()
+    mount_private_bpffs()
     made = NetworkNamespaces()
-    made.make("intruder")
+    made.create("intruder")
     try:
         with made.inside("intruder"):
             with netlink() as net:
@@ -83,16 +83,16 @@ def namespace() -> Iterator[None]:
         made.close()
 
 
-def intruded(folder: Path, plane: str, expected: set[str], user: int | None = None) -> str:
+def run_with_attempts(directory: Path, plane: str, expected: set[str], user: int | None = None) -> str:
     """Run the daemon until the ``expected`` processes have made their escape attempts; return its log."""
-    (folder / "inside").mkdir(mode=0o777)
-    files_in(folder / "inside")
-    (folder / "conf").write_text(CONF.format(plane=plane))
-    argv = [sys.executable, "-m", "tests.netns.run_with_escape_attempts", "run", "-l", "-f", str(folder / "conf")]
-    argv += ["--run-dir", str(folder / "run"), "--state-dir", str(folder / "state")]
-    log = folder / "log"
+    (directory / "inside").mkdir(mode=0o777)
+    files_in(directory / "inside")
+    (directory / "conf").write_text(CONF.format(plane=plane))
+    argv = [sys.executable, "-m", "tests.netns.run_with_escape_attempts", "run", "-l", "-f", str(directory / "conf")]
+    argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
+    log = directory / "log"
     with subprocess.Popen(["sleep", "100"], user=user) as victim, log.open("w") as file:
-        environment = {"INTRUDER_FOLDER": str(folder / "inside"), "INTRUDER_VICTIM": str(victim.pid), "INTRUDER_PLANE": plane}
+        environment = {"INTRUDER_FOLDER": str(directory / "inside"), "INTRUDER_VICTIM": str(victim.pid), "INTRUDER_PLANE": plane}
         environment["PYTHONPATH"] = str(Path(__file__).parents[2])
         with subprocess.Popen(argv, stderr=file, env={**os.environ, **environment}, user=user) as daemon:
             try:
@@ -103,7 +103,7 @@ def intruded(folder: Path, plane: str, expected: set[str], user: int | None = No
                 assert victim.poll() is None
                 lines = Path(f"/proc/{daemon.pid}/status").read_text().splitlines()
                 kept = int(next(line.split()[1] for line in lines if line.startswith("CapPrm")), 16)
-                assert kept & ~sum(1 << number for number in SUPERVISOR) == 0
+                assert kept & ~sum(1 << number for number in SUPERVISOR_CAPABILITIES) == 0
             finally:
                 daemon.terminate()
                 daemon.wait(20)
@@ -120,28 +120,28 @@ def runs_as(user: int) -> bool:
         return False
 
 
-def achieved(log: str) -> list[str]:
+def successful_attempts(log: str) -> list[str]:
     return [line for line in log.splitlines() if "INTRUDER" in line and "has tried" not in line]
 
 
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 @pytest.mark.parametrize("plane", ["proxy", "ebpf"])
-def test_escape_attempts_fail_when_started_as_root(folder: Path, plane: str) -> None:
+def test_escape_attempts_fail_when_started_as_root(directory: Path, plane: str) -> None:
     if os.geteuid() != 0:
         pytest.skip("not root")
     expected = {"director", "balancer", "mail", "compiler", *(["proxy"] if plane == "proxy" else [])}
     with namespace():
-        log = intruded(folder, plane, expected)
-    assert achieved(log) == []
+        log = run_with_attempts(directory, plane, expected)
+    assert successful_attempts(log) == []
     assert "Traceback" not in log
 
 
-def test_escape_attempts_fail_when_started_unprivileged(folder: Path) -> None:
+def test_escape_attempts_fail_when_started_unprivileged(directory: Path) -> None:
     """Without CAP_NET_ADMIN the VRRP process cannot add its VIP, but it still starts."""
     user = USER if os.geteuid() == 0 else None
     if user is not None and not runs_as(user):
         pytest.skip("only root can read this Python installation")
-    log = intruded(folder, "proxy", {"director", "balancer", "mail", "compiler", "proxy"}, user)
-    assert achieved(log) == []
+    log = run_with_attempts(directory, "proxy", {"director", "balancer", "mail", "compiler", "proxy"}, user)
+    assert successful_attempts(log) == []
     assert "worker processes run as the daemon's user, because it is not root" in log

@@ -9,18 +9,18 @@ import msgspec
 import pytest
 
 from relevo.lab.cluster import Cluster
-from relevo.observe.snapshot import DirectorSnapshot, Snapshot
-from tests.netns.conftest import on, wait_until
+from relevo.observe.snapshot import Snapshot, VrrpSnapshot
+from tests.netns.conftest import on_backends, wait_until
 
 DUMPS = {
     signal.SIGUSR1: ("relevo.data.json", Snapshot),
-    signal.SIGUSR2: ("relevo.stats.json", DirectorSnapshot),
+    signal.SIGUSR2: ("relevo.stats.json", VrrpSnapshot),
     signal.SIGRTMIN + 2: ("relevo.json", Snapshot),
 }
 
 
 @pytest.mark.parametrize("number", DUMPS, ids=lambda n: f"signal-{int(n)}")
-@on("loopback")
+@on_backends("loopback")
 def test_dump_signal_writes_a_private_file_and_the_daemon_keeps_running(cluster: Cluster, number: int) -> None:
     director = cluster.topology.directors[0]
     pid = cluster.snapshot(director).pid
@@ -33,7 +33,7 @@ def test_dump_signal_writes_a_private_file_and_the_daemon_keeps_running(cluster:
     assert cluster.snapshot(director).pid == pid
 
 
-@on("loopback")
+@on_backends("loopback")
 def test_clear_statistics_signal_and_signals_to_workers_stop_no_process(cluster: Cluster) -> None:
     director = cluster.topology.directors[0]
     before = cluster.snapshot(director)

@@ -27,7 +27,7 @@ def test_seed_always_generates_the_same_rounds() -> None:
     first, again = (list(islice(plan.rounds(7), 100)) for _ in range(2))
     assert first == again
     assert {fault.kind for each in first for fault in each.faults} == set(plan.KINDS.values())
-    assert not any(fault.kind.ends for each in first if each.gentle for fault in each.faults)
+    assert not any(fault.kind.ends_processes for each in first if each.gentle for fault in each.faults)
     assert len({str(each) for seed in range(20) for each in islice(plan.rounds(seed), 1)}) == 20
 
 

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, Prober
 from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 
 def web(cluster: Cluster) -> Endpoint:
-    changes = cluster.stage.changes(cluster.topology, cluster.topology.directors[0])
+    changes = cluster.backend.changes(cluster.topology, cluster.topology.directors[0])
     return Endpoint(changes.address("192.168.6.240"), changes.port(80))
 
 
@@ -27,12 +27,12 @@ def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str)
     master, backup = cluster.topology.directors
     if role == "proxy" and cluster.snapshot(master).balancer.plane != "proxy":
         pytest.skip("this data plane has no process")
-    former = cluster.worker_pid(master, role)
-    prober = Prober(Client(cluster.stage, cluster.topology.client), web(cluster), 0.01)
+    previous = cluster.worker_pid(master, role)
+    prober = Prober(Client(cluster.backend, cluster.topology.client), web(cluster), 0.01)
     with prober.running() as watch:
         wait_until(lambda: len(watch.answers) > 0, 5.0, "the service responds")
-        os.kill(former, signal.SIGKILL)
-        took = wait_until(lambda: cluster.worker_pid(master, role) != former, 1.0, f"a new {role} worker")
+        os.kill(previous, signal.SIGKILL)
+        took = wait_until(lambda: cluster.worker_pid(master, role) != previous, 1.0, f"a new {role} worker")
         wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
         time.sleep(1.5)  # an unanswered request has timed out by then
     assert state_of(cluster, master) == "MASTER"
@@ -46,27 +46,27 @@ def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str)
 
 
 def test_vip_stays_while_the_vrrp_process_is_restarted(cluster: Cluster) -> None:
-    if not isinstance(cluster.stage, Namespaces):
+    if not isinstance(cluster.backend, NamespaceBackend):
         pytest.skip("the loopback backend does not add or remove VIPs")
     import pyroute2
 
     master = cluster.topology.directors[0]
 
-    def set_at() -> list[int]:
+    def created_at() -> list[int]:
         """Return the VIP's creation timestamp, in hundredths of a second. It changes if the VIP is removed and added again."""
-        with cluster.stage.inside(master), pyroute2.IPRoute() as ip:
+        with cluster.backend.inside(master), pyroute2.IPRoute() as ip:
             found = [m for m in ip.get_addr() if m.get_attr("IFA_LOCAL") == "192.168.6.240"]
         return [m.get_attr("IFA_CACHEINFO")["cstamp"] for m in found]
 
-    before = set_at()
+    before = created_at()
     assert len(before) == 1
     for _ in range(3):
-        former = cluster.worker_pid(master, "director")
-        os.kill(former, signal.SIGKILL)
-        wait_until(lambda former=former: cluster.worker_pid(master, "director") != former, 1.0, "a new worker")
+        previous = cluster.worker_pid(master, "director")
+        os.kill(previous, signal.SIGKILL)
+        wait_until(lambda previous=previous: cluster.worker_pid(master, "director") != previous, 1.0, "a new worker")
         wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
         wait_until(lambda: state_of(cluster, master) == "MASTER", 1.0, "master again")
-    assert set_at() == before, "the VIP was briefly removed"
+    assert created_at() == before, "the VIP was briefly removed"
 
 
 def test_workers_exit_with_a_killed_supervisor_and_the_peer_takes_over(cluster: Cluster) -> None:
@@ -82,9 +82,9 @@ def test_worker_restart_sends_no_alert(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the startup emails are delivered")
     before = len(cluster.inbox(master))
-    former = cluster.worker_pid(master, "director")
-    os.kill(former, signal.SIGKILL)
-    wait_until(lambda: cluster.worker_pid(master, "director") != former, 1.0, "a new worker")
+    previous = cluster.worker_pid(master, "director")
+    os.kill(previous, signal.SIGKILL)
+    wait_until(lambda: cluster.worker_pid(master, "director") != previous, 1.0, "a new worker")
     wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
     wait_until(lambda: state_of(cluster, master) == "MASTER", 1.0, "master again")
     time.sleep(1.0)  # allow time for an unexpected email

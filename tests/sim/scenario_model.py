@@ -22,11 +22,11 @@ from relevo.fsm.vrrp import State
 from relevo.model import Configuration, TrackerKind
 from relevo.model.routes import Route, Rule
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, RemoveAddress
-from relevo.node.vrrp.engine import Director
-from relevo.node.vrrp.inputs import Configure, Observation, PlaneReady, SetAddress
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.inputs import Configure, InterfaceAddress, Observation, PlaneReady
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
-from tests.sim.random_configurations import LINKS, OWN, PEER, SCRIPT, edited, peer_configuration
+from tests.sim.random_configurations import LINKS, LOCAL_ADDRESSES, PEER_ADDRESSES, SCRIPT, edited, peer_configuration
 
 RENAMED = "away"
 """The name of eth1 while it is renamed. eth0 is never renamed."""
@@ -38,12 +38,12 @@ RETRIED_S = 75.0
 """Long enough for the retries after a failure: more than twice their longest back-off."""
 
 
-def step(draw: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
+def step(rng: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
     """Choose the next event; return its description, and a function that applies it and advances the time."""
-    link = draw.choice(LINKS)
-    up = draw.random() < 0.6
-    seconds = draw.choice((0.0, 0.05, 0.7, 1.5, 4.0))
-    changed = edited(draw, run.configuration)
+    link = rng.choice(LINKS)
+    up = rng.random() < 0.6
+    seconds = rng.choice((0.0, 0.05, 0.7, 1.5, 4.0))
+    changed = edited(rng, run.configuration)
     events: list[tuple[int, str, Callable[[Run], None]]] = [
         # weight, description, action
         (6, "reload", lambda run: run.reload(changed)),
@@ -52,18 +52,18 @@ def step(draw: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
         (2, f"create {link}", lambda run: run.make_link(link)),
         (1, f"rename {link}", lambda run: run.rename(link)),
         (2, f"flush {link}", lambda run: run.flush(link)),
-        (3, f"add local address of {link}", lambda run: run.add_own(link)),
-        (1, "remove a VIP", lambda run: run.take_virtual_address(draw)),
-        (1, "remove a route", lambda run: run.take_route(draw)),
+        (3, f"add local address of {link}", lambda run: run.add_local_address(link)),
+        (1, "remove a VIP", lambda run: run.remove_vip(rng)),
+        (1, "remove a route", lambda run: run.remove_route(rng)),
         (1, "firewall", lambda run: run.firewall(not run.host.firewall)),
-        (1, "toggle kernel rejection", lambda run: run.refuse(not run.kernel_refuses)),
+        (1, "toggle kernel rejection", lambda run: run.reject_vips(not run.kernel_rejects)),
         (1, f"plane {up}", lambda run: run.plane(up)),
         (3, f"script {up}", lambda run: run.script(up)),
-        (1, "worker crashes", Run.worker_dies),
-        (1, "daemon crashes", Run.daemon_dies),
-        (1, "peer", Run.peer_comes_or_goes),
+        (1, "worker crashes", Run.crash_worker),
+        (1, "daemon crashes", Run.crash_daemon),
+        (1, "peer", Run.toggle_peer),
     ]
-    [(_, name, action)] = draw.choices(events, weights=[weight for weight, _, _ in events])
+    [(_, name, action)] = rng.choices(events, weights=[weight for weight, _, _ in events])
 
     def act(run: Run) -> None:
         action(run)
@@ -78,9 +78,9 @@ class Run:
 
     configuration: Configuration
     simulation: Simulation = field(default_factory=Simulation)
-    own: set[tuple[str, str]] = field(default_factory=set)
+    local_addresses: set[tuple[str, str]] = field(default_factory=set)
     """The local addresses that the host should have now, as (link, address). The VRRP engine must never remove one."""
-    peer_there: bool = True
+    peer_running: bool = True
     plane_ready: bool = True
     script_passes: bool = True
     firewalled: bool = False
@@ -89,9 +89,9 @@ class Run:
     """Whether the kernel has ever been set to reject addresses."""
 
     def __post_init__(self) -> None:
-        self.host = self._host("a", OWN)
-        self.peer = self._host("b", PEER)
-        self.own = set(OWN.items())
+        self.host = self._host("a", LOCAL_ADDRESSES)
+        self.peer = self._host("b", PEER_ADDRESSES)
+        self.local_addresses = set(LOCAL_ADDRESSES.items())
         self.host.start(self.configuration)
         self.peer.start(peer_configuration())
         self._follow_script(Configuration())
@@ -101,11 +101,11 @@ class Run:
         for link in LINKS:
             index = host.kernel.add_link(link).index
             host.attach(link, link)
-            host.kernel.add(SetAddress(index, addresses[link], 24))
+            host.kernel.add(InterfaceAddress(index, addresses[link], 24))
         return host
 
     @property
-    def director(self) -> Director:
+    def director(self) -> VrrpEngine:
         assert self.host.director is not None
         return self.host.director
 
@@ -115,17 +115,17 @@ class Run:
         self.simulation.run(self.simulation.now + seconds)
 
     def reload(self, configuration: Configuration) -> None:
-        former, self.configuration = self.configuration, configuration
+        previous, self.configuration = self.configuration, configuration
         planned = self.host.plan(configuration)
         done = self.host.reload(configuration)
         assert done is None or done == planned, "the reload differs from its plan"
-        self._follow_script(former)
+        self._follow_script(previous)
 
-    def _follow_script(self, former: Configuration) -> None:
+    def _follow_script(self, previous: Configuration) -> None:
         """Like the supervisor, drop the value of a removed script and report the first result of a new one."""
         if not self.configuration.trackers.scripts:
             self.host.sources.clear()
-        elif not former.trackers.scripts:
+        elif not previous.trackers.scripts:
             self.simulation.at(self.simulation.now + FIRST_RESULT_S, self._report_script)
 
     def _report_script(self) -> None:
@@ -152,7 +152,7 @@ class Run:
 
     def remove_link(self, link: str) -> None:
         self.host.kernel.remove_link(self.current_name(link))
-        self.own.discard((link, OWN[link]))
+        self.local_addresses.discard((link, LOCAL_ADDRESSES[link]))
         self.host.observe()
 
     def make_link(self, link: str) -> None:
@@ -160,7 +160,7 @@ class Run:
         if not self.current_name(link):
             self.host.kernel.add_link(link)
             self.host.observe()
-            self.add_own(link)
+            self.add_local_address(link)
 
     def rename(self, link: str) -> None:
         """Restore the name of eth1 if it is renamed; otherwise rename ``link`` if that is eth1."""
@@ -174,46 +174,46 @@ class Run:
     def flush(self, link: str) -> None:
         """Remove every address of a link, as ``ip address flush`` does."""
         self.host.kernel.flush(self.current_name(link))
-        self.own.discard((link, OWN[link]))
+        self.local_addresses.discard((link, LOCAL_ADDRESSES[link]))
         self.host.observe()
 
-    def add_own(self, link: str) -> None:
+    def add_local_address(self, link: str) -> None:
         """Restore the local address of a link."""
         interface = self.host.kernel.links.get(self.current_name(link))
-        if interface is not None and (link, OWN[link]) not in self.own:
-            self.host.kernel.add(SetAddress(interface.index, OWN[link], 24))
-            self.own.add((link, OWN[link]))
+        if interface is not None and (link, LOCAL_ADDRESSES[link]) not in self.local_addresses:
+            self.host.kernel.add(InterfaceAddress(interface.index, LOCAL_ADDRESSES[link], 24))
+            self.local_addresses.add((link, LOCAL_ADDRESSES[link]))
             self.host.observe()
 
-    def take_virtual_address(self, draw: random.Random) -> None:
+    def remove_vip(self, rng: random.Random) -> None:
         """Remove a VIP as another program would. It is a secondary address, so no other address is removed with it."""
         addresses = self.host.kernel.addresses
-        virtual = [address for address in addresses if address.secondary and address.set.address not in OWN.values()]
+        virtual = [address for address in addresses if address.secondary and address.set.address not in LOCAL_ADDRESSES.values()]
         if virtual:
-            self.host.kernel.remove(draw.choice(virtual).set)
+            self.host.kernel.remove(rng.choice(virtual).set)
             self.host.observe()
 
-    def take_route(self, draw: random.Random) -> None:
+    def remove_route(self, rng: random.Random) -> None:
         """Remove a route or rule as another program would."""
         if self.host.kernel.entries:
-            self.host.kernel.remove_route(draw.choice(self.host.kernel.entries))
+            self.host.kernel.remove_route(rng.choice(self.host.kernel.entries))
             self.host.observe()
 
     @property
-    def kernel_refuses(self) -> bool:
+    def kernel_rejects(self) -> bool:
         return "add" in vars(self.host.kernel)
 
-    def refuse(self, refuses: bool) -> None:
+    def reject_vips(self, refuses: bool) -> None:
         """Make the kernel reject or accept new VIPs, by shadowing its ``add`` method."""
         kernel = self.host.kernel
-        if self.kernel_refuses:
+        if self.kernel_rejects:
             del kernel.add
         if not refuses:
             return
         add, director = kernel.add, self.director
 
-        def add_unless_virtual(address: SetAddress, *, marked: bool = False) -> str:
-            return "Permission denied" if address.address in director.situation.virtual() else add(address, marked=marked)
+        def add_unless_virtual(address: InterfaceAddress, *, marked: bool = False) -> str:
+            return "Permission denied" if address.address in director.context.vips() else add(address, marked=marked)
 
         kernel.add = add_unless_virtual  # type: ignore[method-assign]
         self.refused = True
@@ -226,7 +226,7 @@ class Run:
         self.plane_ready = ready
         self.host.observe_source(PlaneReady(ready))
 
-    def worker_dies(self) -> None:
+    def crash_worker(self) -> None:
         """Kill the VRRP process. The supervisor passes the instances that were master to its replacement."""
         masters = frozenset(name for name, router in self.director.routers.items() if router.machine.state is State.MASTER)
         self.host.events.clear()
@@ -234,7 +234,7 @@ class Run:
         self.host.crash()
         self.host.start(self.configuration, resume=masters, placed=self.host.local.placed, plane_ready=self.plane_ready)
 
-    def daemon_dies(self) -> None:
+    def crash_daemon(self) -> None:
         """Kill the whole daemon, and start it again without any state."""
         self.host.sources.clear()
         self.host.events.clear()
@@ -243,21 +243,21 @@ class Run:
         self.host.start(self.configuration, plane_ready=self.plane_ready)
         self._follow_script(Configuration())
 
-    def peer_comes_or_goes(self) -> None:
-        self.peer_there = not self.peer_there
-        if self.peer_there:
+    def toggle_peer(self) -> None:
+        self.peer_running = not self.peer_running
+        if self.peer_running:
             self.peer.start(peer_configuration())
         else:
             self.peer.crash()
 
     # -- results and invariants --------------------------------------------------------------------------------
 
-    def own_addresses(self) -> set[tuple[str, str]]:
-        """Return the local addresses that the kernel has now, for comparison with ``own``."""
+    def actual_local_addresses(self) -> set[tuple[str, str]]:
+        """Return the local addresses that the kernel has now, for comparison with ``local_addresses``."""
         names = self._link_names()
         present = set()
         for observed in self.host.kernel.addresses:
-            if observed.set.address in OWN.values():
+            if observed.set.address in LOCAL_ADDRESSES.values():
                 link = names[observed.set.index]
                 present.add(("eth1" if link == RENAMED else link, observed.set.address))
         return present
@@ -293,22 +293,22 @@ class Run:
         # Copy the network without the macvlans, addresses and routes that the engine has created.
         kernel = fresh.host.kernel
         kernel.links = {name: link for name, link in self.host.kernel.links.items() if not link.kind}
-        kernel.skip_to(self.host.kernel)
+        kernel.skip_indices_of(self.host.kernel)
         kernel.addresses, kernel.entries = [], []
         for observed in self.host.kernel.addresses:
-            if observed.set.address in OWN.values():
+            if observed.set.address in LOCAL_ADDRESSES.values():
                 kernel.add(observed.set)
-        fresh.own = set(self.own)
+        fresh.local_addresses = set(self.local_addresses)
         fresh.host.sources = dict(self.host.sources)
-        if not self.peer_there:
-            fresh.peer_comes_or_goes()
+        if not self.peer_running:
+            fresh.toggle_peer()
         fresh.wait(SETTLED_S)  # the peer settles first
         fresh.host.start(self.configuration, plane_ready=self.plane_ready)
         return fresh
 
     def check_operations(self) -> None:
         """Assert that no address was removed and at the same moment added again unchanged: that would drop traffic."""
-        removed_at: dict[SetAddress, float] = {}
+        removed_at: dict[InterfaceAddress, float] = {}
         for at, operation in self.host.operations:
             if isinstance(operation, RemoveAddress):
                 removed_at[operation.address] = at
@@ -335,9 +335,9 @@ class Run:
         changes = sum(isinstance(event, InstanceChanged) and event.state not in ("STOP", "DELETED") for event in self.host.events)
         assert lines >= changes, f"{changes} changes, {lines} lines"
 
-    def idle_reload_does_nothing(self) -> None:
+    def check_unchanged_reload(self) -> None:
         """Assert that reloading the unchanged configuration has no effect."""
-        unchanged = Configure(self.configuration, self.host.look(self.configuration))
+        unchanged = Configure(self.configuration, self.host.network_state(self.configuration))
         assert self.director.receive(unchanged, self.simulation.now) == []
 
 
@@ -349,9 +349,9 @@ def _without_derived_devices(entry: Route | Rule) -> Route | Rule:
     return msgspec.structs.replace(entry, next_hops=hops)
 
 
-def format_story(story: list[tuple[float, object]]) -> str:
+def format_timeline(timeline: list[tuple[float, object]]) -> str:
     """Format the events of a scenario with their times, for a failure message."""
-    return "\n".join(f"  {at:.2f}: {_brief(event)}" for at, event in story)
+    return "\n".join(f"  {at:.2f}: {_brief(event)}" for at, event in timeline)
 
 
 def _brief(value: object) -> str:

@@ -1,8 +1,8 @@
 """After any sequence of reloads and server failures, the balancer has the same state as after a fresh start.
 
-``history`` generates a configuration and up to six events from a seed, and runs them on a simulated host. Meanwhile ``Watcher``
-checks that the balancer's events describe its state completely. ``RELEVO_SEED=7 pytest`` with this file runs and prints only
-the scenario of seed 7.
+``run_scenario`` generates a configuration and up to six events from a seed, and runs them on a simulated host. Meanwhile
+``EventTracker`` checks that the balancer's events describe its state completely. ``RELEVO_SEED=7 pytest`` with this file runs and
+prints only the scenario of seed 7.
 """
 
 import os
@@ -18,7 +18,7 @@ from relevo.model.checks import CheckTiming
 from relevo.model.diff import check_names
 from relevo.sim.services import ServiceHost
 from tests.scale import seeds
-from tests.sim.scenario_model import format_story
+from tests.sim.scenario_model import format_timeline
 
 SEEDS = seeds(200, 10_000)
 PARTS = 10
@@ -31,79 +31,79 @@ SORRY = (None, None, Endpoint("127.0.0.1", 8080), Endpoint("127.0.0.1", 9090))
 # -- random configurations ---------------------------------------------------------------------------------------------
 
 
-def check(draw, endpoint):
+def check(rng, endpoint):
     timing = CheckTiming(
-        delay_loop_s=draw.choice((2.0, 5.0)),
-        retry=draw.randrange(3),
+        delay_loop_s=rng.choice((2.0, 5.0)),
+        retry=rng.randrange(3),
         delay_before_retry_s=1.0,
-        warmup_s=draw.choice((0.0, 2.0)),
-        alpha=draw.random() < 0.2,
+        warmup_s=rng.choice((0.0, 2.0)),
+        alpha=rng.random() < 0.2,
     )
-    target = Endpoint(endpoint.address, draw.choice((80, 80, 8080)))
-    if draw.random() < 0.5:
+    target = Endpoint(endpoint.address, rng.choice((80, 80, 8080)))
+    if rng.random() < 0.5:
         return TcpCheck(timing=timing, connect=target, connect_timeout_s=1.0)
     return HttpCheck(timing=timing, connect=target, connect_timeout_s=1.0, urls=(Url(path="/"),))
 
 
-def server(draw, endpoint):
-    checks = tuple(check(draw, endpoint) for _ in range(draw.choice((0, 1, 1, 1, 2))))
+def server(rng, endpoint):
+    checks = tuple(check(rng, endpoint) for _ in range(rng.choice((0, 1, 1, 1, 2))))
     return RealServer(
         endpoint=endpoint,
-        weight=draw.choice((0, 1, 1, 2, 3)),
-        inhibit_on_failure=draw.random() < 0.2,
+        weight=rng.choice((0, 1, 1, 2, 3)),
+        inhibit_on_failure=rng.random() < 0.2,
         checks=checks,
-        slow_start_s=draw.choice((0.0, 0.0, 3.0)),
+        slow_start_s=rng.choice((0.0, 0.0, 3.0)),
     )
 
 
-def service(draw, number):
+def service(rng, number):
     return VirtualServer(
         endpoint=Endpoint("192.0.2.1", 80 + number),
         protocol=Protocol.TCP,
-        quorum=draw.choice((1, 1, 2, 3)),
-        hysteresis=draw.choice((0, 0, 0, 1)),
-        omega=draw.random() < 0.3,
-        sorry_server=draw.choice(SORRY),
-        sorry_server_inhibit=draw.random() < 0.2,
-        wait_for_checks=draw.random() < 0.2,
-        real_servers=tuple(server(draw, endpoint) for endpoint in SERVERS if draw.random() < 0.7),
+        quorum=rng.choice((1, 1, 2, 3)),
+        hysteresis=rng.choice((0, 0, 0, 1)),
+        omega=rng.random() < 0.3,
+        sorry_server=rng.choice(SORRY),
+        sorry_server_inhibit=rng.random() < 0.2,
+        wait_for_checks=rng.random() < 0.2,
+        real_servers=tuple(server(rng, endpoint) for endpoint in SERVERS if rng.random() < 0.7),
     )
 
 
-def configuration(draw):
-    return Configuration(virtual_servers=tuple(service(draw, number) for number in range(2) if draw.random() < 0.9))
+def configuration(rng):
+    return Configuration(virtual_servers=tuple(service(rng, number) for number in range(2) if rng.random() < 0.9))
 
 
-def mixed(draw, old, new):
+def mixed(rng, old, new):
     """Return the new service, or the old one with some servers replaced by new ones and some removed."""
-    if draw.random() < 0.3:
+    if rng.random() < 0.3:
         return new
     exchanged = {real.endpoint: real for real in new.real_servers}
-    servers = (exchanged.get(real.endpoint, real) if draw.random() < 0.4 else real for real in old.real_servers)
-    return msgspec.structs.replace(old, real_servers=tuple(real for real in servers if draw.random() < 0.9))
+    servers = (exchanged.get(real.endpoint, real) if rng.random() < 0.4 else real for real in old.real_servers)
+    return msgspec.structs.replace(old, real_servers=tuple(real for real in servers if rng.random() < 0.9))
 
 
-def edited(draw, old):
+def edited(rng, old):
     """Return the configuration after a reload: usually a mixture of the old one and a new one."""
-    fresh = configuration(draw)
-    if draw.random() < 0.1:
+    fresh = configuration(rng)
+    if rng.random() < 0.1:
         return fresh
     by_name = {virtual.name: virtual for virtual in fresh.virtual_servers}
     services = []
     for virtual in old.virtual_servers:
-        if draw.random() < 0.1:  # the service is removed
+        if rng.random() < 0.1:  # the service is removed
             continue
         new = by_name.get(virtual.name)
-        services.append(mixed(draw, virtual, new) if new is not None else virtual)
+        services.append(mixed(rng, virtual, new) if new is not None else virtual)
     names = {virtual.name for virtual in services}
-    services += [virtual for virtual in fresh.virtual_servers if virtual.name not in names and draw.random() < 0.3]
+    services += [virtual for virtual in fresh.virtual_servers if virtual.name not in names and rng.random() < 0.3]
     return Configuration(virtual_servers=tuple(services))
 
 
 # -- invariants --------------------------------------------------------------------------------------------------------
 
 
-class Watcher:
+class EventTracker:
     """Tracks the balancer only by its events, like a notify script, and asserts that this gives the actual state."""
 
     def __init__(self, host):
@@ -169,7 +169,7 @@ class Watcher:
                 self.quorum[effect.service] = effect.up
 
 
-def verdicts(host):
+def server_statuses(host):
     """Return whether each server is up, keyed with the names of its checks. A reload that keeps these must keep the status."""
     return {
         (name, endpoint, tuple(check for check, _ in check_names(health.server))): health.up
@@ -182,7 +182,7 @@ def outcome(host):
     """Return the state that must not depend on earlier events."""
     pools = {}
     for name, pool in host.balancer.pools.items():
-        in_hysteresis = pool._symbol() is Symbol.BETWEEN  # there the state depends on earlier events by design
+        in_hysteresis = pool._symbol() is Symbol.WITHIN_HYSTERESIS  # there the state depends on earlier events by design
         pools[name] = {
             "servers": {endpoint: health.up for endpoint, health in pool.servers.items()},
             "state": None if in_hysteresis else pool.state,
@@ -200,39 +200,39 @@ def check_table(host):
     assert set(host.table) == {key for pool in pools.values() for key in pool.service.keys}
 
 
-def history(seed):
+def run_scenario(seed):
     """Run one scenario and return its timeline; on failure, raise ``AssertionError`` with the timeline."""
-    draw = random.Random(seed)
-    alive = {(endpoint.address, port) for endpoint in SERVERS for port in (80, 8080) if draw.random() < 0.7}
-    host = ServiceHost(lambda check: (check.connect.address, check.connect.port) in alive, draw.random)
-    present = configuration(draw)
+    rng = random.Random(seed)
+    alive = {(endpoint.address, port) for endpoint in SERVERS for port in (80, 8080) if rng.random() < 0.7}
+    host = ServiceHost(lambda check: (check.connect.address, check.connect.port) in alive, rng.random)
+    present = configuration(rng)
     declared = list(present.virtual_servers)
-    watcher = Watcher(host)
-    story = [(0.0, present)]
+    watcher = EventTracker(host)
+    timeline = [(0.0, present)]
     host.configure(present)
     watcher.begin()
     try:
-        for _ in range(draw.randrange(1, 7)):
-            if draw.random() < 0.6:  # a reload
-                present = edited(draw, present)
+        for _ in range(rng.randrange(1, 7)):
+            if rng.random() < 0.6:  # a reload
+                present = edited(rng, present)
                 declared += present.virtual_servers
-                story.append((host.now, present))
-                before = verdicts(host)
+                timeline.append((host.now, present))
+                before = server_statuses(host)
                 planned = host.plan(present)
                 assert host.configure(present) == planned, "the reload differs from its plan"
                 watcher.follow(declared)
-                after = verdicts(host)
+                after = server_statuses(host)
                 assert all(after[key] == up for key, up in before.items() if key in after), "a reload changed a server status"
             else:  # a port of a server fails or recovers
-                target = (draw.choice(SERVERS).address, draw.choice((80, 8080)))
+                target = (rng.choice(SERVERS).address, rng.choice((80, 8080)))
                 alive ^= {target}
-                story.append((host.now, f"{target} {'up' if target in alive else 'down'}"))
-            host.run(host.now + draw.choice((0.0, 0.0, 1.01, 1.5, 4.0, 12.0)))
+                timeline.append((host.now, f"{target} {'up' if target in alive else 'down'}"))
+            host.run(host.now + rng.choice((0.0, 0.0, 1.01, 1.5, 4.0, 12.0)))
             watcher.follow(declared)
 
         host.run(host.now + SETTLED_S)
         watcher.follow(declared)
-        fresh = ServiceHost(host._answers, draw.random)
+        fresh = ServiceHost(host._passes, rng.random)
         fresh.configure(present)
         fresh.run(SETTLED_S)
         assert outcome(host) == outcome(fresh)
@@ -242,19 +242,19 @@ def history(seed):
         host.configure(present)
         assert host.effects[before:] == [], "a reload without changes has effects"
     except Exception as error:
-        raise AssertionError(f"seed {seed}: {error}\n{format_story(story)}") from error
-    return format_story(story)
+        raise AssertionError(f"seed {seed}: {error}\n{format_timeline(timeline)}") from error
+    return format_timeline(timeline)
 
 
 if "RELEVO_SEED" in os.environ:
 
     def test_single_scenario(capsys):
         with capsys.disabled():
-            print(history(int(os.environ["RELEVO_SEED"])))  # noqa: T201
+            print(run_scenario(int(os.environ["RELEVO_SEED"])))  # noqa: T201
 
 else:
 
     @pytest.mark.parametrize("part", range(PARTS))
     def test_state_after_any_scenario_equals_fresh_start(part):
         for seed in SEEDS[part::PARTS]:
-            history(seed)
+            run_scenario(seed)

@@ -5,11 +5,11 @@ import pytest
 from relevo.config import compile_text
 from relevo.fsm.vrrp import State
 from relevo.model import TrackerKind
-from relevo.node.vrrp.inputs import Observation, SetAddress
+from relevo.node.vrrp.inputs import InterfaceAddress, Observation
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 
-OURS = "nopreempt\npreempt_failing_master"
+KEYWORDS = "nopreempt\npreempt_failing_master"
 SCRIPT = "vrrp_script chk {{\nscript /bin/true\nweight {}\n}}\n"
 TRACK = "track_script {\nchk\n}"
 INSTANCE = (
@@ -19,7 +19,7 @@ TAKEOVER_S = 5.0
 """The next advert, and the master-down time."""
 
 
-def file(priority: int, lines: str = OURS, weight: int = 2) -> str:
+def file(priority: int, lines: str = KEYWORDS, weight: int = 2) -> str:
     return SCRIPT.format(weight) + INSTANCE.format(51, priority, f"{lines}\n{TRACK}")
 
 
@@ -32,7 +32,7 @@ class Nodes:
         self.configurations = [compile_text(text, "keepalived.conf").configuration for text in files]
         for number, configuration in enumerate(self.configurations):
             self.hosts.append(host := Host(f"lb{number}", self.simulation))
-            host.kernel.add(SetAddress(host.kernel.add_link("eth0").index, f"10.0.0.{number + 1}", 24))
+            host.kernel.add(InterfaceAddress(host.kernel.add_link("eth0").index, f"10.0.0.{number + 1}", 24))
             host.attach("eth0", "lan")
             host.start(configuration)
             self.checks({number: 1})
@@ -83,7 +83,7 @@ def test_only_healthy_node_of_three_takes_over() -> None:
     assert nodes.takeovers() == 1
 
 
-@pytest.mark.parametrize(("lines", "failing_s"), [(OURS, 2), (f"{OURS}\npreempt_delay 20", 15)])
+@pytest.mark.parametrize(("lines", "failing_s"), [(KEYWORDS, 2), (f"{KEYWORDS}\npreempt_delay 20", 15)])
 def test_repeated_short_failures_cause_no_failover(lines: str, failing_s: float) -> None:
     nodes = Nodes(file(100, lines), file(150, lines))
     for _ in range(20):

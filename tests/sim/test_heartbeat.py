@@ -9,10 +9,10 @@ from relevo.config import compile_text
 from relevo.fsm.vrrp import State
 from relevo.model.configuration import Directors
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.node.vrrp.inputs import HandOverRequested, NeighboursListed, SetAddress
+from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
-from relevo.wire.heartbeat import Reach
+from relevo.wire.heartbeat import Reachability
 from tests.recordings import decisions, segments
 
 VIP, ROUTER = "10.0.0.240", "10.0.0.254"
@@ -58,7 +58,7 @@ class Cluster:
         host = Host(name, self.simulation)
         for index, segment in enumerate(("lan", "cable")):
             link = host.kernel.add_link(f"eth{index}")
-            host.kernel.add(SetAddress(link.index, f"10.0.{index}.{number}", 24))
+            host.kernel.add(InterfaceAddress(link.index, f"10.0.{index}.{number}", 24))
             host.attach(link.name, segment)
         return host
 
@@ -82,7 +82,7 @@ class Cluster:
     def pause(self, name, seconds):
         self.hosts[name].paused_at = self.simulation.now
         self.run(seconds)
-        self.hosts[name].go_on()
+        self.hosts[name].unpause()
 
     def reload(self, name, **changes):
         file = self.files[name]
@@ -93,7 +93,7 @@ class Cluster:
         events = (event for host in self.hosts.values() for event in host.events)
         return sum(isinstance(event, InstanceChanged) and event.state == "MASTER" for event in events)
 
-    def said(self, name):
+    def problems(self, name):
         return [(condition.kind, condition.why.kind) for condition in self.hosts[name].conditions()]
 
 
@@ -160,7 +160,7 @@ def test_master_paused_near_timeout_is_only_master_afterwards(seconds):
     assert cluster.run(5.0) == "a"
     assert cluster.two_s <= 0.05
     assert cluster.none_s == 0
-    assert cluster.lan.owners[VIP] == "a"
+    assert cluster.lan.arp_cache[VIP] == "a"
 
 
 def test_packet_loss_of_one_third_causes_no_failover():
@@ -173,20 +173,20 @@ def test_packet_loss_of_one_third_causes_no_failover():
 @pytest.mark.parametrize("instance", ["", "nopreempt", "use_vmac", "version 3\nadvert_int 0.1"])
 def test_blocked_adverts_keep_master_and_both_nodes_report_problem(instance):
     cluster = Cluster(instance=instance)
-    cluster.lan.deaf = {"b"}
+    cluster.lan.vrrp_blocked = {"b"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
-    assert cluster.said("a") == [("adverts_cut", "adverts_not_taken")]
-    assert cluster.said("b") == [("adverts_cut", "adverts_missing")]
-    cluster.lan.deaf = set()
-    assert (cluster.run(2.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
+    assert cluster.problems("a") == [("adverts_cut", "adverts_not_taken")]
+    assert cluster.problems("b") == [("adverts_cut", "adverts_missing")]
+    cluster.lan.vrrp_blocked = set()
+    assert (cluster.run(2.0), cluster.problems("a"), cluster.problems("b")) == ("a", [], [])
 
 
 def test_adverts_faster_than_heartbeats_fail_over_at_once_and_split_brain_ends():
     cluster = Cluster(instance="version 3\nadvert_int 0.01")
-    cluster.lan.deaf = {"b"}
-    assert (cluster.run(3.0), cluster.takeovers(), cluster.lan.owners[VIP]) == ("a", 1, "a")
+    cluster.lan.vrrp_blocked = {"b"}
+    assert (cluster.run(3.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == ("a", 1, "a")
     assert cluster.two_s <= 0.3
-    cluster.lan.deaf = set()
+    cluster.lan.vrrp_blocked = set()
     cluster.run(1.0)
     cluster.crash("a")
     assert cluster.run(0.05) == "b"
@@ -195,16 +195,16 @@ def test_adverts_faster_than_heartbeats_fail_over_at_once_and_split_brain_ends()
 @pytest.mark.parametrize("event", ["crash", "stop", "hand over", "lower priority"])
 def test_failover_works_while_adverts_are_blocked(event):
     cluster = Cluster()
-    cluster.lan.deaf = {"b"}
+    cluster.lan.vrrp_blocked = {"b"}
     cluster.run(5.0)
     master, file = cluster.hosts["a"], cluster.files["a"]
     {
         "crash": lambda: cluster.crash("a"),
         "stop": master.stop,
-        "hand over": lambda: master.observe_source(HandOverRequested("V")),
+        "hand over": lambda: master.observe_source(FailoverRequested("V")),
         "lower priority": lambda: master.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),))),
     }[event]()
-    assert (cluster.run(12.0), cluster.takeovers(), cluster.lan.owners[VIP]) == ("b", 1, "b")
+    assert (cluster.run(12.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == ("b", 1, "b")
     assert max(cluster.two_s, cluster.none_s) <= 0.41
 
 
@@ -213,7 +213,7 @@ def test_failover_works_while_adverts_are_blocked(event):
 def test_lost_heartbeats_fall_back_to_plain_vrrp(fault, name):
     """ARP requests for the VIP get no reply here, as in some clouds, so the fast adverts must be sufficient."""
     cluster = Cluster(cable=True)
-    cluster.simulation.ask = lambda *_: None
+    cluster.simulation.send_arp_request = lambda *_: None
     match fault:
         case "slow":
             cluster.cable.delays_s[name] = 2.0
@@ -231,7 +231,7 @@ def test_lost_heartbeats_fall_back_to_plain_vrrp(fault, name):
 
 def test_blocking_adverts_and_heartbeats_to_backup_causes_no_failover():
     cluster = Cluster()
-    cluster.lan.deaf, cluster.hosts["b"].beats.filtered = {"b"}, True
+    cluster.lan.vrrp_blocked, cluster.hosts["b"].heartbeats.filtered = {"b"}, True
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
     cluster.pause("a", 5.0)
     assert cluster.run(5.0) == "ab"  # the firewall may block clients too, so a must not step down
@@ -239,7 +239,7 @@ def test_blocking_adverts_and_heartbeats_to_backup_causes_no_failover():
 
 def test_backup_with_adverts_but_no_heartbeats_still_preempts():
     cluster = Cluster()
-    cluster.hosts["b"].beats.filtered = True
+    cluster.hosts["b"].heartbeats.filtered = True
     cluster.run(2.0)
     file = cluster.files["a"]
     cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
@@ -251,13 +251,13 @@ def test_master_that_cannot_send_steps_down_until_it_can():
     cluster.lan.cut_out = {"a"}
     assert (cluster.run(5.0), cluster.takeovers()) == ("b", 1)
     assert cluster.two_s <= 0.3
-    cluster.hosts["a"].beats.filtered = True  # b's kernel stops sending when its ARP entry has expired
-    assert (cluster.run(8.0), cluster.takeovers(), cluster.said("a")) == ("b", 1, [("adverts_cut", "deaf_master")])
-    cluster.lan.cut_out, cluster.hosts["a"].beats.filtered = set(), False
-    assert (cluster.run(5.0), cluster.lan.owners[VIP]) == ("a", "a")
+    cluster.hosts["a"].heartbeats.filtered = True  # b's kernel stops sending when its ARP entry has expired
+    assert (cluster.run(8.0), cluster.takeovers(), cluster.problems("a")) == ("b", 1, [("adverts_cut", "deaf_master")])
+    cluster.lan.cut_out, cluster.hosts["a"].heartbeats.filtered = set(), False
+    assert (cluster.run(5.0), cluster.lan.arp_cache[VIP]) == ("a", "a")
 
 
-def knowing_the_router(cluster, how):
+def with_known_router(cluster, how):
     for host in cluster.hosts.values():
         host.neighbours["eth0"] = NeighboursListed("eth0", (ROUTER,) * (how == "gateway"), (ROUTER,) * (how == "neighbour"))
     return cluster
@@ -265,7 +265,7 @@ def knowing_the_router(cluster, how):
 
 @pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
 def test_master_does_not_step_down_for_peer_that_cannot_receive(how):
-    cluster = knowing_the_router(Cluster(more=f"witness {ROUTER}" * (how == "witness")), how)
+    cluster = with_known_router(Cluster(more=f"witness {ROUTER}" * (how == "witness")), how)
     cluster.lan.cut_in = {"b"}
     assert "a" in cluster.run(12.0)
     assert not any(isinstance(event, InstanceChanged) for event in cluster.hosts["a"].events)
@@ -274,27 +274,27 @@ def test_master_does_not_step_down_for_peer_that_cannot_receive(how):
 @pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
 @pytest.mark.parametrize(("cut", "serves"), [("a", "b"), ("b", "a")])
 def test_node_with_client_connectivity_is_master_during_lan_partition(how, cut, serves):
-    cluster = knowing_the_router(Cluster(cable=True, more=f"witness {ROUTER}" * (how == "witness")), how)
+    cluster = with_known_router(Cluster(cable=True, more=f"witness {ROUTER}" * (how == "witness")), how)
     cluster.lan.cut = {cut}
-    assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.owners[VIP]) == (serves, int(serves == "b"), serves)
+    assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (serves, int(serves == "b"), serves)
     assert cluster.two_s <= 0.3
     cluster.lan.cut = set()
-    assert (cluster.run(14.0), cluster.lan.owners[VIP], cluster.said("a"), cluster.said("b")) == ("a", "a", [], [])
+    assert (cluster.run(14.0), cluster.lan.arp_cache[VIP], cluster.problems("a"), cluster.problems("b")) == ("a", "a", [], [])
 
 
-def without_an_address_at_b(more=KEY):
+def backup_without_lan_address(more=KEY):
     """Return a pair with a dedicated heartbeat link, whose backup has no LAN address from which to send ARP probes."""
-    cluster = knowing_the_router(Cluster(cable=True, more=more), "gateway")
+    cluster = with_known_router(Cluster(cable=True, more=more), "gateway")
     b, file = cluster.hosts["b"], cluster.files["b"]
     b.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], source_address="10.0.1.2"),)))
-    b.kernel.remove(SetAddress(b.kernel.links["eth0"].index, "10.0.0.2", 24))
+    b.kernel.remove(InterfaceAddress(b.kernel.links["eth0"].index, "10.0.0.2", 24))
     b.observe()
     assert cluster.run(5.0) == "a"
     return cluster
 
 
 def test_backup_without_arp_probes_waits_vrrp_timeout_for_stalled_daemon():
-    cluster = without_an_address_at_b()
+    cluster = backup_without_lan_address()
     cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
     assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
     cluster.run(1.2)
@@ -302,14 +302,14 @@ def test_backup_without_arp_probes_waits_vrrp_timeout_for_stalled_daemon():
 
 
 def test_backup_without_arp_probes_takes_over_from_isolated_master():
-    cluster = without_an_address_at_b()
+    cluster = backup_without_lan_address()
     cluster.lan.cut = {"a"}
     assert "b" in cluster.run(5.0)
-    assert cluster.hosts["b"].director.second_way.roll_call.reach("eth0") is Reach.NOT_ASKED
+    assert cluster.hosts["b"].director.heartbeat_failover.prober.reach("eth0") is Reachability.NOT_PROBED
 
 
 def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
-    cluster = without_an_address_at_b(f"no_quorum_policy yield\nwitness {ROUTER}")
+    cluster = backup_without_lan_address(f"no_quorum_policy yield\nwitness {ROUTER}")
     cluster.crash("a")
     cluster.run(5.0)
     assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
@@ -317,7 +317,7 @@ def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
 
 
 def test_node_that_can_only_receive_does_not_preempt_new_master():
-    cluster = knowing_the_router(Cluster(cable=True), "gateway")
+    cluster = with_known_router(Cluster(cable=True), "gateway")
     cluster.lan.cut_out = {"a"}
     assert (cluster.run(15.0), cluster.takeovers()) == ("b", 1)
 
@@ -326,7 +326,7 @@ def test_both_nodes_stay_master_and_report_it_if_connectivity_is_unknown():
     cluster = Cluster(cable=True)
     cluster.lan.cut = {"a"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("ab", 1)
-    assert cluster.said("a") == cluster.said("b") == [("adverts_cut", "both_serve")]
+    assert cluster.problems("a") == cluster.problems("b") == [("adverts_cut", "both_serve")]
 
 
 @pytest.mark.parametrize(
@@ -363,7 +363,7 @@ def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresse
     excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
     cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
     a, b = cluster.hosts.values()
-    a.kernel.add(SetAddress(a.director.world.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
+    a.kernel.add(InterfaceAddress(a.engine.network.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
     a.observe()
     assert {address.address: seconds for address, seconds in a.director.lifetimes.items()} == lifetimes
     assert not b.director.lifetimes
@@ -371,7 +371,7 @@ def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresse
 
 def test_backup_trusts_third_node_that_receives_master(monkeypatch):
     cluster = Cluster((150, 100, 50))
-    monkeypatch.setattr(type(cluster.lan), "joins", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})
+    monkeypatch.setattr(type(cluster.lan), "connects", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
 
 
@@ -380,18 +380,18 @@ def test_takeover_waits_until_fence_script_succeeds():
     runs, results = [], iter(("exit status 1", ""))
     cluster.hosts["b"].fence = lambda address: runs.append(address) or next(results)
     cluster.crash("a")
-    assert (cluster.run(5.0), cluster.said("b")) == ("", [("not_fenced", "text")])
-    assert (cluster.run(1.0), runs, cluster.said("b")) == ("b", ["10.0.0.1"] * 2, [])
+    assert (cluster.run(5.0), cluster.problems("b")) == ("", [("not_fenced", "text")])
+    assert (cluster.run(1.0), runs, cluster.problems("b")) == ("b", ["10.0.0.1"] * 2, [])
 
 
-def with_a_fence(more="", **how):
+def with_fence_script(more="", **how):
     cluster, runs = Cluster(more=f"fence_script /sbin/power-off\n{more}", **how), []
     cluster.hosts["b"].fence = lambda address: runs.append(address) or "exit status 1"
     return cluster, runs
 
 
 def test_backup_that_lost_master_during_fault_fences_it_after_recovery():
-    cluster, runs = with_a_fence()
+    cluster, runs = with_fence_script()
     b = cluster.hosts["b"]
     b.kernel.set_up("eth0", False)
     b.observe()
@@ -406,7 +406,7 @@ def test_backup_that_lost_master_during_fault_fences_it_after_recovery():
 @pytest.mark.parametrize(("then", "serves", "fenced"), [("lower priority", "b", False), ("cut", "a", True)])
 @pytest.mark.parametrize("more", ["", f"witness {ROUTER}"])
 def test_with_heartbeats_blocked_master_is_preempted_and_silent_master_is_fenced(more, then, serves, fenced):
-    cluster, runs = with_a_fence(more, cable=True)
+    cluster, runs = with_fence_script(more, cable=True)
     cluster.cable.cut = {"a"}
     cluster.run(5.0)
     if then == "cut":
@@ -418,19 +418,19 @@ def test_with_heartbeats_blocked_master_is_preempted_and_silent_master_is_fenced
 
 
 def test_master_that_returned_without_heartbeats_is_fenced():
-    cluster, runs = with_a_fence(cable=True)
+    cluster, runs = with_fence_script(cable=True)
     cluster.cable.cut = {"a"}
     for back, serves in ((False, "b"), (True, "a")):
         cluster.run(2.0)
-        cluster.hosts["a"].observe_source(HandOverRequested("V", back=back))
+        cluster.hosts["a"].observe_source(FailoverRequested("V", back=back))
         assert cluster.run(6.0) == serves
     cluster.lan.cut = {"a"}
     assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.1.1"})
 
 
 def test_stalled_master_with_blocked_adverts_is_not_fenced_early():
-    cluster, runs = with_a_fence()
-    cluster.lan.deaf = {"b"}
+    cluster, runs = with_fence_script()
+    cluster.lan.vrrp_blocked = {"b"}
     cluster.run(8.0)
     cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
     assert (cluster.run(3.0), runs) == ("a", [])
@@ -439,28 +439,28 @@ def test_stalled_master_with_blocked_adverts_is_not_fenced_early():
 
 @pytest.mark.parametrize(("more", "cable_too"), [(f"witness {ROUTER}", True), ("", False)])
 def test_backup_isolated_from_clients_does_not_fence_for_its_other_instance(more, cable_too):
-    cluster, runs = with_a_fence(more, file=FILE + INSIDE, cable=cable_too)
+    cluster, runs = with_fence_script(more, file=FILE + INSIDE, cable=cable_too)
     cluster.lan.cut, cluster.cable.cut = {"b"}, {"b"} if cable_too else set()
     assert (cluster.run(15.0), runs) == ("a", [])
 
 
 def test_fence_script_does_not_let_node_that_cannot_send_preempt():
-    cluster, runs = with_a_fence()
+    cluster, runs = with_fence_script()
     a = cluster.hosts["a"]
-    a.observe_source(HandOverRequested("V"))
+    a.observe_source(FailoverRequested("V"))
     cluster.run(2.0)
     cluster.lan.cut_out = {"a"}
     cluster.run(1.0)
-    a.observe_source(HandOverRequested("V", back=True))
+    a.observe_source(FailoverRequested("V", back=True))
     cluster.run(8.0)
-    a.beats.filtered = True
+    a.heartbeats.filtered = True
     assert (cluster.run(15.0), runs) == ("b", [])
 
 
 def test_planned_failover_waits_for_skew_time_of_long_interval():
     cluster = Cluster(instance="version 3\nadvert_int 2")
     cluster.run(5.0)
-    cluster.hosts["a"].observe_source(HandOverRequested("V"))
+    cluster.hosts["a"].observe_source(FailoverRequested("V"))
     assert cluster.run(2.0) == "b"
 
 
@@ -469,9 +469,9 @@ def test_heartbeats_report_master_again_after_failed_planned_failover():
     a, b = cluster.hosts.values()
     b.kernel.set_up("eth0", False)
     b.observe()
-    a.observe_source(HandOverRequested("V"))
+    a.observe_source(FailoverRequested("V"))
     assert cluster.run(1.5) == "a"
-    assert b.director.second_way.others.rival(b.director.routers["V"]) is not None
+    assert b.director.heartbeat_failover.peers.competing_master(b.director.routers["V"]) is not None
 
 
 def test_vip_order_may_differ_between_nodes():
@@ -480,13 +480,13 @@ def test_vip_order_may_differ_between_nodes():
     (instance,) = file.vrrp_instances
     assert len(instance.addresses) == 2
     cluster.hosts["b"].reload(replace(file, vrrp_instances=(replace(instance, addresses=instance.addresses[::-1]),)))
-    cluster.lan.deaf = {"b"}
+    cluster.lan.vrrp_blocked = {"b"}
     assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
 
 
 def test_witness_reachable_only_through_vip_subnet_is_ignored_by_master_too():
     cluster = Cluster(more="witness 192.0.2.254\nno_quorum_policy yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
-    assert cluster.said("a") == cluster.said("b") == [("not_in_force", "text")]
+    assert cluster.problems("a") == cluster.problems("b") == [("not_in_force", "text")]
     cluster.lan.cut = {"b"}
     cluster.run(20.0)
     assert cluster.takeovers() == 1
@@ -515,28 +515,28 @@ def test_sync_group_moves_to_node_with_client_connectivity_although_other_networ
     cluster = Cluster(file=FILE + INSIDE, cable=True, more=f"witness {ROUTER}")
     setattr(cluster.lan, how, {cut})
     assert cluster.run(6.0) == serves
-    assert (cluster.run(30.0), cluster.takeovers(), cluster.lan.owners[VIP]) == (serves, 2 * (serves == "b"), serves)
+    assert (cluster.run(30.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (serves, 2 * (serves == "b"), serves)
     setattr(cluster.lan, how, set())
-    assert (cluster.run(14.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
+    assert (cluster.run(14.0), cluster.problems("a"), cluster.problems("b")) == ("a", [], [])
 
 
 def test_heartbeats_without_key_do_not_override_authenticated_adverts():
     cluster = Cluster(more="", instance="authentication {\nauth_type AH\nauth_pass secret\n}")
     assert any("The master of V is elected by VRRP adverts only" in line.text for line in cluster.hosts["b"].log)
-    cluster.lan.deaf = {"b"}
+    cluster.lan.vrrp_blocked = {"b"}
     assert cluster.run(5.0) == "ab"
 
 
 def test_witness_outside_all_local_subnets_is_reported():
     cluster = Cluster(more="witness 192.0.2.1\nno_quorum_policy yield")
-    assert cluster.said("b") == [("not_in_force", "text")]
+    assert cluster.problems("b") == [("not_in_force", "text")]
     cluster.crash("a")
     assert cluster.run(0.5) == "b"
 
 
 def test_recording_started_while_adverts_are_blocked_replays_same_decisions():
     cluster = Cluster()
-    backup, cluster.lan.deaf = cluster.hosts["b"], {"b"}
+    backup, cluster.lan.vrrp_blocked = cluster.hosts["b"], {"b"}
     cluster.simulation.run(10.0)
     backup.recorder.begin(10.0)
     cluster.simulation.run(100.0)

@@ -13,41 +13,43 @@ from relevo.config import Severity, compile_text
 from relevo.fsm.base import Rule
 from relevo.fsm.vrrp import State, Symbol, VrrpMachine, machine
 from relevo.fsm.vrrp.actions import Actions
-from relevo.fsm.vrrp.address_defence import Defence
+from relevo.fsm.vrrp.address_defence import AddressDefence
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp import effect_ordering
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.sim import lan
-from relevo.sim.build_cluster import cluster_of
-from relevo.sim.events import Event, Trouble
-from relevo.sim.generator import HISTORY_S, random_cluster, random_events, random_files
+from relevo.sim.build_cluster import build_cluster
+from relevo.sim.events import Event, Fault
+from relevo.sim.generator import SCENARIO_S, random_cluster, random_events, random_files
 from relevo.sim.invariants import Invariant
-from relevo.sim.outages import Masters
-from relevo.sim.scenario import run, shrunk
+from relevo.sim.outages import OutageKind
+from relevo.sim.scenario import run, shrink_violation
 from tests.scale import seeds, sized
 
 SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(40, 10_000)
 PARTS = sized(2, 100)
 
 
-def first_violation(seeds, beats=False):
+def first_violation(seeds, heartbeats=False):
     """Return the first seed with a violation, the minimal events that cause it, and their result."""
     for seed in seeds:
-        cluster = random_cluster(seed, ours=True, beats=beats)
+        cluster = random_cluster(seed, extensions=True, heartbeats=heartbeats)
         events = random_events(cluster, seed)
-        if violation := run(cluster, events, seed, seconds=HISTORY_S).violation:
-            needed = shrunk(cluster, events, seed, violation.invariant)
+        if violation := run(cluster, events, seed, seconds=SCENARIO_S).violation:
+            needed = shrink_violation(cluster, events, seed, violation.invariant)
             return seed, needed, run(cluster, needed, seed)
     return None
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-@pytest.mark.parametrize("beats", [False, True])
-def test_invariants_hold_in_random_scenarios(part, beats):
-    if failure := first_violation(SEEDS[part :: PARTS * (10 if beats else 1)], beats):
-        seed, _, history = failure
-        timeline = "".join(f"{moment.at:10.3f} {moment.node}: {moment.text}\n" for moment in history.moments)
-        pytest.fail(f"seed {seed}: {history.violation}\n{timeline}{random_files(seed, ours=True, beats=beats)['lb1']}")
+@pytest.mark.parametrize("heartbeats", [False, True])
+def test_invariants_hold_in_random_scenarios(part, heartbeats):
+    if failure := first_violation(SEEDS[part :: PARTS * (10 if heartbeats else 1)], heartbeats):
+        seed, _, result = failure
+        timeline = "".join(f"{moment.at:10.3f} {moment.node}: {moment.text}\n" for moment in result.timeline)
+        pytest.fail(
+            f"seed {seed}: {result.violation}\n{timeline}{random_files(seed, extensions=True, heartbeats=heartbeats)['lb1']}"
+        )
 
 
 @pytest.mark.parametrize(
@@ -64,17 +66,19 @@ def test_invariants_hold_in_random_scenarios(part, beats):
         pytest.param(850500901, id="preempt delay with both a higher and a lower master"),
     ],
 )
-@pytest.mark.parametrize("beats", [False, True])
-def test_invariants_hold_in_rare_scenarios(seed, beats):
-    assert first_violation([seed], beats) is None
+@pytest.mark.parametrize("heartbeats", [False, True])
+def test_invariants_hold_in_rare_scenarios(seed, heartbeats):
+    assert first_violation([seed], heartbeats) is None
 
 
 def test_random_files_have_no_errors_and_every_fault_is_generated():
     for seed in range(40):
-        for node, text in random_files(seed, ours=True).items():
-            assert {f.severity for f in compile_text(text, node).findings.in_order()} <= {Severity.NOTE, Severity.WARNING}, text
+        for node, text in random_files(seed, extensions=True).items():
+            assert {f.severity for f in compile_text(text, node).diagnostics.in_order()} <= {Severity.NOTE, Severity.WARNING}, (
+                text
+            )
     events = [event for seed in range(40) for event in random_events(random_cluster(seed), seed, seconds=60.0)]
-    assert {event.trouble for event in events} == set(Trouble)
+    assert {event.trouble for event in events} == set(Fault)
     assert max(event.at + event.lasts_s for event in events) <= 60.01
 
 
@@ -87,17 +91,17 @@ def test_skipping_idle_time_does_not_change_the_result(part, monkeypatch):
     # Use binary fractions. Otherwise rounding decides whether a delay of five intervals ends with the fifth advert.
     monkeypatch.setattr(lan, "LATENCY_S", binary(lan.LATENCY_S))
     # Known exception: a master's record of address conflicts expires after minutes, which are skipped.
-    monkeypatch.setattr(Defence, "MAX_RETORTS", math.inf)
-    monkeypatch.setattr(Defence, "LONGEST_S", Defence.FIRST_S)
+    monkeypatch.setattr(AddressDefence, "MAX_COUNTER_ANNOUNCEMENTS", math.inf)
+    monkeypatch.setattr(AddressDefence, "MAX_DELAY_S", AddressDefence.MIN_DELAY_S)
     skipped_s = 0.0
     for seed in range(10 * part, 10 * part + 10):
-        cluster = random_cluster(seed, ours=True)
+        cluster = random_cluster(seed, extensions=True)
         drawn = random_events(cluster, seed, seconds=300.0)
         events = [
             replace(event, at=binary(event.at), lasts_s=binary(event.lasts_s), amount=binary(event.amount)) for event in drawn
         ]
         short, whole = (run(cluster, events, seed, seconds=300.0, skip=skip) for skip in (True, False))
-        assert [replace(m, text="") for m in short.moments] == [replace(m, text="") for m in whole.moments], seed
+        assert [replace(m, text="") for m in short.timeline] == [replace(m, text="") for m in whole.timeline], seed
         skipped_s += short.skipped_s - whole.skipped_s
     assert skipped_s > 1000
 
@@ -111,97 +115,97 @@ SKEW_S = (256 - 100) / 256
 def test_nodes_on_one_segment_share_subnet_regardless_of_other_links():
     tracking = PAIR.replace("priority {}", "priority {}\ntrack_interface {{\nbond0\n}}")
     files = {"a": compile_text(PAIR.format(150), "a").configuration, "b": compile_text(tracking.format(100), "b").configuration}
-    a, b = (node.ports for node in cluster_of(files).nodes.values())
+    a, b = (node.interfaces for node in build_cluster(files).nodes.values())
     assert a["eth0"].gateway == b["eth0"].gateway != b["bond0"].gateway
 
 
-def history_of(*events):
+def run_on_pair(*events):
     """Run events on a pair with default timers, whose master is ``a``."""
     files = {name: compile_text(PAIR.format(priority), name).configuration for name, priority in (("a", 150), ("b", 100))}
-    return run(cluster_of(files), events, 0)
+    return run(build_cluster(files), events, 0)
 
 
 @pytest.mark.parametrize(
     ("trouble", "none_s", "two_s"),
     [
-        (Trouble.CRASH, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
-        (Trouble.PAUSE, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
-        (Trouble.LINK_DOWN, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
-        (Trouble.STOP, (0.0, 0.0), (0.0, 0.01)),
-        (Trouble.HAND_OVER, (0.0, 0.0), (0.0, 0.01)),
-        (Trouble.KILL, (0.0, 0.0), (996.0, 998.0)),  # the address stays
-        (Trouble.FILTER, (0.0, 0.0), (996.0, 999.0)),
-        (Trouble.CUT_OUT, (2 + SKEW_S, 3.01 + SKEW_S), (996.0, 999.0)),
-        (Trouble.CUT_IN, (1000.0, 1000.0), (0.0, 0.0)),
+        (Fault.CRASH, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
+        (Fault.PAUSE, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
+        (Fault.LINK_DOWN, (2 + SKEW_S, 3.01 + SKEW_S), (0.0, 0.01)),
+        (Fault.STOP, (0.0, 0.0), (0.0, 0.01)),
+        (Fault.HAND_OVER, (0.0, 0.0), (0.0, 0.01)),
+        (Fault.KILL, (0.0, 0.0), (996.0, 998.0)),  # the address stays
+        (Fault.FILTER, (0.0, 0.0), (996.0, 999.0)),
+        (Fault.CUT_OUT, (2 + SKEW_S, 3.01 + SKEW_S), (996.0, 999.0)),
+        (Fault.CUT_IN, (1000.0, 1000.0), (0.0, 0.0)),
     ],
 )
 def test_outage_duration_for_each_fault_of_master(trouble, none_s, two_s):
-    history = history_of(Event(100.0, trouble, "a", 1000.0, "eth0"))
-    assert history.violation is None
-    for masters, (least_s, most_s) in ((Masters.NONE, none_s), (Masters.TWO, two_s)):
-        spells = [spell for spell in history.spells if spell.masters is masters]
-        assert least_s <= round(max((spell.lasts_s for spell in spells), default=0.0), 6) <= most_s
-        assert any(spell.lasting for spell in spells) is (least_s > 900)
+    result = run_on_pair(Event(100.0, trouble, "a", 1000.0, "eth0"))
+    assert result.violation is None
+    for masters, (min_s, max_s) in ((OutageKind.NONE, none_s), (OutageKind.TWO, two_s)):
+        outages = [outage for outage in result.outages if outage.kind is masters]
+        assert min_s <= round(max((outage.lasts_s for outage in outages), default=0.0), 6) <= max_s
+        assert any(outage.until_repaired for outage in outages) is (min_s > 900)
 
 
 # -- mutation tests -----------------------------------------------------------------------------------------------------
 
 
-def rewire(monkeypatch, state, symbol, action=lambda self, event, now: []):
+def replace_transition(monkeypatch, state, symbol, action=lambda self, event, now: []):
     monkeypatch.setitem(VrrpMachine.TRANSITIONS, (state, symbol), Rule(action, tuple(State)))
 
 
 def test_resumed_master_updates_arp_caches_after_new_master_crashed(monkeypatch):
-    events = Event(10.0, Trouble.PAUSE, "a", 60.0), Event(30.0, Trouble.CRASH, "b", 600.0)
-    assert history_of(*events).violation is None
-    rewire(monkeypatch, State.MASTER, Symbol.AWAY)
-    assert history_of(*events).violation.invariant is Invariant.NEIGHBOURS
+    events = Event(10.0, Fault.PAUSE, "a", 60.0), Event(30.0, Fault.CRASH, "b", 600.0)
+    assert run_on_pair(*events).violation is None
+    replace_transition(monkeypatch, State.MASTER, Symbol.STALL)
+    assert run_on_pair(*events).violation.invariant is Invariant.NEIGHBOURS
 
 
-def a_backup_takes_its_own_pause_for_silence(monkeypatch):
-    rewire(monkeypatch, State.BACKUP, Symbol.AWAY)
+def backup_mistakes_own_pause_for_master_failure(monkeypatch):
+    replace_transition(monkeypatch, State.BACKUP, Symbol.STALL)
 
 
-def a_master_stays_when_its_group_gives_way(monkeypatch):
-    rewire(monkeypatch, State.MASTER, Symbol.GROUP_BACKUP)
+def master_ignores_group_step_down(monkeypatch):
+    replace_transition(monkeypatch, State.MASTER, Symbol.GROUP_BACKUP)
 
 
-def a_backup_that_has_recovered_waits_twice(monkeypatch):
+def recovered_backup_waits_twice(monkeypatch):
     def recover(self, _, now):
         effects = Actions._enter(self, State.BACKUP, now, Reason(Why.RECOVERED))
         self._await_master(now + self.master_down_s())
         return effects
 
-    rewire(monkeypatch, State.FAULT, Symbol.RECOVER, recover)
+    replace_transition(monkeypatch, State.FAULT, Symbol.RECOVER, recover)
 
 
 def masters_of_equal_priority_both_stay(monkeypatch):
     monkeypatch.setattr(machine, "address_rank", lambda address: 0)
 
 
-def a_hand_over_is_never_taken_back(monkeypatch):
-    rewire(monkeypatch, State.BACKUP, Symbol.RESTORE)
+def failback_is_ignored(monkeypatch):
+    replace_transition(monkeypatch, State.BACKUP, Symbol.ALLOW_PREEMPTION)
 
 
-def scripts_run_before_the_addresses_go(monkeypatch):
+def scripts_run_before_vips_are_removed(monkeypatch):
     monkeypatch.setitem(effect_ordering._RANKS, InstanceChanged, 0)
 
 
-FAULTS = {
-    a_backup_takes_its_own_pause_for_silence: Invariant.CAUSE,
-    a_master_stays_when_its_group_gives_way: Invariant.GROUPS,
-    a_backup_that_has_recovered_waits_twice: Invariant.A_MASTER,
+MUTATIONS = {
+    backup_mistakes_own_pause_for_master_failure: Invariant.CAUSE,
+    master_ignores_group_step_down: Invariant.GROUPS,
+    recovered_backup_waits_twice: Invariant.A_MASTER,
     masters_of_equal_priority_both_stay: Invariant.ONE_MASTER,
-    a_hand_over_is_never_taken_back: Invariant.PRIORITY,
-    scripts_run_before_the_addresses_go: Invariant.SCRIPTS,
+    failback_is_ignored: Invariant.PRIORITY,
+    scripts_run_before_vips_are_removed: Invariant.SCRIPTS,
 }
 
 
-@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
+@pytest.mark.parametrize("fault", MUTATIONS, ids=lambda fault: fault.__name__)
 def test_injected_bug_is_found_and_shrunk(fault, monkeypatch, capsys):
     fault(monkeypatch)
-    seed, needed, history = first_violation(range(1000))
+    seed, needed, result = first_violation(range(1000))
     with capsys.disabled():
         print(f" seed {seed}, {len(needed)} events ", end="")  # noqa: T201
-    assert history.violation.invariant is FAULTS[fault]
+    assert result.violation.invariant is MUTATIONS[fault]
     assert len(needed) <= 10

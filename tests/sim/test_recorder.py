@@ -22,39 +22,39 @@ from tests.sim import test_balancer_reload_equals_restart as services
 from tests.sim.random_configurations import configuration
 from tests.sim.scenario_model import SETTLED_S, Run, step
 
-LATER = range(sized(20, 1500))
+LATER_SEEDS = range(sized(20, 1500))
 """Fixed seeds: one in several thousand differs, because a timer's phase was set before the recording started."""
-FORGOTTEN_S = 90.0
+CONVERGED_S = 90.0
 """Time after which an engine restored from a snapshot has converged with the original."""
 
 
-def live(run: Run, draw: random.Random) -> None:
-    for _ in range(draw.randrange(1, 7)):
-        _, act = step(draw, run)
+def run_random_events(run: Run, rng: random.Random) -> None:
+    for _ in range(rng.randrange(1, 7)):
+        _, act = step(rng, run)
         act(run)
     run.wait(SETTLED_S)
 
 
 @pytest.mark.parametrize("seed", seeds(40, 3000))
 def test_vrrp_replay_gives_same_decisions(seed: int) -> None:
-    draw = random.Random(seed)
-    run = Run(configuration(draw))
-    live(run, draw)
+    rng = random.Random(seed)
+    run = Run(configuration(rng))
+    run_random_events(run, rng)
     for host in (run.host, run.peer):
-        told = decisions(segments(director=host.recording), InstanceChanged, GroupChanged)
-        assert told[len(told) - len(host.events) :] == host.events
+        replayed = decisions(segments(director=host.recording), InstanceChanged, GroupChanged)
+        assert replayed[len(replayed) - len(host.events) :] == host.events
 
 
-@pytest.mark.parametrize("seed", LATER)
+@pytest.mark.parametrize("seed", LATER_SEEDS)
 def test_vrrp_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
-    draw = random.Random(seed)
-    run = Run(configuration(draw))
-    live(run, draw)
-    begun = run.simulation.now
-    run.host.recorder.begin(begun)
-    run.wait(FORGOTTEN_S)
-    live(run, draw)
-    later = [each for each in segments(director=run.host.recording) if each.calls[0].at >= begun]
+    rng = random.Random(seed)
+    run = Run(configuration(rng))
+    run_random_events(run, rng)
+    started = run.simulation.now
+    run.host.recorder.begin(started)
+    run.wait(CONVERGED_S)
+    run_random_events(run, rng)
+    later = [each for each in segments(director=run.host.recording) if each.calls[0].at >= started]
     assert later
     decisions(later)
 
@@ -63,41 +63,41 @@ class Servers:
     """A balancer with random server failures and reloads."""
 
     def __init__(self, seed: int) -> None:
-        self.draw = random.Random(seed)
-        self.alive = {(at.address, port) for at in services.SERVERS for port in (80, 8080) if self.draw.random() < 0.7}
-        self.host = ServiceHost(lambda check: (check.connect.address, check.connect.port) in self.alive, self.draw.random)
-        self.present = services.configuration(self.draw)
+        self.rng = random.Random(seed)
+        self.alive = {(at.address, port) for at in services.SERVERS for port in (80, 8080) if self.rng.random() < 0.7}
+        self.host = ServiceHost(lambda check: (check.connect.address, check.connect.port) in self.alive, self.rng.random)
+        self.present = services.configuration(self.rng)
         self.host.configure(self.present)
 
-    def live(self) -> None:
-        for _ in range(self.draw.randrange(1, 9)):
-            if self.draw.random() < 0.5:
-                self.present = services.edited(self.draw, self.present)
+    def run_random_events(self) -> None:
+        for _ in range(self.rng.randrange(1, 9)):
+            if self.rng.random() < 0.5:
+                self.present = services.edited(self.rng, self.present)
                 self.host.plan(self.present)  # planning consumes random numbers too
                 self.host.configure(self.present)
             else:
-                self.alive ^= {(self.draw.choice(services.SERVERS).address, self.draw.choice((80, 8080)))}
-            self.host.run(self.host.now + self.draw.choice((0.0, 0.0, 1.01, 1.5, 4.0, 12.0)))
+                self.alive ^= {(self.rng.choice(services.SERVERS).address, self.rng.choice((80, 8080)))}
+            self.host.run(self.host.now + self.rng.choice((0.0, 0.0, 1.01, 1.5, 4.0, 12.0)))
         self.host.run(self.host.now + services.SETTLED_S)
 
 
 @pytest.mark.parametrize("seed", seeds(40, 3000))
 def test_balancer_replay_gives_same_decisions(seed: int) -> None:
     servers = Servers(seed)
-    servers.live()
-    told = decisions(segments(balancer=servers.host.recording), ServerChanged, QuorumChanged)
-    assert told == [effect for effect in servers.host.effects if isinstance(effect, ServerChanged | QuorumChanged)]
+    servers.run_random_events()
+    replayed = decisions(segments(balancer=servers.host.recording), ServerChanged, QuorumChanged)
+    assert replayed == [effect for effect in servers.host.effects if isinstance(effect, ServerChanged | QuorumChanged)]
 
 
-@pytest.mark.parametrize("seed", LATER)
+@pytest.mark.parametrize("seed", LATER_SEEDS)
 def test_balancer_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
     servers = Servers(seed)
-    servers.live()
-    begun = servers.host.now
-    servers.host.recorder.begin(begun)
-    servers.host.run(begun + FORGOTTEN_S)
-    servers.live()
-    later = [each for each in segments(balancer=servers.host.recording) if each.calls[0].at >= begun]
+    servers.run_random_events()
+    started = servers.host.now
+    servers.host.recorder.begin(started)
+    servers.host.run(started + CONVERGED_S)
+    servers.run_random_events()
+    later = [each for each in segments(balancer=servers.host.recording) if each.calls[0].at >= started]
     assert later
     decisions(later)
 
@@ -107,8 +107,8 @@ def test_balancer_replay_of_later_segment_gives_same_decisions(seed: int) -> Non
 
 def without_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Timer calls are not recorded."""
-    present = Recorder._note_call
-    monkeypatch.setattr(Recorder, "_note_call", lambda self, *call, **how: present(self, *call, **how) if call[0] else None)
+    present = Recorder._record_call
+    monkeypatch.setattr(Recorder, "_record_call", lambda self, *call, **how: present(self, *call, **how) if call[0] else None)
 
 
 def without_second_failures(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -124,7 +124,9 @@ def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
 def without_quorums(monkeypatch: pytest.MonkeyPatch) -> None:
     """The snapshot at the start of a segment omits the services without quorum."""
     present = balancer.snapshot
-    monkeypatch.setattr(balancer, "snapshot", lambda *told: msgspec.structs.replace(present(*told), without_quorum=frozenset()))
+    monkeypatch.setattr(
+        balancer, "snapshot", lambda *replayed: msgspec.structs.replace(present(*replayed), without_quorum=frozenset())
+    )
 
 
 @pytest.mark.parametrize(

@@ -10,66 +10,66 @@ import pytest
 
 from tests.scale import seeds
 from tests.sim.random_configurations import configuration
-from tests.sim.scenario_model import RETRIED_S, SETTLED_S, Run, format_story, step
+from tests.sim.scenario_model import RETRIED_S, SETTLED_S, Run, format_timeline, step
 
 SEEDS = seeds(200, 12_000)
 PARTS = 20
 MAX_STEPS = 7
 
 
-def differing(outcome, expected):
+def describe_differences(outcome, expected):
     """Describe the differences between two outcomes."""
     return "; ".join(f"{key}: {outcome[key]} is not {expected[key]}" for key in outcome if outcome[key] != expected[key])
 
 
-def history(seed):
+def run_scenario(seed):
     """Run one scenario and return its timeline; on failure, raise ``AssertionError`` with the timeline."""
-    draw = random.Random(seed)
-    run = Run(configuration(draw))
-    story = [(0.0, run.configuration)]
-    run.wait(draw.choice((0.0, 0.5, 4.5)))
+    rng = random.Random(seed)
+    run = Run(configuration(rng))
+    timeline = [(0.0, run.configuration)]
+    run.wait(rng.choice((0.0, 0.5, 4.5)))
     try:
-        for _ in range(draw.randrange(1, MAX_STEPS)):
-            name, act = step(draw, run)
-            story.append((run.simulation.now, name))
-            former = run.configuration
+        for _ in range(rng.randrange(1, MAX_STEPS)):
+            name, act = step(rng, run)
+            timeline.append((run.simulation.now, name))
+            previous = run.configuration
             act(run)
-            if run.configuration is not former:
-                story.append((run.simulation.now, run.configuration))
+            if run.configuration is not previous:
+                timeline.append((run.simulation.now, run.configuration))
             run.check_operations()
-            assert run.own_addresses() == run.own, "a local address was removed"
+            assert run.actual_local_addresses() == run.local_addresses, "a local address was removed"
         run.firewall(False)
-        run.refuse(False)
+        run.reject_vips(False)
         run.plane(True)
         run.wait(RETRIED_S if run.firewalled or run.refused else SETTLED_S)
         fresh = run.fresh()
         fresh.wait(SETTLED_S)
-        assert run.outcome() == fresh.outcome(), differing(run.outcome(), fresh.outcome())
+        assert run.outcome() == fresh.outcome(), describe_differences(run.outcome(), fresh.outcome())
         run.check_events()
         fresh.check_events()
-        run.idle_reload_does_nothing()
+        run.check_unchanged_reload()
         run.host.stop()
         run.wait(2.0)
         assert run.outcome()["addresses"] == {
-            a for a in fresh.outcome()["addresses"] if (a[0], a[1]) in run.own or a[0] == "away"
+            a for a in fresh.outcome()["addresses"] if (a[0], a[1]) in run.local_addresses or a[0] == "away"
         }, "after the stop"
-        assert run.own_addresses() == run.own, "the stop removed a local address"
+        assert run.actual_local_addresses() == run.local_addresses, "the stop removed a local address"
         assert not run.outcome()["links"], "a macvlan is left after the stop"
         assert not run.outcome()["routes"], "a route is left after the stop"
     except Exception as error:
-        raise AssertionError(f"seed {seed}: {error}\n{format_story(story)}") from error
-    return format_story(story)
+        raise AssertionError(f"seed {seed}: {error}\n{format_timeline(timeline)}") from error
+    return format_timeline(timeline)
 
 
 if "RELEVO_SEED" in os.environ:
 
     def test_single_scenario(capsys):
         with capsys.disabled():
-            print(history(int(os.environ["RELEVO_SEED"])))  # noqa: T201
+            print(run_scenario(int(os.environ["RELEVO_SEED"])))  # noqa: T201
 
 else:
 
     @pytest.mark.parametrize("part", range(PARTS))
     def test_state_after_any_scenario_equals_fresh_start(part):
         for seed in SEEDS[part::PARTS]:
-            history(seed)
+            run_scenario(seed)

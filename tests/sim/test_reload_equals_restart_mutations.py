@@ -9,16 +9,16 @@ from relevo.fsm.pool import PoolMachine
 from relevo.node.balancer import checks
 from relevo.node.vrrp import context
 from relevo.node.vrrp.effects import AddAddress, RemoveAddress
-from relevo.node.vrrp.groups import Groups
+from relevo.node.vrrp.groups import SyncGroups
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from tests.sim import test_balancer_reload_equals_restart, test_reload_equals_restart
 
-MAX_HISTORIES = 3000
+MAX_SCENARIOS = 3000
 
 
-def former_members_count(monkeypatch):
+def removed_members_keep_faults(monkeypatch):
     """A sync group keeps the faults of members that a reload removed (keepalived #1532, #2685)."""
-    present = Groups.failed
+    present = SyncGroups.failed
     remembered = defaultdict(set)
 
     def failed(self, standings):
@@ -30,12 +30,12 @@ def former_members_count(monkeypatch):
             found[name] = set(known)
         return found
 
-    monkeypatch.setattr(Groups, "failed", failed)
+    monkeypatch.setattr(SyncGroups, "failed", failed)
 
 
-def members_that_join_are_not_ordered(monkeypatch):
+def new_members_ignore_group_state(monkeypatch):
     """A member that is added to a master group waits for a timeout that never occurs (keepalived #2715, #285)."""
-    monkeypatch.setattr(VirtualRouters, "unite", lambda self, group, now: [])
+    monkeypatch.setattr(VirtualRouters, "synchronise_group", lambda self, group, now: [])
 
 
 def addresses_are_compared_as_text(monkeypatch):
@@ -52,22 +52,22 @@ def addresses_are_compared_as_text(monkeypatch):
     monkeypatch.setattr(context, "reconcile", by_text)
 
 
-def a_changed_pool_is_a_new_pool(monkeypatch):
+def edit_resets_pool(monkeypatch):
     """Any edit of a service resets its hysteresis state (dpvs #945, keepalived #33)."""
 
-    def anew(self, service, failing, now, weights):
+    def mutated(self, service, failing, now, weights):
         down = [(at, name, why) for at, names in failing.items() for name, why in names.items()]
         self.__init__(service, now, down)
         return []
 
-    monkeypatch.setattr(PoolMachine, "reconfigure", anew)
+    monkeypatch.setattr(PoolMachine, "reconfigure", mutated)
 
 
-def a_changed_check_is_a_new_check(monkeypatch):
+def edit_resets_check(monkeypatch):
     """Editing a check while its server is down puts the server back in service (keepalived #1163, #608, #2318)."""
     keep = checks.Checks._keep
 
-    def anew(self, runner, server, check, now, turns):
+    def mutated(self, runner, server, check, now, turns):
         changed = runner.check != check
         abandoned = keep(self, runner, server, check, now, turns)
         if changed:
@@ -75,34 +75,34 @@ def a_changed_check_is_a_new_check(monkeypatch):
             self._schedule(runner)
         return abandoned
 
-    monkeypatch.setattr(checks.Checks, "_keep", anew)
+    monkeypatch.setattr(checks.Checks, "_keep", mutated)
 
 
-def a_resumed_master_waits_without_addresses(monkeypatch):
+def resumed_master_drops_vips(monkeypatch):
     """A restarted VRRP process removes the VIPs, and adds them again once its socket is open."""
     monkeypatch.setattr(VirtualRouters, "has_addresses", lambda self, router: router.machine.has_addresses)
 
 
-FAULTS = {
-    former_members_count: test_reload_equals_restart,
-    members_that_join_are_not_ordered: test_reload_equals_restart,
+MUTATIONS = {
+    removed_members_keep_faults: test_reload_equals_restart,
+    new_members_ignore_group_state: test_reload_equals_restart,
     addresses_are_compared_as_text: test_reload_equals_restart,
-    a_resumed_master_waits_without_addresses: test_reload_equals_restart,
-    a_changed_pool_is_a_new_pool: test_balancer_reload_equals_restart,
-    a_changed_check_is_a_new_check: test_balancer_reload_equals_restart,
+    resumed_master_drops_vips: test_reload_equals_restart,
+    edit_resets_pool: test_balancer_reload_equals_restart,
+    edit_resets_check: test_balancer_reload_equals_restart,
 }
 
 
-@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
+@pytest.mark.parametrize("fault", MUTATIONS, ids=lambda fault: fault.__name__)
 def test_reintroduced_bug_is_found(fault, monkeypatch, capsys):
     fault(monkeypatch)
-    for seed in range(MAX_HISTORIES):
+    for seed in range(MAX_SCENARIOS):
         try:
-            FAULTS[fault].history(seed)
+            MUTATIONS[fault].history(seed)
         except AssertionError as error:
             # A scenario wraps every exception, so a mutation that no longer fits the code would otherwise pass as found.
             assert isinstance(error.__cause__, AssertionError), error
             with capsys.disabled():
                 print(f" found after {seed + 1} scenarios ", end="")  # noqa: T201
             return
-    pytest.fail(f"{fault.__name__}: not found in {MAX_HISTORIES} scenarios")
+    pytest.fail(f"{fault.__name__}: not found in {MAX_SCENARIOS} scenarios")

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from relevo.fsm.vrrp import State
 from relevo.model import Authentication, AuthenticationType, Configuration, VirtualAddress, VrrpInstance
 from relevo.node.vrrp.effects import InstanceContested
-from relevo.node.vrrp.inputs import SetAddress
+from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import LATENCY_S, Simulation
 
@@ -28,14 +28,14 @@ class Cluster:
             for p in priorities
         ]
         self.hosts = []
-        self.history = [(0.0, 0, (frozenset(), 0))]  # (time, masters, (routers that could be one, starts and recoveries so far))
+        self.samples = [(0.0, 0, (frozenset(), 0))]  # (time, masters, (routers that could be one, starts and recoveries so far))
         self._recoveries = 0
         for number in range(len(priorities)):
             host = Host(f"n{number}", self.simulation)
             link = host.kernel.add_link("eth0")
-            host.kernel.add(SetAddress(link.index, f"10.0.0.{number + 1}", 24))
-            host.kernel.add(SetAddress(link.index, f"fe80::{number + 1}", 64))
-            host.kernel.add(SetAddress(link.index, f"2001:db8::{number + 1}", 64))
+            host.kernel.add(InterfaceAddress(link.index, f"10.0.0.{number + 1}", 24))
+            host.kernel.add(InterfaceAddress(link.index, f"fe80::{number + 1}", 64))
+            host.kernel.add(InterfaceAddress(link.index, f"2001:db8::{number + 1}", 64))
             host.attach("eth0", "lan")
             self.hosts.append(host)
 
@@ -46,8 +46,8 @@ class Cluster:
     def run(self, until):
         while (time := self.simulation.next_event()) <= until:
             self.simulation.run(max(time, self.simulation.now))
-            able = frozenset(n for n in range(len(self.hosts)) if self.state(n) in (State.BACKUP, State.MASTER))
-            self.history.append((self.simulation.now, len(self.masters()), (able, self._recoveries)))
+            eligible = frozenset(n for n in range(len(self.hosts)) if self.state(n) in (State.BACKUP, State.MASTER))
+            self.samples.append((self.simulation.now, len(self.masters()), (eligible, self._recoveries)))
         self.simulation.run(until)
         return self
 
@@ -62,22 +62,22 @@ class Cluster:
     def masters(self):
         return [number for number in range(len(self.hosts)) if self.state(number) is State.MASTER]
 
-    def answering(self):
+    def vip_holders(self):
         """Return the running nodes that have the VIP on their interface."""
         return [h for h in self.hosts if h.director and any(a.set.address == VIP.address for a in h.kernel.addresses)]
 
-    def stretches(self, of):
+    def durations(self, of):
         """Return the durations of the periods in which ``of(masters)`` was true and the eligible nodes did not change.
 
         A router that starts or recovers restarts its timer, even if it stopped or failed at the same instant.
         """
-        lengths, since, former = [], None, None
-        for time, masters, able in [*self.history, (self.simulation.now, None, None)]:
-            if since is not None and (masters is None or not of(masters) or able != former):
+        lengths, since, previous = [], None, None
+        for time, masters, eligible in [*self.samples, (self.simulation.now, None, None)]:
+            if since is not None and (masters is None or not of(masters) or eligible != previous):
                 lengths.append(time - since)
                 since = None
-            if masters is not None and able[0] and of(masters) and since is None:
-                since, former = time, able
+            if masters is not None and eligible[0] and of(masters) and since is None:
+                since, previous = time, eligible
         return lengths
 
     def _do(self, number, what):
@@ -89,7 +89,7 @@ class Cluster:
                     host.start(Configuration(vrrp_instances=(self.instances[number],)))
             case "crash":
                 host.crash()
-                host.kernel.remove(SetAddress(1, VIP.address, 24))  # a host crash removes its addresses
+                host.kernel.remove(InterfaceAddress(1, VIP.address, 24))  # a host crash removes its addresses
             case "stop":
                 host.stop()
             case "down" | "up":
@@ -114,8 +114,8 @@ def started(priorities, **changes):
 
 def assert_within_bounds(cluster):
     two, none = bounds(cluster)
-    assert max(cluster.stretches(lambda masters: masters > 1), default=0.0) <= two
-    assert max(cluster.stretches(lambda masters: masters == 0), default=0.0) <= none
+    assert max(cluster.durations(lambda masters: masters > 1), default=0.0) <= two
+    assert max(cluster.durations(lambda masters: masters == 0), default=0.0) <= none
 
 
 @pytest.mark.parametrize("version", [2, 3])
@@ -123,7 +123,7 @@ def assert_within_bounds(cluster):
 def test_highest_priority_node_becomes_only_master(priorities, winner, version):
     cluster = started(priorities, version=version).run(10.0)
     assert cluster.masters() == [winner]
-    assert cluster.answering() == [cluster.hosts[winner]]
+    assert cluster.vip_holders() == [cluster.hosts[winner]]
     assert_within_bounds(cluster)
 
 
@@ -146,7 +146,7 @@ def test_link_failure_fails_over_after_master_down_time():
     cluster.at(10.2, 0, "down")
     assert cluster.run(10.3).state(0) is State.FAULT
     assert cluster.run(13.9).masters() == [1]
-    assert cluster.answering() == [cluster.hosts[1]]
+    assert cluster.vip_holders() == [cluster.hosts[1]]
 
 
 def test_vip_is_always_on_a_node_during_graceful_stop():
@@ -154,22 +154,22 @@ def test_vip_is_always_on_a_node_during_graceful_stop():
     cluster.at(10.2, 0, "stop")
     for step in range(1, 2000):
         cluster.run(10.2 + step / 1000)
-        assert cluster.answering()
+        assert cluster.vip_holders()
     assert [cluster.state(0), cluster.state(1)] == [State.INIT, State.MASTER]
 
 
 @pytest.mark.parametrize("version", [2, 3])
 def test_arp_from_leaving_master_is_not_an_address_conflict(version):
     cluster = started((150, 100), version=version).run(10.0)
-    leaving, successor = cluster.hosts
+    leaving, new_master = cluster.hosts
     cluster.at(10.2, 0, "stop")
     while cluster.state(1) is not State.MASTER:
         cluster.run(cluster.simulation.now + 0.001)
     assert cluster.state(0) is State.LEAVING
     cluster.simulation.announce(leaving, "lan", VIP.address)  # as the ARP requests of its kernel do
     cluster.run(20.0)
-    assert not [event for event in successor.events if isinstance(event, InstanceContested)]
-    assert cluster.simulation.segment("lan").owners[VIP.address] == successor.name
+    assert not [event for event in new_master.events if isinstance(event, InstanceContested)]
+    assert cluster.simulation.segment("lan").arp_cache[VIP.address] == new_master.name
 
 
 @pytest.mark.parametrize(("preempt", "winner"), [(True, 0), (False, 1)])
@@ -195,12 +195,12 @@ def test_split_brain_ends_within_interval_plus_skew_after_partition_heals():
 def test_arp_caches_point_to_master_after_split_brain(at, lasts, which, version):
     """The order of the adverts determines whether the remaining master detects the split brain."""
     cluster = started((150, 100, 90), version=version).run(at)
-    cluster.lan.deaf = {f"n{which}"}
+    cluster.lan.vrrp_blocked = {f"n{which}"}
     assert len(cluster.run(at + lasts).masters()) == 2
-    cluster.lan.deaf = set()
+    cluster.lan.vrrp_blocked = set()
     two, _ = bounds(cluster)
     assert cluster.run(at + lasts + 2 * two).masters() == [0]
-    assert cluster.lan.owners == {VIP.address: "n0"}
+    assert cluster.lan.arp_cache == {VIP.address: "n0"}
 
 
 @pytest.mark.parametrize(("link", "left"), [("eth0", True), ("lo", False)])
@@ -209,7 +209,7 @@ def test_vip_on_loopback_is_not_treated_as_leftover(link, left):
     cluster = Cluster((150, 100))
     kernel = cluster.hosts[1].kernel
     index = kernel.links[link].index if link in kernel.links else kernel.add_link(link).index
-    kernel.add(SetAddress(index, VIP.address, 32))
+    kernel.add(InterfaceAddress(index, VIP.address, 32))
     cluster.at(0.0, 1, "start")
     cluster.run(0.1)
     assert cluster.machine(1).was_announced is left
@@ -221,7 +221,7 @@ def test_arp_caches_point_to_isolated_master_after_new_master_fails(at, lasts, h
     cluster = started((150, 100)).run(at)
     cluster.lan.cut = {"n0"}
     assert len(cluster.run(at + lasts).masters()) == 2
-    host, own = cluster.hosts[1], SetAddress(1, "10.0.0.2", 24)
+    host, own = cluster.hosts[1], InterfaceAddress(1, "10.0.0.2", 24)
     if how == "crash":
         host.crash()  # the new daemon finds the VIP
     else:
@@ -235,7 +235,7 @@ def test_arp_caches_point_to_isolated_master_after_new_master_fails(at, lasts, h
         host.kernel.add(own)
         host.observe()
     assert cluster.run(at + lasts + 5.0).masters() == [0]
-    assert cluster.lan.owners == {VIP.address: "n0"}
+    assert cluster.lan.arp_cache == {VIP.address: "n0"}
 
 
 EVENTS = st.lists(
@@ -254,11 +254,11 @@ def test_lossless_segment_has_one_master_within_limits(priorities, events, versi
             cluster.at(time, number, what)
     cluster.run(80.0)
     assert_within_bounds(cluster)
-    able = cluster.history[-1][2][0]
-    assert len(cluster.masters()) == (1 if able else 0)
-    assert not able or cluster.lan.owners == {VIP.address: f"n{cluster.masters()[0]}"}
-    if preempt and able:
-        best = max(able, key=lambda n: priorities[n])
+    eligible = cluster.samples[-1][2][0]
+    assert len(cluster.masters()) == (1 if eligible else 0)
+    assert not eligible or cluster.lan.arp_cache == {VIP.address: f"n{cluster.masters()[0]}"}
+    if preempt and eligible:
+        best = max(eligible, key=lambda n: priorities[n])
         assert priorities[cluster.masters()[0]] == priorities[best]
 
 
@@ -267,7 +267,7 @@ def test_lossless_segment_has_one_master_within_limits(priorities, events, versi
 def test_lossy_segment_has_one_master_soon_after_loss_ends(priorities, seed, loss, version):
     cluster = started(priorities, seed=seed, loss=loss, version=version).run(60.0)
     two, none = bounds(cluster)
-    assert max(cluster.stretches(lambda masters: masters == 0), default=0.0) <= none
+    assert max(cluster.durations(lambda masters: masters == 0), default=0.0) <= none
     cluster.lan.loss = 0.0
     cluster.run(60.0 + none)
     [winner] = cluster.run(60.0 + none + two).masters()

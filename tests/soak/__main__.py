@@ -22,11 +22,11 @@ from relevo.lab.client import Prober
 from relevo.lab.namespaces import unavailable_reason
 from relevo.planes import ebpf
 from tests.soak import invariants
-from tests.soak.faults import Doing
+from tests.soak.faults import Injection
 from tests.soak.plan import Round, rounds
 from tests.soak.rig import SERVICES, Process, Rig
 
-BREAKAGES = Path(__file__).parent / "injected_bugs"
+INJECTED_BUGS = Path(__file__).parent / "injected_bugs"
 PROBE_S = 0.05
 
 
@@ -63,13 +63,13 @@ class Soak:
             for each in chosen:
                 if time.monotonic() > until:
                     break
-                self._tell(str(each))
+                self._log_progress(str(each))
                 found = self._round(each)
                 self.report.rounds += 1
                 self.report.faults.update(fault.kind.name for fault in each.faults)
                 for violation in found:
                     self.report.violations.append(f"seed {self.seed} {each}: {violation}")
-                    self._tell(f"VIOLATION: {violation}")
+                    self._log_progress(f"VIOLATION: {violation}")
                 if found:
                     self._keep_logs(each)
                     self._close()
@@ -77,14 +77,14 @@ class Soak:
             self._close()
         return self.report
 
-    def _tell(self, text: str) -> None:
+    def _log_progress(self, text: str) -> None:
         print(f"[seed {self.seed}] {text}", file=sys.stderr, flush=True)
 
     def _keep_logs(self, done: Round) -> None:
         assert self._rig is not None
-        folder = Path("build/soak")
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / f"seed-{self.seed}-round-{done.number}.log").write_text(self._rig.logs())
+        directory = Path("build/soak")
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / f"seed-{self.seed}-round-{done.number}.log").write_text(self._rig.logs())
 
     def _close(self) -> None:
         self._stack.close()
@@ -93,8 +93,8 @@ class Soak:
 
     def _cluster(self) -> tuple[Rig, list[str]]:
         if self._rig is None:
-            folder = Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-soak-")))
-            self._rig = Rig(folder, self.seed, self.plane)
+            directory = Path(self._stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-soak-")))
+            self._rig = Rig(directory, self.seed, self.plane)
             self._stack.callback(self._rig.close)
             self._rig.start()
             return self._rig, self._settle(self._rig)
@@ -103,17 +103,17 @@ class Soak:
     def _settle(self, rig: Rig) -> list[str]:
         """Wait until the cluster has recovered and stays healthy for a full health check cycle."""
         begun = time.monotonic()
-        usual_since = None
-        while usual_since is None or time.monotonic() - usual_since < invariants.STAYS_S:
-            found = invariants.unusual(rig)
+        healthy_since = None
+        while healthy_since is None or time.monotonic() - healthy_since < invariants.STABLE_S:
+            found = invariants.deviations(rig)
             if found and time.monotonic() - begun > self._settle_s:
                 return [f"{each} ({self._settle_s:.0f} s after the last fault was reverted)" for each in found]
-            usual_since = None if found else usual_since or time.monotonic()
+            healthy_since = None if found else healthy_since or time.monotonic()
             time.sleep(0.1)
-        self.report.settled_s = max(self.report.settled_s, usual_since - begun)
+        self.report.settled_s = max(self.report.settled_s, healthy_since - begun)
         return []
 
-    def _round(self, now: Round) -> list[str]:
+    def _round(self, current: Round) -> list[str]:
         rig, found = self._cluster()
         if found:
             return [f"at the start: {each}" for each in found]
@@ -124,7 +124,7 @@ class Soak:
             probes = {
                 name: stack.enter_context(Prober(rig.client, service, PROBE_S).running()) for name, service in SERVICES.items()
             }
-            self._do(rig, now)
+            self._inject_faults(rig, current)
             found = self._settle(rig)
             time.sleep(2 * PROBE_S)
         if found:
@@ -132,28 +132,28 @@ class Soak:
         for name, seen in probes.items():
             gap_s = seen.longest_gap_s()
             self.report.longest_gap_s = max(self.report.longest_gap_s, gap_s)
-            if gap_s > invariants.longest_gap_s(now):
+            if gap_s > invariants.longest_gap_s(current):
                 found.append(f"{name} without a response for {gap_s:.1f} s")
         for lost in rig.lost():
             self.report.lost += 1
-            if not invariants.may_lose(now, self.plane, lost):
+            if not invariants.may_lose(current, self.plane, lost):
                 found.append(f"a held connection was lost: {lost}")
-        if not now.moves and invariants.transitions(rig) != before:
+        if not current.moves_vips and invariants.transitions(rig) != before:
             found.append("a VRRP instance changed state unexpectedly")
-        if not now.moves:
-            found += [f"peer event although both directors are up: {each}" for each in rig.told(begun)]
+        if not current.moves_vips:
+            found += [f"peer event although both directors are up: {each}" for each in rig.peer_events(begun)]
         for event in rig.problems(begun):
             self.report.conditions[invariants.kind_of(event)] += 1
-            found += [f"spurious problem: {event.name} {event.reason}"] if invariants.is_false(event, now) else []
+            found += [f"spurious problem: {event.name} {event.reason}"] if invariants.is_spurious(event, current) else []
         logs = rig.logs()
         found += [f"{word} in the log" for word in ("Traceback", "exception was never retrieved") if word in logs]
-        return found + self._measure(rig, now)
+        return found + self._measure(rig, current)
 
-    def _do(self, rig: Rig, now: Round) -> None:
+    def _inject_faults(self, rig: Rig, current: Round) -> None:
         """Inject and revert the faults of a round at their scheduled times."""
-        doings = [Doing(rig, fault) for fault in now.faults]
-        steps = [(each.fault.at_s, each.begin) for each in doings]
-        steps += [(each.fault.at_s + each.fault.lasts_s, each.mend) for each in doings]
+        injections = [Injection(rig, fault) for fault in current.faults]
+        steps = [(each.fault.at_s, each.inject) for each in injections]
+        steps += [(each.fault.at_s + each.fault.lasts_s, each.revert) for each in injections]
         begun = time.monotonic()
         for at_s, step in sorted(steps, key=lambda each: each[0]):
             time.sleep(max(0.0, begun + at_s - time.monotonic()))
@@ -201,7 +201,7 @@ def main() -> int:
         print(f"soak: cannot create network namespaces: {reason}", file=sys.stderr)
         return 1
     if options.breakage:
-        os.environ["RELEVO_BREAKAGE"], os.environ["PYTHONPATH"] = options.breakage, str(BREAKAGES)
+        os.environ["RELEVO_BREAKAGE"], os.environ["PYTHONPATH"] = options.breakage, str(INJECTED_BUGS)
     failed = False
     for seed in options.seeds:
         plane = options.plane or plane_of(seed)

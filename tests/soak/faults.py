@@ -18,20 +18,20 @@ WEB: Final = Service("http", 80)
 
 
 @dataclass(slots=True)
-class Doing:
+class Injection:
     """Injects a fault and later reverts it, and holds the state needed in between."""
 
     rig: Rig
     fault: Fault
     stopped: list[int] = field(default_factory=list)
 
-    def begin(self) -> None:
+    def inject(self) -> None:
         """Inject the fault."""
-        BEGIN[self.fault.kind.name](self)
+        INJECT[self.fault.kind.name](self)
 
-    def mend(self) -> None:
+    def revert(self) -> None:
         """Revert the fault."""
-        MEND[self.fault.kind.name](self)
+        REVERT[self.fault.kind.name](self)
 
     @property
     def number(self) -> int:
@@ -39,7 +39,7 @@ class Doing:
 
     # -- links and addresses -------------------------------------------------------------------------------------------
 
-    def _disorder(self) -> None:
+    def _reorder(self) -> None:
         loss = Quality(duplicate=0.1 + 0.3 * self.fault.detail[0], delay_s=0.002, jitter_s=0.005 + 0.03 * self.fault.detail[1])
         self._quality(loss)
 
@@ -47,13 +47,13 @@ class Doing:
         self._quality(Quality(loss=0.05 + 0.4 * self.fault.detail[0], jitter_s=0.002))
 
     def _quality(self, quality: Quality) -> None:
-        self.rig.wires.set_quality(self.rig.directors[self.number], quality)
+        self.rig.links.set_quality(self.rig.directors[self.number], quality)
 
-    def _good(self) -> None:
+    def _restore_quality(self) -> None:
         self._quality(GOOD)
 
-    def _plugged(self, connected: bool) -> None:
-        self.rig.wires.set_link(self.rig.directors[self.number], connected)
+    def _set_link(self, connected: bool) -> None:
+        self.rig.links.set_link(self.rig.directors[self.number], connected)
 
     def _interface_down(self) -> None:
         with self.rig.link(self.number) as (ip, index):
@@ -63,10 +63,10 @@ class Doing:
         with self.rig.link(self.number) as (ip, index):
             ip.flush_addr(index=index)
 
-    def _network(self) -> None:
+    def _restore_network(self) -> None:
         self.rig.restore_network(self.number)
 
-    def _steal(self) -> None:
+    def _remove_vip(self) -> None:
         address = list(ROUTERS.values())[self.fault.detail[0] < 0.5]
         with self.rig.link(self.number) as (ip, index), contextlib.suppress(Exception):  # the VIP may be on the peer
             ip.addr("del", index=index, address=address, prefixlen=24)
@@ -77,25 +77,25 @@ class Doing:
         self.rig.write(self.number, **changes)
         self.rig.signal(self.number, signal.SIGHUP)
 
-    def _other_servers(self) -> None:
+    def _change_servers(self) -> None:
         self._reload(weights=(1, 3), extra_server=self.fault.detail[0] < 0.5)
 
-    def _other_priority(self) -> None:
+    def _change_priority(self) -> None:
         self._reload(priority=50 + int(200 * self.fault.detail[0]))
 
     def _gate(self, value: int) -> None:
-        (self.rig.folder / f"gate-{self.number}").write_text(f"{value}\n")
+        (self.rig.directory / f"gate-{self.number}").write_text(f"{value}\n")
 
-    def _shut(self) -> None:
+    def _close_gate(self) -> None:
         self._gate(-80)
 
-    def _open(self) -> None:
+    def _open_gate(self) -> None:
         self._gate(0)
 
-    def _hand_over(self) -> None:
+    def _failover(self) -> None:
         self.rig.command(self.number, "failover", list(ROUTERS)[self.number])
 
-    def _hand_back(self) -> None:
+    def _failback(self) -> None:
         self.rig.command(self.number, "failover", "--back", list(ROUTERS)[self.number])
 
     # -- servers -------------------------------------------------------------------------------------------------------
@@ -105,11 +105,11 @@ class Doing:
         chosen = SERVERS[2 * service : 2 * service + 2]
         return chosen if self.fault.kind.name == "servers" else (chosen[self.fault.detail[0] < 0.5],)
 
-    def _servers_end(self) -> None:
+    def _stop_servers(self) -> None:
         for address in self._servers():
             self.rig.cluster.stop_service(self.rig.server(address), WEB)
 
-    def _servers_start(self) -> None:
+    def _start_servers(self) -> None:
         for address in self._servers():
             self.rig.cluster.start_service(self.rig.server(address), WEB)
 
@@ -121,7 +121,7 @@ class Doing:
     def _continue(self) -> None:
         self.rig.signal_all(self.number, signal.SIGCONT)
 
-    def _worker(self, what: int) -> None:
+    def _signal_worker(self, what: int) -> None:
         pid = self.rig.worker(self.number, self.fault.detail[0])
         if pid is not None:
             self.stopped.append(pid)
@@ -129,7 +129,7 @@ class Doing:
                 os.kill(pid, what)
 
     def _stall_worker(self) -> None:
-        self._worker(signal.SIGSTOP)
+        self._signal_worker(signal.SIGSTOP)
 
     def _continue_worker(self) -> None:
         for pid in self.stopped:
@@ -137,7 +137,7 @@ class Doing:
                 os.kill(pid, signal.SIGCONT)
 
     def _kill_worker(self) -> None:
-        self._worker(signal.SIGKILL)
+        self._signal_worker(signal.SIGKILL)
 
     def _kill(self) -> None:
         self.rig.signal(self.number, signal.SIGKILL)
@@ -158,29 +158,29 @@ class Doing:
         pass
 
 
-Act = Callable[[Doing], None]
-ACTS: Final[dict[str, tuple[Act, Act]]] = {
-    "nothing": (Doing._nothing, Doing._nothing),
-    "disorder": (Doing._disorder, Doing._good),
-    "loss": (Doing._loss, Doing._good),
-    "silence": (lambda doing: doing._quality(Quality(silent=True)), Doing._good),
-    "partition": (lambda doing: doing._quality(Quality(deaf=True)), Doing._good),
-    "unplug": (lambda doing: doing._plugged(False), lambda doing: doing._plugged(True)),
-    "interface": (Doing._interface_down, Doing._network),
-    "flush": (Doing._flush, Doing._network),
-    "steal": (Doing._steal, Doing._nothing),
-    "reload": (Doing._other_servers, Doing._reload),
-    "priority": (Doing._other_priority, Doing._reload),
-    "gate": (Doing._shut, Doing._open),
-    "failover": (Doing._hand_over, Doing._hand_back),
-    "server": (Doing._servers_end, Doing._servers_start),
-    "servers": (Doing._servers_end, Doing._servers_start),
-    "stall": (Doing._stall, Doing._continue),
-    "stall-worker": (Doing._stall_worker, Doing._continue_worker),
-    "worker": (Doing._kill_worker, Doing._nothing),
-    "kill": (Doing._kill, Doing._start),
-    "stop": (Doing._stop, Doing._start),
-    "power": (Doing._power_off, Doing._power_on),
+Action = Callable[[Injection], None]
+ACTIONS: Final[dict[str, tuple[Action, Action]]] = {
+    "nothing": (Injection._nothing, Injection._nothing),
+    "disorder": (Injection._reorder, Injection._restore_quality),
+    "loss": (Injection._loss, Injection._restore_quality),
+    "silence": (lambda injection: injection._quality(Quality(silent=True)), Injection._restore_quality),
+    "partition": (lambda injection: injection._quality(Quality(partitioned=True)), Injection._restore_quality),
+    "unplug": (lambda injection: injection._set_link(False), lambda injection: injection._set_link(True)),
+    "interface": (Injection._interface_down, Injection._restore_network),
+    "flush": (Injection._flush, Injection._restore_network),
+    "steal": (Injection._remove_vip, Injection._nothing),
+    "reload": (Injection._change_servers, Injection._reload),
+    "priority": (Injection._change_priority, Injection._reload),
+    "gate": (Injection._close_gate, Injection._open_gate),
+    "failover": (Injection._failover, Injection._failback),
+    "server": (Injection._stop_servers, Injection._start_servers),
+    "servers": (Injection._stop_servers, Injection._start_servers),
+    "stall": (Injection._stall, Injection._continue),
+    "stall-worker": (Injection._stall_worker, Injection._continue_worker),
+    "worker": (Injection._kill_worker, Injection._nothing),
+    "kill": (Injection._kill, Injection._start),
+    "stop": (Injection._stop, Injection._start),
+    "power": (Injection._power_off, Injection._power_on),
 }
-BEGIN: Final = {name: begin for name, (begin, _) in ACTS.items()}
-MEND: Final = {name: mend for name, (_, mend) in ACTS.items()}
+INJECT: Final = {name: begin for name, (begin, _) in ACTIONS.items()}
+REVERT: Final = {name: mend for name, (_, mend) in ACTIONS.items()}

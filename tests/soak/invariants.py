@@ -9,16 +9,16 @@ from relevo.errors import ControlError
 from relevo.model.problems import Kind
 from relevo.model.service_table import SyncRole
 from relevo.observe.event_history import Event
-from relevo.observe.health import verdict
+from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from tests.soak.plan import Round
 from tests.soak.rig import HELD, PRIORITIES, ROUTERS, SERVERS, SYNCED, Process, Rig
 
 SETTLE_S: Final = 25.0
 """Time allowed for recovery. Health checks, a full connection sync and a worker restart each take seconds."""
-STAYS_S: Final = 2.5
+STABLE_S: Final = 2.5
 """How long the cluster must stay healthy. A check that started while a server was unreachable fails within this time."""
-ASKED: Final = 6
+REQUESTS: Final = 6
 """The number of requests sent to each service, each from a different client."""
 CALM_GAP_S: Final = 1.0
 """Longest allowed outage in a round without a failover or a server failure."""
@@ -36,24 +36,24 @@ GROWTH_CONNECTIONS: Final = HELD
 """Allowed growth in proxied connections. After a failover, the previous master keeps a service's connections until TCP keepalive
 detects that the clients have closed them on the peer.
 """
-SETTLED: Final = 4
+WARMUP_ROUNDS: Final = 4
 """The number of rounds at the start of a block before processes are measured."""
-COMPARED: Final = 4
+COMPARED_ROUNDS: Final = 4
 """The number of rounds to compare at each end of the measurement."""
 _LINK: Final = {"unplug", "interface", "flush", "power"}
-_APART: Final = {"loss", "silence", "partition", "stall", "stall-worker"}
+_PARTITION: Final = {"loss", "silence", "partition", "stall", "stall-worker"}
 CAUSES: Final = {
-    Kind.TWO_MASTERS: {*_APART, "steal", "unplug"},
-    Kind.ADVERTS_CUT: {*_APART, *_LINK},
-    Kind.BEATS_CUT: {*_APART, *_LINK},
+    Kind.TWO_MASTERS: {*_PARTITION, "steal", "unplug"},
+    Kind.ADVERTS_BLOCKED: {*_PARTITION, *_LINK},
+    Kind.HEARTBEATS_BLOCKED: {*_PARTITION, *_LINK},
     Kind.CANNOT_SEND: {*_LINK, "silence", "loss"},
-    Kind.KERNEL_REFUSES: _LINK,
+    Kind.KERNEL_REJECTED: _LINK,
     Kind.PLANE_LIMITED: _LINK,
     Kind.FLAPPING: {"worker"},
-    Kind.NOT_IN_FORCE: {"flush"},  # a reload reopens the `directors` socket while the node has no address
+    Kind.NOT_IN_EFFECT: {"flush"},  # a reload reopens the `directors` socket while the node has no address
     Kind.TRACKER_FAILS: {"gate"},
-    Kind.SYNC_INCOMPLETE: {*_APART, *_LINK},
-    Kind.PROCESS_SILENT: {"stall", "stall-worker"},
+    Kind.SYNC_INCOMPLETE: {*_PARTITION, *_LINK},
+    Kind.PROCESS_UNRESPONSIVE: {"stall", "stall-worker"},
 }
 """The faults that can cause each problem. A problem is spurious if its kind is not listed or the round has none of its causes."""
 
@@ -66,12 +66,12 @@ def kind_of(event: Event) -> Kind:
     return Kind(why.kind)
 
 
-def is_false(event: Event, now: Round) -> bool:
+def is_spurious(event: Event, now: Round) -> bool:
     """Return whether no fault in the round can have caused the event's problem."""
     return CAUSES.get(kind_of(event), set()).isdisjoint(fault.kind.name for fault in now.faults)
 
 
-def unusual(rig: Rig) -> list[str]:
+def deviations(rig: Rig) -> list[str]:
     """Return the deviations from the healthy state."""
     found = []
     for number in (0, 1):
@@ -81,9 +81,9 @@ def unusual(rig: Rig) -> list[str]:
             found.append(f"director-{number + 1}: does not respond: {error}")
     if not found:  # requests to an unavailable service take seconds to time out
         for name in ROUTERS:
-            answered = [rig.answers(name) for _ in range(ASKED)]
+            answered = [rig.request(name) for _ in range(REQUESTS)]
             if not all(answered):
-                found.append(f"{name}: {answered.count('')} of {ASKED} requests without a response")
+                found.append(f"{name}: {answered.count('')} of {REQUESTS} requests without a response")
     return found
 
 
@@ -94,20 +94,22 @@ def _of_director(rig: Rig, number: int, snapshot: Snapshot) -> Iterator[str]:
         yield f"responding workers: {', '.join(sorted(answering))}"
     if snapshot.reload_error:
         yield f"reload: {snapshot.reload_error}"
-    usual = {name: "MASTER" if PRIORITIES[name][number] > PRIORITIES[name][1 - number] else "BACKUP" for name in ROUTERS}
+    expected_states = {
+        name: "MASTER" if PRIORITIES[name][number] > PRIORITIES[name][1 - number] else "BACKUP" for name in ROUTERS
+    }
     states = {each.name: each.state for each in snapshot.director.instances}
-    if states != usual:
+    if states != expected_states:
         yield f"VRRP states: {states}"
     if {each.base_priority for each in snapshot.director.instances} != {each[number] for each in PRIORITIES.values()}:
         yield "the priorities differ from the configuration"
-    addresses = {rig.directors[number].address, *(ROUTERS[name] for name, state in usual.items() if state == "MASTER")}
+    addresses = {rig.directors[number].address, *(ROUTERS[name] for name, state in expected_states.items() if state == "MASTER")}
     if rig.addresses(number) != addresses:
         yield f"addresses: {rig.addresses(number)}"
-    told = {name: rig.notified().get((number, name)) for name in ROUTERS}
-    if told != usual:
-        yield f"last notified states: {told}"
+    notified = {name: rig.notified().get((number, name)) for name in ROUTERS}
+    if notified != expected_states:
+        yield f"last notified states: {notified}"
     yield from _of_balancer(rig, snapshot)
-    yield from (f"problem: {each}" for each in verdict(snapshot).problems)
+    yield from (f"problem: {each}" for each in health_of(snapshot).problems)
 
 
 def _of_balancer(rig: Rig, snapshot: Snapshot) -> Iterator[str]:
@@ -137,7 +139,7 @@ def transitions(rig: Rig) -> dict[tuple[int, str], float]:
 
 def longest_gap_s(done: Round) -> float:
     """Return the longest outage that is allowed in a round."""
-    if not done.moves and not any(fault.kind.kills for fault in done.faults):
+    if not done.moves_vips and not any(fault.kind.stops_servers for fault in done.faults):
         return CALM_GAP_S
     if len(done.faults) == 1 and done.faults[0].kind.name in CLEAN:
         return CLEAN_GAP_S
@@ -146,10 +148,10 @@ def longest_gap_s(done: Round) -> float:
 
 def may_lose(done: Round, plane: str, lost: str) -> bool:
     """Return whether a round is allowed to lose this connection."""
-    if any(fault.kind.kills for fault in done.faults):
+    if any(fault.kind.stops_servers for fault in done.faults):
         return True
     synced = plane == "ebpf" and lost.startswith(SYNCED)
-    return not done.keeps if synced else done.moves
+    return not done.keeps_connections if synced else done.moves_vips
 
 
 def growth(samples: list[dict[str, Process]]) -> Iterator[str]:
@@ -158,10 +160,10 @@ def growth(samples: list[dict[str, Process]]) -> Iterator[str]:
     Usage fluctuates with the connections, so the minimum of the last rounds is compared with the maximum of the first.
     """
     for role in samples[-1] if samples else ():
-        same = [each[role] for each in samples[SETTLED:] if role in each and each[role].pid == samples[-1][role].pid]
-        if len(same) < 2 * COMPARED:
+        same = [each[role] for each in samples[WARMUP_ROUNDS:] if role in each and each[role].pid == samples[-1][role].pid]
+        if len(same) < 2 * COMPARED_ROUNDS:
             continue
-        first, last = same[:COMPARED], same[-COMPARED:]
+        first, last = same[:COMPARED_ROUNDS], same[-COMPARED_ROUNDS:]
         for what, allowed, of in (
             ("kB", GROWTH_KB, _memory),
             ("descriptors", GROWTH_DESCRIPTORS, _descriptors),

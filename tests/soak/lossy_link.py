@@ -17,14 +17,14 @@ import time
 from dataclasses import asdict, dataclass
 
 from relevo.host import libc
-from relevo.lab.backends import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.namespaces import bring_up, index_of, netlink
 from relevo.lab.topology import Host, Topology
 
 TUNSETIFF, TUNSETCARRIER = 0x400454CA, 0x400454E2
 IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
-MTU_ROOM = 2048
-MOST_FRAMES = 5_000
+READ_SIZE = 2048
+MAX_FRAMES = 5_000
 """Maximum number of frames in flight. Further frames are dropped, as by a full queue."""
 VRRP, SYNC_PORT = 112, 8848
 
@@ -40,7 +40,7 @@ class Quality:
     """Maximum random delay added to each frame. It reorders closely spaced frames."""
     silent: bool = False
     """Drop all frames but keep the carrier up, like a hung switch."""
-    deaf: bool = False
+    partitioned: bool = False
     """Drop only adverts and sync messages: the directors are partitioned, but clients reach both."""
 
 
@@ -54,14 +54,14 @@ def tap(name: str) -> int:
     return descriptor
 
 
-def of_directors(frame: bytes) -> bool:
+def is_advert_or_sync(frame: bytes) -> bool:
     """Return whether a frame is an IPv4 advert or sync message."""
     if frame[12:14] != b"\x08\x00" or len(frame) < 38:
         return False
     return frame[23] == VRRP or (frame[23] == socket.IPPROTO_UDP and int.from_bytes(frame[36:38], "big") == SYNC_PORT)
 
 
-class WiredNamespaces(Namespaces):
+class LossyNamespaces(NamespaceBackend):
     """The namespaces lab backend, with the directors on unreliable links."""
 
     def __init__(self, seed: int) -> None:
@@ -69,7 +69,7 @@ class WiredNamespaces(Namespaces):
         self._seed = seed
         self._ends: dict[str, tuple[int, int]] = {}
         self._pid = 0
-        self._control, self._theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._control, self._child_control = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
 
     def build(self, topology: Topology) -> Topology:
         """Create the hosts, and start the forwarding process."""
@@ -79,7 +79,7 @@ class WiredNamespaces(Namespaces):
             try:
                 libc.die_with_parent()
                 libc.set_process_name("soak-wire")
-                _carry(list(self._ends.values()), self._theirs, random.Random(self._seed))
+                _forward_frames(list(self._ends.values()), self._child_control, random.Random(self._seed))
             finally:
                 os._exit(1)
         return built
@@ -127,20 +127,20 @@ class WiredNamespaces(Namespaces):
                 os.close(end)
         self._ends.clear()
         self._control.close()
-        self._theirs.close()
+        self._child_control.close()
         super().close()
 
 
-def _carry(cables: list[tuple[int, int]], control: socket.socket, chance: random.Random) -> None:
+def _forward_frames(cables: list[tuple[int, int]], control: socket.socket, rng: random.Random) -> None:
     qualities = [GOOD] * len(cables)
     other = {end: (cable, ends[1 - side]) for cable, ends in enumerate(cables) for side, end in enumerate(ends)}
-    under_way: list[tuple[float, int, int, bytes]] = []  # due, number, descriptor, frame
+    in_flight: list[tuple[float, int, int, bytes]] = []  # due, number, descriptor, frame
     number = 0
     poll = select.epoll()
     for descriptor in (*other, control.fileno()):
         poll.register(descriptor, select.EPOLLIN)
     while True:
-        wait = max(0.0, under_way[0][0] - time.monotonic()) if under_way else -1
+        wait = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else -1
         for descriptor, _ in poll.poll(wait):
             if descriptor == control.fileno():
                 cable, quality = json.loads(control.recv(4096))
@@ -152,22 +152,22 @@ def _carry(cables: list[tuple[int, int]], control: socket.socket, chance: random
                 if quality is GOOD:
                     _write(target, frame)
                     continue
-                if quality.silent or chance.random() < quality.loss or (quality.deaf and of_directors(frame)):
+                if quality.silent or rng.random() < quality.loss or (quality.partitioned and is_advert_or_sync(frame)):
                     continue
-                for _ in range(1 + (chance.random() < quality.duplicate)):
+                for _ in range(1 + (rng.random() < quality.duplicate)):
                     number += 1
-                    due = time.monotonic() + quality.delay_s + chance.random() * quality.jitter_s
-                    if len(under_way) < MOST_FRAMES:
-                        heapq.heappush(under_way, (due, number, target, frame))
+                    due = time.monotonic() + quality.delay_s + rng.random() * quality.jitter_s
+                    if len(in_flight) < MAX_FRAMES:
+                        heapq.heappush(in_flight, (due, number, target, frame))
         now = time.monotonic()
-        while under_way and under_way[0][0] <= now:
-            _, _, target, frame = heapq.heappop(under_way)
+        while in_flight and in_flight[0][0] <= now:
+            _, _, target, frame = heapq.heappop(in_flight)
             _write(target, frame)
 
 
 def _read(descriptor: int) -> bytes | None:
     try:
-        return os.read(descriptor, MTU_ROOM)
+        return os.read(descriptor, READ_SIZE)
     except OSError:  # no more frames, or the device is down
         return None
 

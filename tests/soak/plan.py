@@ -16,21 +16,21 @@ BOTH: Final = (0, 1)
 class Kind:
     """A kind of fault.
 
-    - ``acts_on``: the target. A round has at most one fault per target or, for ``process``, one per director.
-    - ``ends``: the fault terminates processes, so gentle blocks exclude it.
-    - ``moves``: a VIP may move. Without it, no VRRP instance may change state.
-    - ``forgets``: a director loses its connection table.
-    - ``kills``: real servers stop, which closes their connections.
+    - ``target``: the target. A round has at most one fault per target or, for ``process``, one per director.
+    - ``ends_processes``: the fault terminates processes, so gentle blocks exclude it.
+    - ``moves_vips``: a VIP may move. Without it, no VRRP instance may change state.
+    - ``loses_table``: a director loses its connection table.
+    - ``stops_servers``: real servers stop, which closes their connections.
     """
 
     name: str
-    acts_on: str
-    share: int = 2
+    target: str
+    weight: int = 2
     longest_s: float = 3.0
-    ends: bool = False
-    moves: bool = False
-    forgets: bool = False
-    kills: bool = False
+    ends_processes: bool = False
+    moves_vips: bool = False
+    loses_table: bool = False
+    stops_servers: bool = False
 
 
 KINDS: Final = {
@@ -39,24 +39,24 @@ KINDS: Final = {
         Kind("nothing", "nothing", 1),
         Kind("disorder", "cable", 3),
         Kind("reload", "file", 3),
-        Kind("server", "servers", 2, kills=True),
-        Kind("servers", "servers", 1, kills=True),
-        Kind("loss", "cable", moves=True),
-        Kind("silence", "cable", moves=True),
-        Kind("partition", "cable", moves=True),
-        Kind("unplug", "link", moves=True),
-        Kind("interface", "link", moves=True),
-        Kind("flush", "link", moves=True),
-        Kind("steal", "link", moves=True),
-        Kind("priority", "file", moves=True),
-        Kind("gate", "gate", moves=True),
-        Kind("failover", "failover", moves=True),
-        Kind("stall", "process", moves=True),
-        Kind("stall-worker", "process", moves=True),
-        Kind("worker", "process", ends=True, moves=True),
-        Kind("kill", "process", ends=True, moves=True),
-        Kind("stop", "process", ends=True, moves=True),
-        Kind("power", "process", 3, 4.0, ends=True, moves=True, forgets=True),
+        Kind("server", "servers", 2, stops_servers=True),
+        Kind("servers", "servers", 1, stops_servers=True),
+        Kind("loss", "cable", moves_vips=True),
+        Kind("silence", "cable", moves_vips=True),
+        Kind("partition", "cable", moves_vips=True),
+        Kind("unplug", "link", moves_vips=True),
+        Kind("interface", "link", moves_vips=True),
+        Kind("flush", "link", moves_vips=True),
+        Kind("steal", "link", moves_vips=True),
+        Kind("priority", "file", moves_vips=True),
+        Kind("gate", "gate", moves_vips=True),
+        Kind("failover", "failover", moves_vips=True),
+        Kind("stall", "process", moves_vips=True),
+        Kind("stall-worker", "process", moves_vips=True),
+        Kind("worker", "process", ends_processes=True, moves_vips=True),
+        Kind("kill", "process", ends_processes=True, moves_vips=True),
+        Kind("stop", "process", ends_processes=True, moves_vips=True),
+        Kind("power", "process", 3, 4.0, ends_processes=True, moves_vips=True, loses_table=True),
     )
 }
 
@@ -91,18 +91,18 @@ class Round:
         return self.number // BLOCK % 2 == 1
 
     @property
-    def moves(self) -> bool:
+    def moves_vips(self) -> bool:
         """Whether a VRRP instance may change state."""
-        return any(fault.kind.moves for fault in self.faults)
+        return any(fault.kind.moves_vips for fault in self.faults)
 
     @property
-    def keeps(self) -> bool:
+    def keeps_connections(self) -> bool:
         """Whether every synced connection must survive.
 
         Losing one table is harmless if nothing else happens, because the peer has every connection. Two such faults, or one
         during a network partition, may lose connections.
         """
-        forgetting = [fault for fault in self.faults if fault.kind.forgets]
+        forgetting = [fault for fault in self.faults if fault.kind.loses_table]
         return not forgetting or len(self.faults) == 1
 
     def __str__(self) -> str:
@@ -111,28 +111,28 @@ class Round:
 
 def rounds(seed: int) -> Iterator[Round]:
     """Yield the rounds of a seed indefinitely."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     number = 0
     while True:
         gentle = Round(number).gentle
-        kinds = [kind for kind in KINDS.values() if not (gentle and kind.ends)]
-        shares = [kind.share for kind in kinds]
-        count = chance.choices((1, 2, 3), (5, 3, 1))[0]
-        faults = [_fault(chance, kind) for kind in chance.choices(kinds, shares, k=count)]
+        kinds = [kind for kind in KINDS.values() if not (gentle and kind.ends_processes)]
+        weights = [kind.weight for kind in kinds]
+        count = rng.choices((1, 2, 3), (5, 3, 1))[0]
+        faults = [_fault(rng, kind) for kind in rng.choices(kinds, weights, k=count)]
         yield Round(number, tuple(sorted(_compatible(faults), key=lambda each: each.at_s)))
         number += 1
 
 
-def _fault(chance: random.Random, kind: Kind) -> Fault:
-    director = chance.choice(BOTH)
-    at_s, lasts_s = round(chance.uniform(0.0, 1.5), 2), round(chance.uniform(0.2, kind.longest_s), 2)
-    return Fault(kind, director, at_s, lasts_s, (chance.random(), chance.random()))
+def _fault(rng: random.Random, kind: Kind) -> Fault:
+    director = rng.choice(BOTH)
+    at_s, lasts_s = round(rng.uniform(0.0, 1.5), 2), round(rng.uniform(0.2, kind.longest_s), 2)
+    return Fault(kind, director, at_s, lasts_s, (rng.random(), rng.random()))
 
 
 def _compatible(faults: list[Fault]) -> list[Fault]:
     """Keep only the first fault for each target."""
     found: dict[tuple[str, int], Fault] = {}
     for fault in faults:
-        place = fault.kind.acts_on
+        place = fault.kind.target
         found.setdefault((place, fault.director if place == "process" else 0), fault)
     return list(found.values())

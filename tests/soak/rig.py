@@ -14,19 +14,19 @@ from pathlib import Path
 from typing import Any, Final
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.daemon.config.configuration import compile_file
 from relevo.errors import ControlError
-from relevo.lab.client import Client, greet, still_alive
+from relevo.lab.client import Client, read_server_name, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
-from relevo.lab.topology import CLIENTS, Host, Topology, plan
+from relevo.lab.topology import CLIENTS, Host, Topology, plan_topology
 from relevo.model import Endpoint
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import Snapshot
 from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
-from tests.soak.lossy_link import WiredNamespaces
+from tests.soak.lossy_link import LossyNamespaces
 
 ROUTERS: Final = {"VI_1": "192.168.6.240", "VI_2": "192.168.6.241"}
 DIRECTORS: Final = ("192.168.6.250", "192.168.6.251")
@@ -43,7 +43,7 @@ CHECK: Final = "delay_loop 1\n  retry 1\n  delay_before_retry 0.5\n"
 
 
 @dataclass(slots=True)
-class Written:
+class Settings:
     """The variable settings of a director's configuration."""
 
     weights: tuple[int, int] = (2, 1)
@@ -52,28 +52,29 @@ class Written:
     extra_server: bool = False
 
 
-def configuration(folder: Path, number: int, plane: str, written: Written) -> str:
+def configuration(directory: Path, number: int, plane: str, settings: Settings) -> str:
     """Return the configuration of director ``number`` (0 or 1)."""
-    synced = f"  lvs_sync_daemon eth0 {SYNCED}\n  lvs_sync_key file:{folder}/key\n" if plane == "ebpf" else ""
+    synced = f"  lvs_sync_daemon eth0 {SYNCED}\n  lvs_sync_key file:{directory}/key\n" if plane == "ebpf" else ""
     out = [
         f"global_defs {{\n  router_id director-{number + 1}\n  data_plane {plane}\n  script_user root\n  vrrp_version 3\n"
-        f"  vrrp_garp_master_delay 1\n  directors {' '.join(DIRECTORS)}\n  directors_key file:{folder}/key\n{synced}}}\n"
-        f"track_file gate {{\n  file {folder}/gate-{number}\n  weight 1\n}}\n"
+        f"  vrrp_garp_master_delay 1\n  directors {' '.join(DIRECTORS)}\n  directors_key file:{directory}/key\n{synced}}}\n"
+        f"track_file gate {{\n  file {directory}/gate-{number}\n  weight 1\n}}\n"
     ]
     for identity, (name, address) in enumerate(ROUTERS.items(), 51):
-        priority = written.priority if written.priority is not None and name == "VI_1" else PRIORITIES[name][number]
+        priority = settings.priority if settings.priority is not None and name == "VI_1" else PRIORITIES[name][number]
         waits = "  preempt_when_synced 10\n" if plane == "ebpf" and name == SYNCED else ""
         out.append(
             f"vrrp_instance {name} {{\n  interface eth0\n  state BACKUP\n  virtual_router_id {identity}\n  priority {priority}\n"
-            f'  advert_int 0.1\n{waits}  track_file {{\n    gate weight 1\n  }}\n  notify "/bin/sh {folder}/record.sh {number}"\n'
+            f"  advert_int 0.1\n{waits}  track_file {{\n    gate weight 1\n  }}\n"
+            f'  notify "/bin/sh {directory}/record.sh {number}"\n'
             f"  virtual_ipaddress {{\n    {address}/24\n  }}\n}}\n"
         )
     for index, (name, address) in enumerate(ROUTERS.items()):
         out.append(f"virtual_server {address} 80 {{\n  lb_algo wrr\n  lb_kind NAT\n  protocol TCP\n  {CHECK}")
         if name == "VI_1":
             out.append(f"  sorry_server {SORRY} 80\n")
-        servers = [*zip(SERVERS[2 * index : 2 * index + 2], written.weights, strict=True)]
-        if written.extra_server:
+        servers = [*zip(SERVERS[2 * index : 2 * index + 2], settings.weights, strict=True)]
+        if settings.extra_server:
             servers.append((f"192.168.6.{9 + index}", 1))  # no host has this address
         for server, weight in servers:
             check = (
@@ -100,31 +101,31 @@ class Process:
 class Rig:
     """The running cluster, and the operations that faults use. Directors are numbered 0 and 1."""
 
-    def __init__(self, folder: Path, seed: int, plane: str) -> None:
-        self.folder, self.plane = folder, plane
-        self.written = [Written(), Written()]
-        (folder / "key").write_text("a key of thirty-two bytes or so.")
-        (folder / "key").chmod(0o600)
-        (folder / "record.sh").write_text(f'echo "$1 $3 $4" >> {folder}/notified\n')
+    def __init__(self, directory: Path, seed: int, plane: str) -> None:
+        self.directory, self.plane = directory, plane
+        self.settings = [Settings(), Settings()]
+        (directory / "key").write_text("a key of thirty-two bytes or so.")
+        (directory / "key").chmod(0o600)
+        (directory / "record.sh").write_text(f'echo "$1 $3 $4" >> {directory}/notified\n')
         files = []
         for number in (0, 1):
-            (folder / f"gate-{number}").write_text("0\n")
+            (directory / f"gate-{number}").write_text("0\n")
             self.write(number)
-            files.append(str(folder / f"director-{number + 1}.conf"))
-        self.wires = WiredNamespaces(seed)
-        topology: Topology = plan([(file, compile_file(file).configuration) for file in files])
-        self.cluster = Cluster(topology, self.wires)
+            files.append(str(directory / f"director-{number + 1}.conf"))
+        self.links = LossyNamespaces(seed)
+        topology: Topology = plan_topology([(file, compile_file(file).configuration) for file in files])
+        self.cluster = Cluster(topology, self.links)
         self.directors = self.cluster.topology.directors
-        self.client = Client(self.wires, self.cluster.topology.client)
+        self.client = Client(self.links, self.cluster.topology.client)
         self.held: dict[str, list[tuple[Any, str]]] = {name: [] for name in SERVICES}
         self._clients = 0
         self._command: subprocess.Popen[bytes] | None = None
 
-    def told(self, since: float) -> list[str]:
+    def peer_events(self, since: float) -> list[str]:
         """Return the peer events that the directors have recorded after ``since``."""
         found = []
         for number, director in enumerate(self.directors):
-            events = ask(self.cluster.run_dir(director), schema.Events(), 5.0).events
+            events = send_request(self.cluster.run_dir(director), schema.Events(), 5.0).events
             found += [
                 f"director-{number + 1}: {e.name} {e.state}" for e in events if e.kind == EventKind.DIRECTOR and e.at > since
             ]
@@ -132,7 +133,7 @@ class Rig:
 
     def problems(self, since: float) -> list[Event]:
         """Return the problems raised on either director after ``since``."""
-        histories = (ask(self.cluster.run_dir(director), schema.Events(), 5.0).events for director in self.directors)
+        histories = (send_request(self.cluster.run_dir(director), schema.Events(), 5.0).events for director in self.directors)
         events = (event for history in histories for event in history if event.kind == EventKind.PROBLEM and event.at > since)
         return [event for event in events if event.state in ("WARNING", "CRITICAL")]
 
@@ -154,30 +155,30 @@ class Rig:
 
     def write(self, number: int, **changes: Any) -> None:
         """Write a director's configuration with these changes from the defaults."""
-        self.written[number] = Written(**changes)
-        text = configuration(self.folder, number, self.plane, self.written[number])
-        (self.folder / f"director-{number + 1}.conf").write_text(text)
+        self.settings[number] = Settings(**changes)
+        text = configuration(self.directory, number, self.plane, self.settings[number])
+        (self.directory / f"director-{number + 1}.conf").write_text(text)
 
-    def signal(self, number: int, what: int) -> None:
+    def signal(self, number: int, signum: int) -> None:
         """Send a signal to a director's supervisor, if it runs."""
         pid = self.cluster.pid(self.directors[number].name)
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, what)
+                os.kill(pid, signum)
 
-    def signal_all(self, number: int, what: int) -> None:
+    def signal_all(self, number: int, signum: int) -> None:
         """Send a signal to every process of a director."""
         pid = self.cluster.pid(self.directors[number].name)
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(pid, what)
+                os.killpg(pid, signum)
 
     def worker(self, number: int, share: float) -> int | None:
         """Return the process id of one of a director's workers, chosen by a number between 0 and 1."""
-        found = sorted(self.snapshot(number).workers, key=lambda each: each.role) if self.runs(number) else []
+        found = sorted(self.snapshot(number).workers, key=lambda each: each.role) if self.is_running(number) else []
         return found[int(share * len(found))].pid if found else None
 
-    def runs(self, number: int) -> bool:
+    def is_running(self, number: int) -> bool:
         """Return whether a director's daemon responds."""
         try:
             self.snapshot(number)
@@ -200,7 +201,7 @@ class Rig:
     @contextlib.contextmanager
     def link(self, number: int) -> Iterator[tuple[Any, int]]:
         """Yield a netlink socket in a director's namespace, and the index of its interface."""
-        with self.wires.inside(self.directors[number]), netlink() as ip:
+        with self.links.inside(self.directors[number]), netlink() as ip:
             yield ip, index_of(ip, "eth0")
 
     def restore_network(self, number: int) -> None:
@@ -215,7 +216,7 @@ class Rig:
         """Simulate a power failure: all process and kernel state of the director is lost."""
         host = self.directors[number]
         self.cluster.crash_director(host)
-        remove_pins(registry.pin_folder(self.cluster.run_dir(host)))
+        remove_pins(registry.pin_directory(self.cluster.run_dir(host)))
         with self.link(number) as (ip, index):
             ip.flush_addr(index=index)
             with contextlib.suppress(Exception):  # the proxy data plane has no qdisc
@@ -245,15 +246,15 @@ class Rig:
         """Return the last state passed to each director's notify script for each instance."""
         found = {}
         with contextlib.suppress(FileNotFoundError):
-            for line in (self.folder / "notified").read_text().splitlines():
+            for line in (self.directory / "notified").read_text().splitlines():
                 number, name, state = line.split()
                 found[int(number), name] = state
         return found
 
-    def answers(self, name: str) -> str:
+    def request(self, name: str) -> str:
         """Send a request to a service from a new client; return the name of the server that responds."""
         self._clients += 1
-        return self.client.who(SERVICES[name], 5000 + self._clients % 20_000)
+        return self.client.identify_server(SERVICES[name], 5000 + self._clients % 20_000)
 
     def hold(self) -> None:
         """Open connections until ``HELD`` of each service are held."""
@@ -262,7 +263,7 @@ class Rig:
                 self._clients += 1
                 sock = self.client.open(5000 + self._clients % 20_000)
                 sock.connect((SERVICES[name].address, SERVICES[name].port))
-                held.append((sock, greet(sock, SERVICES[name], close=False)))
+                held.append((sock, read_server_name(sock, SERVICES[name], close=False)))
 
     def lost(self) -> list[str]:
         """Discard the held connections that no longer respond; return the service and server of each."""
@@ -279,11 +280,11 @@ class Rig:
         """Return a director's processes by role, including the supervisor."""
         snapshot = self.snapshot(number)
         found = {"supervisor": snapshot.pid, **{worker.role: worker.pid for worker in snapshot.workers}}
-        costs = {role: _cost(pid) for role, pid in found.items()}
-        if "proxy" in costs:
+        usage = {role: _usage(pid) for role, pid in found.items()}
+        if "proxy" in usage:
             servers = (server for service in snapshot.balancer.services for server in service.servers)
-            costs["proxy"] = replace(costs["proxy"], connections=sum(server.active + server.inactive for server in servers))
-        return costs
+            usage["proxy"] = replace(usage["proxy"], connections=sum(server.active + server.inactive for server in servers))
+        return usage
 
     def logs(self) -> str:
         return "".join(f"--- {each.name}\n{self.cluster.log_text(each)}" for each in self.directors)
@@ -305,12 +306,12 @@ def drained(sock: socket.socket) -> bool:
     return False
 
 
-def _cost(pid: int) -> Process:
+def _usage(pid: int) -> Process:
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return Process(pid, pages * os.sysconf("SC_PAGE_SIZE") // 1024, sum(map(_counts, Path(f"/proc/{pid}/fd").iterdir())))
+    return Process(pid, pages * os.sysconf("SC_PAGE_SIZE") // 1024, sum(map(_is_not_pipe, Path(f"/proc/{pid}/fd").iterdir())))
 
 
-def _counts(descriptor: Path) -> bool:
+def _is_not_pipe(descriptor: Path) -> bool:
     """Return whether a descriptor is not a pipe. The proxy pools as many pipes as it has ever used at once."""
     try:
         return not os.readlink(descriptor).startswith("pipe:")

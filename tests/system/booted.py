@@ -28,14 +28,14 @@ ENVIRONMENT: Final = (
 )
 
 
-def make_root(folder: Path, packages: str = PACKAGES) -> None:
+def make_root(directory: Path, packages: str = PACKAGES) -> None:
     """Install a minimal Debian with systemd in a directory."""
-    command = [program("debootstrap"), "--variant=minbase", f"--include={packages}", "bookworm", str(folder)]
+    command = [program("debootstrap"), "--variant=minbase", f"--include={packages}", "bookworm", str(directory)]
     made = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
     assert made.returncode == 0, made.stdout[-2000:]
 
 
-class Booted:
+class BootedSystem:
     """The running system; ``run`` executes a command in it."""
 
     def __init__(self, root: Path) -> None:
@@ -64,16 +64,16 @@ class Booted:
             assert self._process.poll() is None, "the system exited during boot"
             time.sleep(0.2)
 
-    def _first(self) -> str:
+    def _init_pid(self) -> str:
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
         return children[0] if children else ""
 
     def _state(self) -> str:
-        return self.run("systemctl is-system-running", check=False).strip() if self._first() else ""
+        return self.run("systemctl is-system-running", check=False).strip() if self._init_pid() else ""
 
     def run(self, command: str, *, check: bool = True) -> str:
         """Run a shell command and return its stdout and stderr. With ``check``, assert that it succeeds."""
-        inside = [program("nsenter"), "--target", self._first(), "--all", *ENVIRONMENT, "bash", "-c", command]
+        inside = [program("nsenter"), "--target", self._init_pid(), "--all", *ENVIRONMENT, "bash", "-c", command]
         done = subprocess.run(inside, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600, check=False)
         assert not check or done.returncode == 0, f"{command}\n{done.stdout[-3000:]}"
         return done.stdout
@@ -86,5 +86,5 @@ class Booted:
             events = group / "cgroup.events"
             if events.exists():
                 wait_until(lambda: "populated 0" in events.read_text(), BOOT_S, "all processes have exited")  # noqa: B023
-                for folder, _, _ in os.walk(group, topdown=False):
-                    os.rmdir(folder)
+                for directory, _, _ in os.walk(group, topdown=False):
+                    os.rmdir(directory)

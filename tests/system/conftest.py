@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.system.booted import Booted, make_root
+from tests.system.booted import BootedSystem, make_root
 
 ROOT = Path(__file__).parents[2]
 
@@ -30,19 +30,19 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="session")
-def system(package: Path) -> Iterator[Booted]:
+def system(package: Path) -> Iterator[BootedSystem]:
     """The booted system. Its ``/root`` contains the package, a copy with a higher version, and the client and server script."""
     if os.geteuid() != 0:
         pytest.skip("not root: no system can be booted")
     given = os.environ.get("RELEVO_BOOTED", "")
-    folder = Path(given or tempfile.mkdtemp(prefix="booted-", dir="/var/tmp"))
+    directory = Path(given or tempfile.mkdtemp(prefix="booted-", dir="/var/tmp"))
     try:
         if not given:
-            make_root(folder)
-        running = Booted(folder)
+            make_root(directory)
+        running = BootedSystem(directory)
         try:
-            shutil.copy(package, folder / "root" / "relevo.deb")
-            shutil.copy(Path(__file__).with_name("connections.py"), folder / "root")
+            shutil.copy(package, directory / "root" / "relevo.deb")
+            shutil.copy(Path(__file__).with_name("connections.py"), directory / "root")
             running.run("cd /root && rm -rf next && dpkg-deb -R relevo.deb next")
             running.run("cd /root && sed -i 's/^Version: .*/Version: 99/' next/DEBIAN/control")
             running.run("cd /root && dpkg-deb --root-owner-group -Zgzip -z1 --build next next.deb && rm -r next")
@@ -51,4 +51,4 @@ def system(package: Path) -> Iterator[Booted]:
             running.close()
     finally:
         if not given:
-            shutil.rmtree(folder, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)

@@ -47,7 +47,7 @@ def hold(address, port, count, file):
     print(f"{len(held)} held, {broken} broken")
 
 
-def ask(address, port):
+def probe(address, port):
     """Send a request on a new connection every 10 ms; print ``.`` for a response, and ``!`` for none within 200 ms."""
     due = time.monotonic()
     while True:
@@ -81,4 +81,4 @@ def inbox(port):
     socketserver.TCPServer(("127.0.0.1", int(port)), Inbox).serve_forever()
 
 
-{"serve": serve, "hold": hold, "probe": ask, "inbox": inbox}[sys.argv[1]](*sys.argv[2:])
+{"serve": serve, "hold": hold, "probe": probe, "inbox": inbox}[sys.argv[1]](*sys.argv[2:])

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.netns.conftest import wait_until
-from tests.system.booted import Booted
+from tests.system.booted import BootedSystem
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
 
@@ -54,23 +54,23 @@ done
 
 
 @pytest.fixture(scope="module")
-def booted(system: Booted) -> Booted:
+def booted(system: BootedSystem) -> BootedSystem:
     (system.root / "root" / "conf").write_text(CONFIGURATION)
     system.run(NETWORK + "mkdir -p /etc/keepalived; cp /root/conf /etc/keepalived/keepalived.conf")
     system.run("systemd-run -q --unit=server ip netns exec server python3 /root/connections.py serve 8000")
     return system
 
 
-def status(system: Booted) -> str:
+def status(system: BootedSystem) -> str:
     return system.run("relevo status", check=False)
 
 
-def test_lintian_reports_no_errors_or_warnings(booted: Booted) -> None:
-    said = booted.run("lintian /root/relevo.deb", check=False).splitlines()
-    assert [line for line in said if re.match(r"[EW]: ", line)] == []
+def test_lintian_reports_no_errors_or_warnings(booted: BootedSystem) -> None:
+    output = booted.run("lintian /root/relevo.deb", check=False).splitlines()
+    assert [line for line in output if re.match(r"[EW]: ", line)] == []
 
 
-def test_service_runs_unprivileged_and_keeps_connections_across_reload_and_upgrade(booted: Booted) -> None:
+def test_service_runs_unprivileged_and_keeps_connections_across_reload_and_upgrade(booted: BootedSystem) -> None:
     booted.run("dpkg -i /root/relevo.deb")
     assert booted.run("systemctl is-active relevo", check=False).strip() == "inactive", "installing does not start it"
     booted.run("systemctl start relevo")
@@ -94,26 +94,26 @@ def test_service_runs_unprivileged_and_keeps_connections_across_reload_and_upgra
     assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
 
 
-def test_systemd_security_exposure_is_below_5(booted: Booted) -> None:
-    said = booted.run("systemd-analyze security relevo --no-pager")
-    exposure = re.search(r"exposure level for relevo.service: ([0-9.]+)", said)
+def test_systemd_security_exposure_is_below_5(booted: BootedSystem) -> None:
+    output = booted.run("systemd-analyze security relevo --no-pager")
+    exposure = re.search(r"exposure level for relevo.service: ([0-9.]+)", output)
     assert exposure is not None
     assert float(exposure[1]) < 5
 
 
-def test_lab_drill_runs_from_the_package(booted: Booted) -> None:
-    said = booted.run("relevo lab drill --speed-up 20 /usr/share/doc/relevo/examples/two-node-nat/*.conf")
-    assert re.search(r"^(\d+) of \1 steps passed", said, re.MULTILINE)
+def test_lab_drill_runs_from_the_package(booted: BootedSystem) -> None:
+    output = booted.run("relevo lab drill --speed-up 20 /usr/share/doc/relevo/examples/two-node-nat/*.conf")
+    assert re.search(r"^(\d+) of \1 steps passed", output, re.MULTILINE)
 
 
-def test_service_starts_under_the_name_keepalived(booted: Booted) -> None:
+def test_service_starts_under_the_name_keepalived(booted: BootedSystem) -> None:
     booted.run("systemctl stop relevo; systemctl enable relevo-keepalived; systemctl start keepalived")
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
     assert "relevo-keepalived" in booted.run("systemctl status keepalived --no-pager")
     booted.run("systemctl reload keepalived; systemctl stop keepalived; systemctl disable relevo-keepalived")
 
 
-def test_purge_leaves_no_files_processes_or_vips(booted: Booted) -> None:
+def test_purge_leaves_no_files_processes_or_vips(booted: BootedSystem) -> None:
     booted.run("systemctl start relevo")
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
     booted.run("systemctl enable relevo-keepalived")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.netns.conftest import wait_until
-from tests.system.booted import DIRECTOR, ENVIRONMENT, Booted, make_root
+from tests.system.booted import DIRECTOR, ENVIRONMENT, BootedSystem, make_root
 from tests.system.test_debian import CONFIGURATION, HELD, NETWORK, status
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
@@ -25,8 +25,8 @@ def downloaded(package: Path) -> Iterator[Path]:
     """Debian 12 with the Debian 13 packages in its APT cache, because the booted system cannot reach a mirror."""
     if os.geteuid() != 0:
         pytest.skip("not root: no system can be booted")
-    with tempfile.TemporaryDirectory(prefix="booted-", dir="/var/tmp") as folder:
-        make_root(root := Path(folder, "root"), DIRECTOR)
+    with tempfile.TemporaryDirectory(prefix="booted-", dir="/var/tmp") as directory:
+        make_root(root := Path(directory, "root"), DIRECTOR)
         shutil.copy(package, root / "root" / "relevo.deb")
         shutil.copy(Path(__file__).with_name("connections.py"), root / "root")
         shutil.copy("/etc/hosts", root / "etc")
@@ -37,10 +37,10 @@ def downloaded(package: Path) -> Iterator[Path]:
 
 
 @pytest.fixture
-def director(downloaded: Path) -> Iterator[Booted]:
+def director(downloaded: Path) -> Iterator[BootedSystem]:
     root = downloaded.with_name("director")
     subprocess.run(["cp", "-a", downloaded, root], check=True)
-    system = Booted(root)
+    system = BootedSystem(root)
     try:
         system.run(NETWORK + "mkdir -p /etc/keepalived")
         (root / "etc/keepalived/keepalived.conf").write_text(CONFIGURATION)
@@ -52,7 +52,7 @@ def director(downloaded: Path) -> Iterator[Booted]:
 
 
 @pytest.mark.parametrize("unit", ["relevo", "relevo-keepalived"])
-def test_dist_upgrade_moves_the_service_to_the_new_python_and_keeps_connections(director: Booted, unit: str) -> None:
+def test_dist_upgrade_moves_the_service_to_the_new_python_and_keeps_connections(director: BootedSystem, unit: str) -> None:
     run, held = director.run, director.root / "root" / "held"
     run(f"dpkg -i /root/relevo.deb && systemctl enable --now {unit}")
     wait_until(lambda: "VI_1: MASTER" in status(director) and " UP " in status(director), 30, "the service is up")

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.netns.conftest import wait_until
-from tests.system.booted import Booted
+from tests.system.booted import BootedSystem
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
 
@@ -73,23 +73,23 @@ RELEVO = "sh -c 'mount -t bpf bpf /sys/fs/bpf; exec relevo-keepalived -n -f /roo
 KEEPALIVED = "keepalived -n -f /root/peer.conf -p /run/peer.pid -r /run/peer-vrrp.pid -c /run/peer-checkers.pid"
 
 FARM = "systemd-run -q --unit=farm ip netns exec farm python3 /root/connections.py serve 80"
-WAITING = "cat /var/lib/relevo/mail/*.mail 2>/dev/null || true"
+QUEUED_EMAILS = "cat /var/lib/relevo/mail/*.mail 2>/dev/null || true"
 
 
 class Pair:
     """The booted system is the master. Its peer runs in a network namespace inside it."""
 
-    def __init__(self, system: Booted) -> None:
+    def __init__(self, system: BootedSystem) -> None:
         self.system = system
         self.run = system.run
-        self._asked = system.root / "root" / "asked"
-        self.files("")
+        self._results_file = system.root / "root" / "asked"
+        self.write_configs("")
         self.run(NETWORK)
         self.run(FARM)
         for unit, host in ("local", ""), ("remote", "ip netns exec peer"):
             self.run(f"systemd-run -q --unit={unit} {host} python3 /root/connections.py serve 7")
 
-    def files(self, more: str) -> None:
+    def write_configs(self, more: str) -> None:
         """Write the configuration of both directors."""
         (self.system.root / "etc" / "keepalived").mkdir(exist_ok=True)
         (self.system.root / "etc" / "keepalived" / "keepalived.conf").write_text(INSTANCE % 150 + more)
@@ -98,26 +98,26 @@ class Pair:
     def has_address(self) -> bool:
         return "10.7.0.100" in self.run("ip -br addr show east0")
 
-    def begin(self) -> None:
+    def start_client(self) -> None:
         """Start the client that sends requests."""
         where = "-p StandardOutput=truncate:/root/asked"
         self.run(f"systemd-run -q --unit=asker {where} ip netns exec visitor python3 /root/connections.py probe 10.7.0.100 7")
 
     def step(self, name: str, *commands: str) -> int:
         """Run commands and wait until this system holds the VIP again; return the number of requests that failed in that time."""
-        before = self._asked.stat().st_size
+        before = self._results_file.stat().st_size
         for command in commands:
             self.run(command)
         wait_until(self.has_address, 30, f"{name}: the VIP is back")
-        length = self._asked.stat().st_size
-        wait_until(lambda: "." * 20 in self._asked.read_text()[length:], 30, f"{name}: requests succeed")
-        asked = self._asked.read_text()[before:]
-        LOG.info("%s: %d requests, %d failed", name, len(asked), asked.count("!"))
-        return asked.count("!")
+        length = self._results_file.stat().st_size
+        wait_until(lambda: "." * 20 in self._results_file.read_text()[length:], 30, f"{name}: requests succeed")
+        results = self._results_file.read_text()[before:]
+        LOG.info("%s: %d requests, %d failed", name, len(results), results.count("!"))
+        return results.count("!")
 
 
 @pytest.fixture
-def pair(system: Booted) -> Iterator[Pair]:
+def pair(system: BootedSystem) -> Iterator[Pair]:
     yield Pair(system)
     system.run("systemctl stop asker peer local remote farm holder mails", check=False)
     system.run("ip netns del peer; ip netns del farm; ip netns del visitor; ip link del east0; ip link del east", check=False)
@@ -127,7 +127,7 @@ def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> Non
     run, step = pair.run, pair.step
     run(f"{PEER} {KEEPALIVED}; systemctl enable --now keepalived")
     wait_until(pair.has_address, 30, "keepalived is master")
-    pair.begin()
+    pair.start_client()
 
     assert step("Relevo is installed", "dpkg -i /root/relevo.deb") == 0
     assert "keepalived is running with this file" in run("relevo check")
@@ -139,11 +139,11 @@ def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> Non
     assert step("the package keepalived is removed", "dpkg -r keepalived") == 0
     assert step("the package keepalived is installed", "dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
 
-    pair.files(SERVICE)
+    pair.write_configs(SERVICE)
     assert step("both get a service", "systemctl reload keepalived; kill -HUP $(cat /run/peer.pid)") == 0
     wait_until(lambda: run("relevo status", check=False).count("TCP_CHECK ok") == 1, 30, "its server is up")
     run("systemctl stop farm")
-    wait_until(lambda: run(f"{WAITING}").count("DOWN") == 2, 30, "alerts are queued without a mail server")
+    wait_until(lambda: run(f"{QUEUED_EMAILS}").count("DOWN") == 2, 30, "alerts are queued without a mail server")
     run(FARM)
     wait_until(lambda: "TCP_CHECK ok" in run("relevo status", check=False), 30, "its server is up again")
     run("rm -f /root/over; relevo server 10.7.0.100:80 10.7.0.3:80 weight 7 --keep")
@@ -159,13 +159,13 @@ def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> Non
     wait_until(lambda: "broken" in held.read_text(), 20, "the clients exit")
     assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
     assert "weight 7" in run("relevo status", check=False), "the override is kept"
-    waiting = re.findall(r'"identification":"(.*?)"', run(WAITING))
+    waiting = re.findall(r'"identification":"(.*?)"', run(QUEUED_EMAILS))
     run("systemd-run -q --unit=mails -p StandardOutput=truncate:/root/mails python3 /root/connections.py inbox 2525")
-    wait_until(lambda: run(WAITING) == "", 90, "the emails are sent")
+    wait_until(lambda: run(QUEUED_EMAILS) == "", 90, "the emails are sent")
     mails = (pair.system.root / "root" / "mails").read_text()
     assert re.findall(r"^Message-ID: (.*)$", mails, re.MULTILINE)[: len(waiting)] == waiting, "each once, in order"
 
-    pair.files("")
+    pair.write_configs("")
     assert step("the service is removed", "systemctl reload keepalived") == 0
     step("Relevo is removed", "dpkg -r relevo", "systemctl enable --now keepalived")
     assert step("Relevo is purged", "dpkg -P relevo") == 0

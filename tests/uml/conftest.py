@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from tests.conftest import PATH, program
-from tests.uml.rig import Kernels, Ran
+from tests.uml.rig import CommandResult, Kernels
 
 STARTED = pytest.StashKey[Kernels]()
 
@@ -50,7 +50,7 @@ def modprobe() -> None:
 
 
 @pytest.fixture
-def ran(request: pytest.FixtureRequest) -> Ran:
+def ran(request: pytest.FixtureRequest) -> CommandResult:
     """Result of the command of the test's marker. The test is skipped where user-mode Linux is not installed."""
     program("linux.uml")
     if os.geteuid() != 0:

@@ -51,7 +51,7 @@ LIMIT_S: Final = 1200.0
 
 
 @dataclass(frozen=True)
-class Ran:
+class CommandResult:
     """Exit status and output of a command."""
 
     status: int
@@ -64,14 +64,14 @@ class Kernels:
     def __init__(self, kernel: str, commands: dict[str, list[str]]) -> None:
         """Start ``commands``, which are keyed by name, with the project root as the working directory."""
         self._temporary = tempfile.TemporaryDirectory(prefix="relevo-uml-", ignore_cleanup_errors=True)
-        self._folder = Path(self._temporary.name)
-        registers = _registers(self._folder)
+        self._directory = Path(self._temporary.name)
+        registers = _registers(self._directory)
         steps = []
         for number, (name, command) in enumerate(commands.items()):
-            boot = self._folder / f"boot-{number}"
+            boot = self._directory / f"boot-{number}"
             size = f"RELEVO_FULL={int(FULL)} RELEVO_FRESH={FRESH}"
-            folder, path = shlex.quote(str(ROOT)), shlex.quote(PATH)
-            boot.write_text(BOOT.format(path=path, size=size, folder=folder, command=shlex.join(command)))
+            directory, path = shlex.quote(str(ROOT)), shlex.quote(PATH)
+            boot.write_text(BOOT.format(path=path, size=size, folder=directory, command=shlex.join(command)))
             boot.chmod(0o755)
             arguments = f"mem=2G root=/dev/root rootfstype=hostfs rootflags=/ rw init={boot} con=null con0=fd:0,fd:1 quiet"
             output = self._output(name)
@@ -80,13 +80,13 @@ class Kernels:
         self._process = subprocess.Popen([*CONTAINED, "sh", "-c", "\n".join(steps)])
 
     def _output(self, name: str) -> Path:
-        return self._folder / f"{name}.out"
+        return self._directory / f"{name}.out"
 
     def has_ended(self, name: str) -> bool:
         """Return whether a command has finished."""
         return self._output(name).exists()
 
-    def wait(self, name: str) -> Ran:
+    def wait(self, name: str) -> CommandResult:
         """Wait until a command has finished; return its result."""
         output = self._output(name)
         while not output.exists():
@@ -95,7 +95,7 @@ class Kernels:
         text = output.read_text(errors="replace")
         found = re.search(r"^BEGIN\r?\n(.*)^END (\d+)\r?$", text, re.DOTALL | re.MULTILINE)
         assert found, text[-6000:]
-        return Ran(int(found[2]), found[1].replace("\r\n", "\n"))
+        return CommandResult(int(found[2]), found[1].replace("\r\n", "\n"))
 
     def close(self) -> None:
         """Kill the running kernel; the others are not started."""
@@ -104,9 +104,9 @@ class Kernels:
         self._temporary.cleanup()
 
 
-def _registers(folder: Path) -> list[str]:
+def _registers(directory: Path) -> list[str]:
     """Build the workaround for recent CPUs (``registers.c``); return the LD_PRELOAD setting that loads it."""
-    library = folder / "registers.so"
+    library = directory / "registers.so"
     compiler = [sys.executable, "-m", "ziglang", "cc", "-shared", "-fPIC", "-O2", "-o", str(library)]
     built = subprocess.run([*compiler, str(Path(__file__).with_name("registers.c"))], capture_output=True, check=False)
     return [f"LD_PRELOAD={library}"] if built.returncode == 0 else []

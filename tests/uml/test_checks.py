@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.uml.rig import Ran
+from tests.uml.rig import CommandResult
 from tests.uml.test_ipvs import PYTEST
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 
 @pytest.mark.uml(*PYTEST, "tests/interop/test_checks_vs_keepalived.py")
-def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except_as_documented(ran: Ran) -> None:
+def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except_as_documented(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]
@@ -23,13 +23,13 @@ def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except
     "tests/interop/test_real_servers.py::test_check_results_match_keepalived",
     "tests/interop/test_scripts_vs_keepalived.py::test_virtual_server_scripts_get_the_same_environment_as_in_keepalived",
 )
-def test_real_servers_and_scripts_behave_as_with_keepalived(ran: Ran) -> None:
+def test_real_servers_and_scripts_behave_as_with_keepalived(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert "2 passed" in ran.output, ran.output[-6000:]
 
 
 @pytest.mark.uml(*PYTEST, "tests/interop/test_pools_vs_keepalived.py")
-def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: Ran) -> None:
+def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.scale import sized
-from tests.uml.rig import Ran
+from tests.uml.rig import CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
@@ -18,7 +18,7 @@ FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf
 
 
 @pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), PLANE)
-def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: Ran) -> None:
+def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
     assert "does not support IPVS" not in ran.output, "nothing was tested"
@@ -26,15 +26,15 @@ def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: Ran) -> N
 
 @pytest.mark.full
 @pytest.mark.uml("sh", "tests/uml/host_warnings.sh", sys.executable)
-def test_ipvs_host_warnings_appear_in_check_doctor_status_and_log(ran: Ran) -> None:
-    places = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
-    assert sorted(places) == ["check", "doctor", "log", "status"], ran.output[-6000:]
-    assert all(word in said for word in ("ip_forward", "IPsec", "VRF red") for said in places.values()), ran.output[-6000:]
+def test_ipvs_host_warnings_appear_in_check_doctor_status_and_log(ran: CommandResult) -> None:
+    outputs = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
+    assert sorted(outputs) == ["check", "doctor", "log", "status"], ran.output[-6000:]
+    assert all(word in output for word in ("ip_forward", "IPsec", "VRF red") for output in outputs.values()), ran.output[-6000:]
 
 
 @pytest.mark.full
 @pytest.mark.uml(*PYTEST, "tests/netns/test_connection_survival.py")
-def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: Ran) -> None:
+def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
     assert "does not support IPVS" not in ran.output, "most tests were skipped"
@@ -42,6 +42,6 @@ def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: Ran)
 
 @pytest.mark.full
 @pytest.mark.uml(*RELEVO, "lab", "drill", "--details", "--speed-up", "10", *FILES)
-def test_the_drill_passes(ran: Ran) -> None:
+def test_the_drill_passes(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert "data plane ipvs" in ran.output

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.uml.rig import Ran
+from tests.uml.rig import CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ebpf")]
 
@@ -14,7 +14,7 @@ PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:c
 
 
 @pytest.mark.uml(sys.executable, "-m", "relevo", "doctor", "--load")
-def test_the_verifier_accepts_the_programs(ran: Ran) -> None:
+def test_the_verifier_accepts_the_programs(ran: CommandResult) -> None:
     (line,) = [line for line in ran.output.splitlines() if " plane ebpf " in line]
     assert line.startswith("ok"), ran.output
     assert "accepted by the verifier" in line
@@ -22,7 +22,7 @@ def test_the_verifier_accepts_the_programs(ran: Ran) -> None:
 
 @pytest.mark.full
 @pytest.mark.uml(*PYTEST, "tests/ebpf", "tests/conformance/test_ebpf.py")
-def test_ebpf_and_conformance_tests_pass(ran: Ran) -> None:
+def test_ebpf_and_conformance_tests_pass(ran: CommandResult) -> None:
     """None of the tests may be skipped because the data plane is unavailable."""
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.interop.packet_differential.compare import Ipvs, judge
-from tests.interop.packet_differential.known_differences import REASONS
+from tests.interop.packet_differential.compare import Ipvs, compare_seeds
+from tests.interop.packet_differential.known_differences import KNOWN_DIFFERENCES
 from tests.scale import sized
 
 DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "keepalived-differences.md"
@@ -24,11 +24,11 @@ def test_clients_and_servers_receive_the_same_packets_as_with_ipvs() -> None:
         pytest.skip("not root: user-mode Linux would have only this user's access to the files")
     hosts, dialogues = sized((range(4, 8), 50), (range(500), 20))
     with contextlib.closing(Ipvs(program("linux.uml"))) as ipvs:
-        report = judge(ipvs, hosts, dialogues, most_faults=1)
-    assert not report.faults, f"\n{report}"
-    assert report.steps > 10 * report.dialogues, f"too little was compared: {report}"
+        report = compare_seeds(ipvs, hosts, dialogues, max_kinds=1)
+    assert not report.unexpected, f"\n{report}"
+    assert report.steps > 10 * report.scenarios, f"too little was compared: {report}"
 
 
 def test_every_known_difference_is_documented() -> None:
     rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
-    assert [reason.row for reason in REASONS if reason.row not in rows] == []
+    assert [reason.row for reason in KNOWN_DIFFERENCES if reason.row not in rows] == []

@@ -11,7 +11,7 @@ from typing import Any
 SIZES = (15, 30, 60)
 
 
-def steps(body: Callable[[], object]) -> int:
+def count_instructions(body: Callable[[], object]) -> int:
     """Count the instructions that ``body`` executes."""
     count = 0
 
@@ -21,20 +21,20 @@ def steps(body: Callable[[], object]) -> int:
         count += event == "opcode"
         return trace
 
-    former = sys.gettrace()
+    previous = sys.gettrace()
     sys.settrace(trace)
     try:
         body()
     finally:
-        sys.settrace(former)
+        sys.settrace(previous)
     return count
 
 
-def grows_evenly(work: Callable[[int], Callable[[], object]], times: int = 1) -> bool:
+def grows_linearly(work: Callable[[int], Callable[[], object]], times: int = 1) -> bool:
     """Whether the cost is linear. ``work`` returns the function to measure for a given number of items.
 
     ``times`` multiplies the sizes, to expose a quadratic term that is small compared with the other work per item.
     """
     work(SIZES[0])()  # warm up imports and caches
-    first, second, third = (steps(work(times * size)) for size in SIZES)
+    first, second, third = (count_instructions(work(times * size)) for size in SIZES)
     return third - second < 2.05 * (second - first)  # linear growth gives exactly 2

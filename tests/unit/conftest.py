@@ -11,7 +11,7 @@ import pytest
 from tests.conftest import free_ports
 
 if TYPE_CHECKING:
-    from tests.unit.in_process_daemon import Running
+    from tests.unit.in_process_daemon import RunningDaemon
 
 
 @pytest.fixture
@@ -25,10 +25,10 @@ def served_port() -> Iterator[int]:
 
 
 @pytest.fixture
-def running(tmp_path: Path, served_port: int) -> Iterator[Running]:
+def running(tmp_path: Path, served_port: int) -> Iterator[RunningDaemon]:
     """A daemon without health checks, so that both real servers are in service."""
-    from tests.unit.in_process_daemon import FIRST, SECOND, Running, servers, service
+    from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, servers, service
 
-    with Running(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:
-        daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: True})
+    with RunningDaemon(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:
+        daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: True})
         yield daemon

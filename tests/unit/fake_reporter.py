@@ -3,19 +3,21 @@
 import time
 
 from relevo.fsm.events import Log
-from relevo.node.problem_registry import Ledger
+from relevo.node.problem_registry import ProblemRegistry
 
 
-class Heard(list):
-    """A ``say`` callback that collects log lines. ``held`` lists the active problems as sentences."""
+class FakeReporter(list):
+    """A ``say`` callback that collects log lines. ``problems`` lists the active problems as sentences."""
 
     def __init__(self):
         super().__init__()
-        self._ledger = Ledger()
+        self._registry = ProblemRegistry()
 
-    def __call__(self, said):
-        self.extend(line.text for line in ([said] if isinstance(said, Log) else self._ledger.receive("", said, time.monotonic())))
+    def __call__(self, report):
+        self.extend(
+            line.text for line in ([report] if isinstance(report, Log) else self._registry.receive("", report, time.monotonic()))
+        )
 
     @property
-    def held(self):
-        return [str(condition) for condition in self._ledger.present()]
+    def problems(self):
+        return [str(condition) for condition in self._registry.active()]

@@ -20,37 +20,37 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.cli.commands import COMMANDS
 from relevo.cli.main import main
 from relevo.daemon import supervisor  # noqa: F401 - imported once, and not in each fork
-from relevo.errors import NoAnswer
+from relevo.errors import NoResponse
 from relevo.host import libc
 from relevo.host.processes.fork import fork
 from relevo.observe.snapshot import Snapshot
 
 VIRTUAL, FIRST, SECOND = "127.0.41.100", "127.0.41.11", "127.0.41.12"
-LIMIT_S = 5.0
+TIMEOUT_S = 5.0
 """Timeout for operations that take a tenth of a second on an idle host."""
 Result = TypeVar("Result")
 
 
-class Ran(NamedTuple):
+class CommandOutput(NamedTuple):
     status: int
     out: str
     err: str
 
 
-def begin(words: Sequence[object], out: int, err: int, inside: int = 0) -> int:
+def start_relevo(arguments: Sequence[object], out: int, err: int, stdin: int = 0) -> int:
     """Start ``relevo`` with these arguments and standard descriptors, and return its PID."""
 
     def program() -> None:
         libc.die_with_parent(signal.SIGTERM)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        for standard, descriptor in enumerate((inside, out, err)):
+        for standard, descriptor in enumerate((stdin, out, err)):
             os.dup2(descriptor, standard)
         sys.stdin = os.fdopen(0)
-        sys.argv = ["relevo", *map(str, words)]
+        sys.argv = ["relevo", *map(str, arguments)]
         with open(1, "w", closefd=False) as sys.stdout, open(2, "w", buffering=1, closefd=False) as sys.stderr:
             try:
                 main()
@@ -61,9 +61,9 @@ def begin(words: Sequence[object], out: int, err: int, inside: int = 0) -> int:
                 sys.excepthook(*sys.exc_info())
                 os._exit(70)
 
-    if words and words[0] in COMMANDS:
-        import_module(COMMANDS[str(words[0])][0])  # once, and not in each fork
-    return fork(program, "relevo", [inside, out, err])
+    if arguments and arguments[0] in COMMANDS:
+        import_module(COMMANDS[str(arguments[0])][0])  # once, and not in each fork
+    return fork(program, "relevo", [stdin, out, err])
 
 
 def status_of(pid: int) -> int:
@@ -76,20 +76,20 @@ def status_of(pid: int) -> int:
         raise
 
 
-def relevo(*words: object) -> Ran:
+def relevo(*arguments: object) -> CommandOutput:
     """Run a command to completion."""
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
-        status = status_of(begin(words, out.fileno(), err.fileno()))
+        status = status_of(start_relevo(arguments, out.fileno(), err.fileno()))
         out.seek(0)
         err.seek(0)
-        return Ran(status, out.read(), err.read())
+        return CommandOutput(status, out.read(), err.read())
 
 
 @contextlib.contextmanager
-def following(*words: object) -> Iterator[Callable[[], list[str]]]:
+def following(*arguments: object) -> Iterator[Callable[[], list[str]]]:
     """Run a command that does not exit by itself, and yield a function that returns its output lines so far."""
     with tempfile.NamedTemporaryFile() as output:
-        pid = begin(words, output.fileno(), output.fileno())
+        pid = start_relevo(arguments, output.fileno(), output.fileno())
         try:
             yield lambda: Path(output.name).read_text().splitlines()
         finally:
@@ -97,69 +97,69 @@ def following(*words: object) -> Iterator[Callable[[], list[str]]]:
             status_of(pid)
 
 
-def until(look: Callable[[], Result], what: str = "") -> Result:
+def until(predicate: Callable[[], Result], what: str = "") -> Result:
     """Poll a function until it returns a true value, and return that value."""
-    ends_at = time.monotonic() + LIMIT_S
-    while not (seen := look()):
-        assert time.monotonic() < ends_at, f"timed out after {LIMIT_S:g} s waiting for: {what}"
+    ends_at = time.monotonic() + TIMEOUT_S
+    while not (seen := predicate()):
+        assert time.monotonic() < ends_at, f"timed out after {TIMEOUT_S:g} s waiting for: {what}"
         time.sleep(0.005)
     return seen
 
 
-class Running:
-    """Runs ``relevo run`` with this configuration text in ``folder``, until the end of the ``with`` block."""
+class RunningDaemon:
+    """Runs ``relevo run`` with this configuration text in ``directory``, until the end of the ``with`` block."""
 
-    def __init__(self, folder: Path, text: str) -> None:
-        folder.mkdir(exist_ok=True)
-        self.folder, self.file, self.run_dir = folder, folder / "keepalived.conf", folder / "run"
+    def __init__(self, directory: Path, text: str) -> None:
+        directory.mkdir(exist_ok=True)
+        self.directory, self.file, self.run_dir = directory, directory / "keepalived.conf", directory / "run"
         self.file.write_text(text)
-        words = ("run", "-l", "-f", self.file, "--run-dir", self.run_dir, "--state-dir", folder / "state")
-        with open(folder / "log", "a") as log:
-            self.pid = begin(words, log.fileno(), log.fileno())
+        arguments = ("run", "-l", "-f", self.file, "--run-dir", self.run_dir, "--state-dir", directory / "state")
+        with open(directory / "log", "a") as log:
+            self.pid = start_relevo(arguments, log.fileno(), log.fileno())
         self._status: int | None = None
 
-    def __enter__(self) -> Running:
+    def __enter__(self) -> RunningDaemon:
         return self
 
     def __exit__(self, *_: object) -> None:
         if self._status is None:
             os.kill(self.pid, signal.SIGTERM)
-        status = self.ended()
+        status = self.wait_for_exit()
         sys.stderr.write(self.log())  # pytest shows it if the test fails
         assert (status, "Traceback" in self.log()) == (0, False)
 
-    def ended(self) -> int:
+    def wait_for_exit(self) -> int:
         if self._status is None:
             self._status = status_of(self.pid)
         return self._status
 
     def log(self) -> str:
-        return (self.folder / "log").read_text()
+        return (self.directory / "log").read_text()
 
-    def ask(self, request: schema._Request[Result]) -> Result:
-        return ask(self.run_dir, request)
+    def request(self, request: schema._Request[Result]) -> Result:
+        return send_request(self.run_dir, request)
 
-    def relevo(self, *words: object) -> Ran:
-        return relevo(*words, "--run-dir", self.run_dir)
+    def relevo(self, *arguments: object) -> CommandOutput:
+        return relevo(*arguments, "--run-dir", self.run_dir)
 
-    def shows(self, look: Callable[[Snapshot], Any]) -> Snapshot:
+    def wait_for(self, predicate: Callable[[Snapshot], Any]) -> Snapshot:
         """Return the first snapshot that satisfies a predicate. A ``LookupError`` in the predicate means "not yet"."""
 
-        def showing() -> Snapshot | None:
+        def matching_snapshot() -> Snapshot | None:
             assert "Traceback" not in self.log()
-            with contextlib.suppress(NoAnswer, LookupError):
-                snapshot = self.ask(schema.Status())
-                return snapshot if look(snapshot) else None
+            with contextlib.suppress(NoResponse, LookupError):
+                snapshot = self.request(schema.Status())
+                return snapshot if predicate(snapshot) else None
             return None
 
-        return until(showing, "the snapshot")
+        return until(matching_snapshot, "the snapshot")
 
-    def becomes(self, state: str) -> Snapshot:
-        return self.shows(lambda snapshot: snapshot.director.instances[0].state == state)
+    def wait_for_state(self, state: str) -> Snapshot:
+        return self.wait_for(lambda snapshot: snapshot.director.instances[0].state == state)
 
     def reload(self, text: str) -> schema.Reloaded:
         self.file.write_text(text)
-        return self.ask(schema.Reload())
+        return self.request(schema.Reload())
 
 
 def instance(port: int, more: str = "", node: int = 1) -> str:
@@ -218,5 +218,5 @@ def real_server(address: str, port: int) -> Iterator[None]:
 @contextlib.contextmanager
 def connection(address: str, port: int) -> Iterator[tuple[socket.socket, str]]:
     """Yield a connection through a virtual server, and the address of the real server that accepted it."""
-    with socket.create_connection((address, port), LIMIT_S) as client:
+    with socket.create_connection((address, port), TIMEOUT_S) as client:
         yield client, client.recv(100).decode()

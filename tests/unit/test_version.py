@@ -43,7 +43,7 @@ def test_changelog_starts_with_next_release() -> None:
 def test_version_is_bumped_after_release() -> None:
     """Otherwise a later commit would sort before that release."""
     command = ["git", "-C", str(ROOT), "tag", "--merged", "HEAD~1", "--list", f"v{NEXT}"]
-    asked = subprocess.run(command, capture_output=True, text=True, check=False) if shutil.which("git") else None
-    if asked is None or asked.returncode:
+    result = subprocess.run(command, capture_output=True, text=True, check=False) if shutil.which("git") else None
+    if result is None or result.returncode:
         pytest.skip("git history is not available")
-    assert asked.stdout == "", "this version is already released: set the next one in relevo/__init__.py"
+    assert result.stdout == "", "this version is already released: set the next one in relevo/__init__.py"

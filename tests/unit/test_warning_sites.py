@@ -2,18 +2,18 @@
 
 import pytest
 
-from relevo.model.problems import Kind, Mishap
-from tests.list_warning_sites import UNTOLD, everywhere, places
+from relevo.model.problems import IncidentKind, Kind
+from tests.list_warning_sites import UNREPORTED, all_sites, warning_sites
 
 HEAD = "from relevo.severity import Severity\n"
 
 
 def test_every_warning_is_a_problem_or_incident_and_every_kind_is_used():
-    listed = everywhere()
-    assert [place.at for place in listed if place.way == UNTOLD] == [], "see relevo.fsm.reporting"
+    listed = all_sites()
+    assert [site.at for site in listed if site.mechanism == UNREPORTED] == [], "see relevo.fsm.reporting"
     # The kinds for a service and for an address conflict are chosen before the problem is created.
-    said = {kind for place in listed for kind in place.kinds} | {Kind.SERVICE_ON_SORRY_SERVER, Kind.ADDRESS_TAKEN}
-    assert {*Kind, *Mishap} - said == set()
+    used = {kind for site in listed for kind in site.kinds} | {Kind.SERVICE_ON_SORRY_SERVER, Kind.ADDRESS_CONFLICT}
+    assert {*Kind, *IncidentKind} - used == set()
 
 
 @pytest.mark.parametrize(
@@ -29,4 +29,4 @@ def test_every_warning_is_a_problem_or_incident_and_every_kind_is_used():
     ],
 )
 def test_log_only_warning_is_detected(statement):
-    assert {place.way for place in places("daemon/new.py", HEAD + statement)} == {UNTOLD}
+    assert {site.mechanism for site in warning_sites("daemon/new.py", HEAD + statement)} == {UNREPORTED}

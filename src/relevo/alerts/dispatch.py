@@ -1,6 +1,6 @@
 """Turns node events into alerts: an event history entry, a line in the notify FIFOs, scripts, an email and a webhook.
 
-``Dispatcher.hear`` dispatches on the event type, so a new kind of event only needs a new registered method.
+``Dispatcher.receive`` dispatches on the event type, so a new kind of event only needs a new registered method.
 Each state is compared with the last one *seen*, whether or not that was emailed. So every transition causes an alert, including
 those that keepalived omits, and a restarted worker that resumes its state causes none.
 """
@@ -14,8 +14,8 @@ from typing import Final, Protocol
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.message import (
     Alert,
-    contested_alert,
-    director_alert,
+    address_conflict_alert,
+    peer_alert,
     quorum_alert,
     route_alert,
     server_alert,
@@ -25,11 +25,11 @@ from relevo.alerts.message import (
 from relevo.alerts.notify import Notifier
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Mail, VrrpNotify
-from relevo.model.reason import Reason, Why, in_words
+from relevo.model.reason import Reason, Why, text_reason
 from relevo.node.balancer.effects import ServerFound
-from relevo.node.vrrp.effects import DirectorChanged, GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed, PeerChanged
 from relevo.observe.event_history import EventKind
-from relevo.observe.service_names import spelled
+from relevo.observe.service_names import display_name
 
 
 class Outbox(Protocol):
@@ -42,7 +42,7 @@ class Outbox(Protocol):
         """Queue an alert for the webhook and, if ``mail`` is set, for email."""
 
 
-Record = Callable[[EventKind, str, str, str | Reason, str], None]
+EventRecorder = Callable[[EventKind, str, str, str | Reason, str], None]
 """Adds an event to the history: its kind, name, state, reason, and real server (empty for other kinds)."""
 
 INSTANCE: Final = "INSTANCE"
@@ -55,7 +55,7 @@ GROUP_PRIORITY: Final = 0
 class Dispatcher:
     """Passes each event to the history (``record``), the FIFOs, the notify scripts and the outbox, as configured."""
 
-    def __init__(self, outbox: Outbox, notifier: Notifier, fifos: Fifos, record: Record) -> None:
+    def __init__(self, outbox: Outbox, notifier: Notifier, fifos: Fifos, record: EventRecorder) -> None:
         self._outbox = outbox
         self._record = record
         self._fifos = fifos
@@ -72,15 +72,15 @@ class Dispatcher:
         Objects that exist only in the previous configuration are kept until the next reload, because their last events arrive
         later.
         """
-        former, self._configuration = self._configuration, configuration
-        both = (former, configuration)  # in this order, so that a new definition replaces the previous one
+        previous, self._configuration = self._configuration, configuration
+        both = (previous, configuration)  # in this order, so that a new definition replaces the previous one
         self._instances = {instance.name: instance for file in both for instance in file.vrrp_instances}
         self._groups = {group.name: group for file in both for group in file.sync_groups}
         self._services = {service.name: service for file in both for service in file.virtual_servers}
         self._quorums = {name: up for name, up in self._quorums.items() if name in self._services}
         self._servers = {
             (service.name, server.endpoint.formatted(service.protocol)): server  # formatted as in events
-            for service in former.virtual_servers + configuration.virtual_servers
+            for service in previous.virtual_servers + configuration.virtual_servers
             for server in service.real_servers
         }
         self._outbox.configure(configuration.global_defs.mail, configuration.global_defs.router_id)
@@ -99,21 +99,21 @@ class Dispatcher:
             return
         for (kind, name), state in self._states.items():
             if kind == INSTANCE and name in self._instances:
-                self._fifos.vrrp(kind, name, state, self._priorities.get(name, 0))
+                self._fifos.write_vrrp(kind, name, state, self._priorities.get(name, 0))
             elif kind == GROUP and name in self._groups:
-                self._fifos.vrrp(kind, name, state, GROUP_PRIORITY)
+                self._fifos.write_vrrp(kind, name, state, GROUP_PRIORITY)
 
     @singledispatchmethod
-    def hear(self, news: object) -> None:
+    def receive(self, effect: object) -> None:
         """Send the alerts for a node effect, using the method registered for its type. Other effects are ignored."""
 
     # -- VRRP --------------------------------------------------------------------------------------------------
 
-    @hear.register
-    def _instance(self, event: InstanceChanged) -> None:
+    @receive.register
+    def _on_instance_changed(self, event: InstanceChanged) -> None:
         """Send the alerts for a state transition of a VRRP instance."""
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
-        if not self._note_state(INSTANCE, name, state):
+        if not self._record_state(INSTANCE, name, state):
             return
         self._record(EventKind.INSTANCE, name, state, reason, "")
         self._priorities[name] = priority
@@ -125,38 +125,38 @@ class Dispatcher:
         self._notify(instance.notify, INSTANCE, name, state, priority)
         self._outbox.send(vrrp_alert("Instance", name, state, str(reason)), mail=instance.smtp_alert and self._is_mailed(state))
 
-    @hear.register
-    def _notice(self, event: InstanceNoticed) -> None:
+    @receive.register
+    def _on_instance_notice(self, event: InstanceNoticed) -> None:
         """Write a priority change or a lower-priority advert to the FIFOs. The latter also runs a script."""
         instance = self._instances.get(event.name)
         self._priorities[event.name] = event.priority
-        self._fifos.vrrp(INSTANCE, event.name, event.what, event.priority)
+        self._fifos.write_vrrp(INSTANCE, event.name, event.what, event.priority)
         if instance is not None and event.what == "MASTER_RX_LOWER_PRI":
             self._notifier.run(event.name, instance.notify.lower_priority)
 
-    @hear.register
-    def _contested(self, event: InstanceContested) -> None:
+    @receive.register
+    def _on_address_conflict(self, event: InstanceContested) -> None:
         """Send the alerts for a VIP conflict with another host."""
         self._record(EventKind.INSTANCE, event.name, "CONTESTED", event.reason, "")
         instance = self._instances.get(event.name)
         if instance is not None:
-            self._outbox.send(contested_alert(event.name, event.reason), mail=instance.smtp_alert)
+            self._outbox.send(address_conflict_alert(event.name, event.reason), mail=instance.smtp_alert)
 
-    @hear.register
-    def _group(self, event: GroupChanged) -> None:
+    @receive.register
+    def _on_group_changed(self, event: GroupChanged) -> None:
         """Send the alerts for a state transition of a sync group."""
         name, state = event.name, event.state
         group = self._groups.get(name)
-        if group is not None and self._note_state(GROUP, name, state):
+        if group is not None and self._record_state(GROUP, name, state):
             self._record(EventKind.GROUP, name, state, "", "")
             self._notify(group.notify, GROUP, name, state, GROUP_PRIORITY)
             self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
 
-    def _note_state(self, kind: str, name: str, state: str) -> bool:
+    def _record_state(self, kind: str, name: str, state: str) -> bool:
         """Record a state; return whether it differs from the previous one."""
-        former = self._states.get((kind, name))
+        previous = self._states.get((kind, name))
         self._states[kind, name] = state
-        return former != state
+        return previous != state
 
     def _is_mailed(self, state: str) -> bool:
         return not (state == "FAULT" and self._configuration.global_defs.no_email_faults)
@@ -164,16 +164,16 @@ class Dispatcher:
     def _notify(self, notify: VrrpNotify, kind: str, name: str, state: str, priority: int) -> None:
         """Write a transition to the FIFOs, then run the script for the new state, then the general ``notify`` script."""
         scripts = {"MASTER": notify.master, "BACKUP": notify.backup, "FAULT": notify.fault, "STOP": notify.stop}
-        self._fifos.vrrp(kind, name, state, priority)
+        self._fifos.write_vrrp(kind, name, state, priority)
         subject = name if kind == INSTANCE else f"group {name}"
-        self._notifier.begin(subject)
+        self._notifier.begin_state(subject)
         self._notifier.run(subject, notify.deleted if state == "DELETED" else scripts[state])
         self._notifier.run(subject, notify.any, kind, name, state, str(priority))
 
     # -- real and virtual servers ------------------------------------------------------------------------------
 
-    @hear.register
-    def _server(self, event: ServerChanged) -> None:
+    @receive.register
+    def _on_server_changed(self, event: ServerChanged) -> None:
         """Send the alerts for a new check status. FIFOs and scripts are notified only if the server enters or leaves service."""
         service, server, up = event.service, event.server, event.up
         declared = self._servers.get((service, server))
@@ -185,25 +185,25 @@ class Dispatcher:
         why = event.check if event.reason is None else Reason(Why.OF, (event.check, event.reason))
         self._record(EventKind.SERVER, service, state, why, server)
         if event.transition:
-            self._fifos.services(f"RS {server} {service} {state}")
+            self._fifos.write_service(f"RS {server} {service} {state}")
             subject = _server_subject(service, server)
-            self._notifier.begin(subject)
+            self._notifier.begin_state(subject)
             self._notifier.run(subject, declared.notify_up if up else declared.notify_down)
         if event.in_maintenance:  # checks are expected to fail and recover during maintenance
             return
         mail = declared.smtp_alert and (event.transition or not self._configuration.global_defs.no_checker_emails)
         self._outbox.send(server_alert(service, server, up, event.check, str(event.reason or "")), mail=mail)
 
-    @hear.register
-    def _server_found(self, event: ServerFound) -> None:
+    @receive.register
+    def _on_server_found(self, event: ServerFound) -> None:
         """Notify the script and the FIFOs of a server that is in service from the start. No email is sent."""
         declared = self._servers.get((event.service, event.server))
         if declared is not None:
-            self._fifos.services(f"RS {event.server} {event.service} UP")
+            self._fifos.write_service(f"RS {event.server} {event.service} UP")
             self._notifier.run(_server_subject(event.service, event.server), declared.notify_up)
 
-    @hear.register
-    def _quorum(self, event: QuorumChanged, *, stopping: bool = False) -> None:
+    @receive.register
+    def _on_quorum_changed(self, event: QuorumChanged, *, stopping: bool = False) -> None:
         """Send the alerts for a quorum change, unless a restarted balancer only repeats it. ``stopping`` is set at shutdown."""
         service, up, weight = event.service, event.up, event.weight
         declared = self._services.get(service)
@@ -213,36 +213,36 @@ class Dispatcher:
         why = Reason(Why.WEIGHT_OF_QUORUM, (str(weight), str(declared.quorum)))
         state, script = ("UP", declared.quorum_up) if up else ("DOWN", declared.quorum_down)
         self._record(EventKind.SERVICE, service, state, why, "")
-        self._fifos.services(f"VS {service} {state}")
-        self._notifier.begin(spelled(service))
-        self._notifier.run(spelled(service), script)
+        self._fifos.write_service(f"VS {service} {state}")
+        self._notifier.begin_state(display_name(service))
+        self._notifier.run(display_name(service), script)
         alert = stopping_alert(service) if stopping else quorum_alert(service, up, declared.quorum, declared.hysteresis, weight)
         self._outbox.send(alert, mail=declared.smtp_alert)
 
     def shutdown(self, services: Mapping[str, Sequence[str]]) -> None:
         """When the daemon stops, report each service with ``omega`` as down: first its real servers, then its quorum."""
-        reason = in_words("the daemon is stopping")
+        reason = text_reason("the daemon is stopping")
         for name, servers in services.items():
             for server in servers:
-                self._server(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
-            self._quorum(QuorumChanged(name, up=False, weight=0), stopping=True)
+                self._on_server_changed(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
+            self._on_quorum_changed(QuorumChanged(name, up=False, weight=0), stopping=True)
 
     # -- peers and BGP ----------- ------------------------------------------------------------------------------
 
-    @hear.register
-    def _director(self, event: DirectorChanged) -> None:
+    @receive.register
+    def _on_peer_changed(self, event: PeerChanged) -> None:
         """Send the alerts for a peer that has gone down or come back."""
         name = f"{event.name} ({event.address})" if event.name else event.address
         self._record(EventKind.DIRECTOR, name, "HEARD" if event.heard else "SILENT", event.reason or "", "")
-        self._outbox.send(director_alert(name, event.heard, str(event.reason or "")))
+        self._outbox.send(peer_alert(name, event.heard, str(event.reason or "")))
 
-    def route(self, prefix: str, reason: str, *, announced: bool) -> None:
+    def route_changed(self, prefix: str, reason: str, *, announced: bool) -> None:
         """Send the alerts for a route that is announced or withdrawn."""
         state = "ANNOUNCED" if announced else "WITHDRAWN"
         self._record(EventKind.ROUTE, prefix, state, reason, "")
-        self._fifos.services(f"ROUTE {prefix} {state}")
+        self._fifos.write_service(f"ROUTE {prefix} {state}")
         declared = self._configuration.bgp
-        self._notifier.begin(prefix)
+        self._notifier.begin_state(prefix)
         self._notifier.run(prefix, declared.notify if declared is not None else None, "ROUTE", prefix, state, reason)
         self._outbox.send(route_alert(prefix, announced, reason))
 
@@ -254,9 +254,9 @@ def _subjects_of(configuration: Configuration) -> Iterator[str]:
     if configuration.bgp:
         yield from (announced.route.prefix for announced in configuration.bgp.announcements)
     for service in configuration.virtual_servers:
-        yield spelled(service.name)
+        yield display_name(service.name)
         yield from (_server_subject(service.name, server.endpoint.formatted(service.protocol)) for server in service.real_servers)
 
 
 def _server_subject(service: str, server: str) -> str:
-    return f"{spelled(server, server=True)} of {spelled(service)}"
+    return f"{display_name(server, server=True)} of {display_name(service)}"

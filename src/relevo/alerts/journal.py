@@ -7,7 +7,7 @@
     otherwise                                              syslog
 
 Writing never blocks, so a stalled reader cannot stop the daemon. Lines that the destination does not accept are queued; beyond
-``MAX_WAITING`` they are dropped, and a later line reports how many.
+``MAX_QUEUED`` they are dropped, and a later line reports how many.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Final
 import msgspec
 
 from relevo.model.process import Processes
-from relevo.non_utf8 import written_out
+from relevo.non_utf8 import escape_character
 from relevo.severity import Severity
 
 _SOCKET: Final = "/dev/log"
@@ -35,9 +35,9 @@ _KEEPALIVED_TAGS: Final = {"director": "Keepalived_vrrp", "balancer": "Keepalive
 """The syslog tags of keepalived's child processes (its vrrp_daemon.c and check_daemon.c). Its parent uses "Keepalived"."""
 MAX_LINE: Final = 4000
 """The longest line in bytes. A write of this size to a pipe is atomic (pipe(7), PIPE_BUF)."""
-MAX_WAITING: Final = 1000
+MAX_QUEUED: Final = 1000
 STDERR: Final = 2
-_NOBODY_READS: Final = frozenset((errno.EPIPE, errno.EBADF, errno.EIO))
+_NO_READER_ERRNOS: Final = frozenset((errno.EPIPE, errno.EBADF, errno.EIO))
 
 
 class _Line(msgspec.Struct, frozen=True):
@@ -71,33 +71,33 @@ class Journal:
         self._echo = echo and not self._under_systemd  # the journal would get each line twice
         self._last_in_syslog: _Line | None = None  # must not be sent again while its echo is pending
         self._waiting: deque[_Line] = deque()
-        self._lost = 0  # lines dropped since the queue was full
+        self._dropped = 0  # lines dropped since the queue was full
 
     def write(self, text: str, severity: int = Severity.INFO, process: str = "") -> bool:
         """Write or queue a line; return whether the queue is empty. Control characters are escaped: they could forge lines."""
-        clean = "".join(char if char.isprintable() else written_out(char) for char in text)
+        clean = "".join(char if char.isprintable() else escape_character(char) for char in text)
         line = _Line(time.time(), severity, self._tag(process), clean)
         if self._file:
-            self.file_error = _append(self._file, _for_people(line))
-        if len(self._waiting) < MAX_WAITING and not self._lost:  # drop until the queue is empty, so that there is only one gap
+            self.file_error = _append(self._file, _format_timestamped(line))
+        if len(self._waiting) < MAX_QUEUED and not self._dropped:  # drop until the queue is empty, so that there is only one gap
             self._waiting.append(line)
         else:
-            self._lost += 1
+            self._dropped += 1
         return self.flush()
 
     @property
-    def loses_lines(self) -> bool:
+    def is_dropping_lines(self) -> bool:
         """Whether the queue has overflowed, so that lines are being dropped."""
-        return bool(self._lost)
+        return bool(self._dropped)
 
     def flush(self) -> bool:
         """Write the queued lines; return whether the queue is empty."""
         while self._waiting and self._put(self._waiting[0]):
             self._waiting.popleft()
-            if self._lost and not self._waiting:
-                text = f"{self._lost} log lines were dropped: the log destination was not accepting them"
+            if self._dropped and not self._waiting:
+                text = f"{self._dropped} log lines were dropped: the log destination was not accepting them"
                 self._waiting.append(_Line(time.time(), Severity.WARNING, self._tag(""), text))
-                self._lost = 0
+                self._dropped = 0
         return not self._waiting
 
     def _tag(self, process: str) -> str:
@@ -110,15 +110,15 @@ class Journal:
     def _put(self, line: _Line) -> bool:
         """Write a line to its destination; return false if the write must be retried later."""
         if not self._uses_syslog:
-            return _write_to_stderr(_for_journal(line) if self._under_systemd else _for_people(line))
+            return _write_to_stderr(_format_for_journal(line) if self._under_systemd else _format_timestamped(line))
         try:
             if line is not self._last_in_syslog and not self._syslog.send(line):
                 return False
         except OSError:
             # Syslog is not running. A background daemon has no standard error either, so it waits for syslog to start.
-            return not _stderr_is_null() and _write_to_stderr(_for_people(line))
+            return not _stderr_is_null() and _write_to_stderr(_format_timestamped(line))
         self._last_in_syslog = line
-        return _write_to_stderr(_for_people(line)) if self._echo else True
+        return _write_to_stderr(_format_timestamped(line)) if self._echo else True
 
 
 class _Syslog:
@@ -135,7 +135,7 @@ class _Syslog:
         data = f"<{priority}>{stamp} {line.tag}[{os.getpid()}]: {line.text}".encode()[:MAX_LINE]
         for _attempt in range(2):  # the second attempt reconnects, as syslog may have been restarted
             if self._socket is None:
-                self._socket = _connected()
+                self._socket = _connect()
             try:
                 # On a stream a NUL ends the line, as with syslog(3). Linux does not split a write of this size.
                 self._socket.send(data + b"\0" if self._socket.type == socket.SOCK_STREAM else data)
@@ -149,23 +149,23 @@ class _Syslog:
         return False
 
 
-def _connected(kind: int = socket.SOCK_DGRAM) -> socket.socket:
+def _connect(kind: int = socket.SOCK_DGRAM) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX, kind | socket.SOCK_NONBLOCK)
     try:
         sock.connect(_SOCKET)
     except OSError as error:
         sock.close()
         if error.errno == errno.EPROTOTYPE and kind == socket.SOCK_DGRAM:  # such as syslog-ng with unix-stream()
-            return _connected(socket.SOCK_STREAM)
+            return _connect(socket.SOCK_STREAM)
         raise
     return sock
 
 
-def _for_journal(line: _Line) -> str:
+def _format_for_journal(line: _Line) -> str:
     return f"<{line.severity}>{line.tag}: {line.text}"
 
 
-def _for_people(line: _Line) -> str:
+def _format_timestamped(line: _Line) -> str:
     stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(line.time)) + f".{int(line.time * 1000) % 1000:03d}"
     mark = "" if line.severity >= Severity.INFO else f"{Severity(line.severity).name.lower()}: "
     return f"{stamp} {line.tag}: {mark}{line.text}"
@@ -198,7 +198,7 @@ def _write_to_stderr(line: str) -> bool:
         else:
             return False
     except OSError as error:
-        return error.errno in _NOBODY_READS
+        return error.errno in _NO_READER_ERRNOS
     return True
 
 

@@ -17,7 +17,7 @@ _LABEL = re.compile(r"\[[^]]*\] ")
 """The ``router_id`` prefix, which is added to the subject again when the email is sent."""
 
 
-def as_stored(mail: bytes) -> bytes:
+def convert_eml(mail: bytes) -> bytes:
     """Convert an ``.eml`` message to the current storage format."""
     message = BytesParser(policy=default).parsebytes(mail)
     try:

@@ -20,7 +20,7 @@ _BODIES: Final = {
     "STOP": "is stopping",
     "DELETED": "was removed by a reload",
 }
-_DECIDERS: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
+_ADMIN_CAUSES: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
 """Pseudo check names for changes that an administrator caused (``fsm.pool``), and their wording in an alert."""
 _PROBLEM_SUBJECTS: Final = {
     "nothing_configured": "has no virtual router, server or route: this node does nothing",
@@ -109,15 +109,15 @@ def vrrp_alert(kind: str, name: str, state: str, reason: str = "") -> Alert:
     return Alert(f"VRRP {kind} {name} - {transition}", _body(f"VRRP {kind} {_BODIES[state]}", reason))
 
 
-def contested_alert(name: str, reason: str) -> Alert:
+def address_conflict_alert(name: str, reason: str) -> Alert:
     """Return the alert for a VIP conflict with another host."""
     return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host is using the VRRP VIPs", reason))
 
 
 def server_alert(service: str, server: str, up: bool, check: str, reason: str) -> Alert:
     """Return the alert for a real server."""
-    if check in _DECIDERS:  # no check has failed or succeeded
-        sentence = f"{_DECIDERS[check]} has {'put it into' if up else 'taken it out of'} service"
+    if check in _ADMIN_CAUSES:  # no check has failed or succeeded
+        sentence = f"{_ADMIN_CAUSES[check]} has {'put it into' if up else 'taken it out of'} service"
     else:
         sentence = f"{check.replace('_', ' ')} {'succeeded' if up else 'failed'} on service"
     return Alert(f"Realserver {server} of virtual server {service} - {'UP' if up else 'DOWN'}", _body(sentence, reason))
@@ -139,17 +139,17 @@ def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
     return Alert(f"BGP route {prefix} - WITHDRAWN", _body("This node no longer attracts traffic for the prefix", reason))
 
 
-def director_alert(name: str, heard: bool, reason: str) -> Alert:
+def peer_alert(name: str, up: bool, reason: str) -> Alert:
     """Return the alert for a peer that has gone down or come back."""
-    if heard:
+    if up:
         return Alert(f"Director {name} - HEARD", _body("The peer is reachable and can take over again", reason))
     return Alert(f"Director {name} - SILENT", _body("The peer is unreachable and may not take over if this node fails", reason))
 
 
-def condition_alert(condition: Condition, *, begun: bool) -> Alert:
+def condition_alert(condition: Condition, *, raised: bool) -> Alert:
     """Return the alert for a problem that was raised or cleared."""
     problem = f"{condition.subject} {_PROBLEM_SUBJECTS.get(condition.kind, condition.kind.sentence)}"
-    if not begun:
+    if not raised:
         return Alert(f"Problem OVER - {problem}", _body(f"Problem cleared: {condition}"))
     steps = "".join(f"\n{step}" for step in (condition.ask, condition.advice) if step)
     reason = f"Reason: {condition.reason}\n" if condition.reason else ""

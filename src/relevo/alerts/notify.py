@@ -1,6 +1,6 @@
 """Runs notify scripts. Each *subject* (an instance, group, server or route) has a queue, so its scripts run in order.
 
-    notifier.begin("VI_1")          # VI_1 has entered a new state
+    notifier.begin_state("VI_1")          # VI_1 has entered a new state
     notifier.run("VI_1", script)    # a script for that state
 
 A failed script is reported as a problem until its subject changes state again, because the script may have been needed to bring
@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from relevo.errors import HostError
-from relevo.fsm.reporting import Hold, Incident, Release, Say, Symptom
-from relevo.host.processes.run_command import failure_of, not_started
+from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reporter
+from relevo.host.processes.run_command import not_started, run_for_error
 from relevo.host.processes.scripts import prepare
 from relevo.model import GlobalDefs, Script
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 
-MAX_WAITING: Final = 25_000
+MAX_QUEUED: Final = 25_000
 """Maximum entries in all queues: ten thousand servers may go down and up. Further scripts are dropped and counted as failed."""
 MAX_RUNNING: Final = 100
 """Maximum number of scripts that run at the same time."""
@@ -39,9 +39,9 @@ class _Job(NamedTuple):
 class Notifier:
     """Queues of scripts by subject. ``failed`` counts those that were dropped, could not start, or did not exit with status 0."""
 
-    def __init__(self, say: Say, exists: Callable[[str], bool] = lambda subject: True) -> None:
+    def __init__(self, report: Reporter, exists: Callable[[str], bool] = lambda subject: True) -> None:
         self.failed = 0
-        self._say = say
+        self._report = report
         self._exists = exists  # whether the configuration still has a subject
         self._globals = GlobalDefs()
         self._queues: dict[str, deque[_Job]] = {}  # by subject
@@ -55,35 +55,35 @@ class Notifier:
         self._globals = global_defs
 
     @property
-    def holds_failures(self) -> bool:
+    def has_failures(self) -> bool:
         """Whether any subject has a failed script."""
         return bool(self._failures)
 
-    def keep_failures_of(self, scripts: Collection[Script]) -> None:
+    def prune_failures(self, scripts: Collection[Script]) -> None:
         """After a reload, clear the failures of scripts that are not in ``scripts``, and of subjects that were removed."""
         for subject, script in list(self._failures.items()):
             if script not in scripts or not self._exists(subject):
-                self._forget_failure(subject)
+                self._clear_failure(subject)
 
-    def begin(self, subject: str) -> None:
+    def begin_state(self, subject: str) -> None:
         """Mark a new state of a subject. Its failure is cleared as soon as the scripts queued earlier have run."""
         if subject in self._queues:
             self._waiting += 1
             self._queues[subject].append(_Job(script=None))
         else:
-            self._forget_failure(subject)
+            self._clear_failure(subject)
 
     def run(self, subject: str, script: Script | None, *arguments: str) -> None:
         """Queue a script, if there is one. ``arguments`` are appended to its command line."""
         if script is None:
             return
-        if self._waiting >= MAX_WAITING:
-            self._fail(subject, script, f"not run: the queue is full ({MAX_WAITING} scripts)")
+        if self._waiting >= MAX_QUEUED:
+            self._fail(subject, script, f"not run: the queue is full ({MAX_QUEUED} scripts)")
             return
         self._waiting += 1
         if subject not in self._queues:
             self._queues[subject] = deque()
-            task = asyncio.create_task(self._work(subject), name=f"notify scripts of {subject}")
+            task = asyncio.create_task(self._run_queue(subject), name=f"notify scripts of {subject}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         self._queues[subject].append(_Job(script, arguments))
@@ -98,7 +98,7 @@ class Notifier:
         if running:
             await asyncio.wait(running)
 
-    async def _work(self, subject: str) -> None:
+    async def _run_queue(self, subject: str) -> None:
         queue = self._queues[subject]
         try:
             while queue:  # there is no `await` between this test and the `del` below, so no script can be left behind
@@ -106,7 +106,7 @@ class Notifier:
                     self._waiting -= 1
                     script, arguments = queue.popleft()
                     if script is None:
-                        self._forget_failure(subject)
+                        self._clear_failure(subject)
                     else:
                         await self._run(subject, script, arguments)
         except asyncio.CancelledError:
@@ -125,7 +125,7 @@ class Notifier:
             self._fail(subject, script, not_started(str(error)).reason)
             return
         try:
-            failure = await failure_of(replace(command, argv=(*command.argv, *arguments)), self._globals.script_timeout_s)
+            failure = await run_for_error(replace(command, argv=(*command.argv, *arguments)), self._globals.script_timeout_s)
         except asyncio.CancelledError:
             self._fail(subject, script, "terminated: still running when the daemon stopped")
             raise
@@ -136,13 +136,13 @@ class Notifier:
         self.failed += 1
         text = f"script {script.argv[0]}: {reason}"
         if not self._exists(subject):  # no later state change would clear the problem
-            self._say(Incident(text, kind=Mishap.GONE_ON))
+            self._report(Incident(text, kind=IncidentKind.CONTINUED))
         elif subject in self._failures:  # the problem keeps the first failure: the state's own script runs before `notify`
-            self._say(Symptom(text, kind=Kind.NOTIFY_FAILED))
+            self._report(ProblemLog(text, kind=Kind.NOTIFY_FAILED))
         else:
             self._failures[subject] = script
-            self._say(Hold(Kind.NOTIFY_FAILED, subject, text))
+            self._report(RaiseProblem(Kind.NOTIFY_FAILED, subject, text))
 
-    def _forget_failure(self, subject: str) -> None:
+    def _clear_failure(self, subject: str) -> None:
         if self._failures.pop(subject, None) is not None:
-            self._say(Release(Kind.NOTIFY_FAILED, subject))
+            self._report(ClearProblem(Kind.NOTIFY_FAILED, subject))

@@ -24,31 +24,33 @@ from relevo.alerts.message import Alert, StoredAlert
 from relevo.alerts.spool import Spool
 from relevo.fsm.events import Log
 from relevo.fsm.mail_queue import (
+    BatchPause,
     Deliver,
+    Dequeue,
     Effect,
     Failed,
-    Forget,
-    Gathering,
     Input,
     MailQueueMachine,
     Postponed,
     Queued,
     State,
 )
-from relevo.fsm.reporting import Hold, Incident, Release, Say, Symptom
+from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reporter
 from relevo.model import Mail
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 
 
 class Outbox(ABC):
     """A queue for one destination. ``changed`` is called whenever the queue has changed."""
 
-    what: str
+    label: str
     """The name of one delivery in log lines, such as "SMTP alert"."""
-    way: str
+    destination: str
     """The name of the destination, used as the subject of problems."""
 
-    def __init__(self, spool: Spool, say: Say, credentials: Credentials, changed: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, spool: Spool, report: Reporter, credentials: Credentials, changed: Callable[[], None] = lambda: None
+    ) -> None:
         self.spool = spool
         self.credentials = credentials
         self.machine = MailQueueMachine()
@@ -56,7 +58,7 @@ class Outbox(ABC):
         self.router_id = ""
         self.delivered = 0
         self.dropped = 0
-        self._say = say
+        self._report = report
         self._changed = changed
         self._disk_errors = 0  # how many of the spool's errors have been seen
         self._disk_error = ""  # why the latest alerts could not be stored
@@ -87,16 +89,16 @@ class Outbox(ABC):
 
     def configure(self, mail: Mail, router_id: str) -> None:
         """Apply new mail settings. A change ends the backoff, because it may have fixed the failure."""
-        former, self.mail = self.mail, mail
+        previous, self.mail = self.mail, mail
         self.router_id = router_id
-        if former != mail:
-            self._try_now()
+        if previous != mail:
+            self._retry_now()
 
     def recover(self) -> None:
         """Queue the alerts left by a previous run."""
         numbers = self.spool.recover()
         if numbers:
-            self._say(Log(f"Sending {len(numbers)} alerts queued by a previous run"))
+            self._report(Log(f"Sending {len(numbers)} alerts queued by a previous run"))
         for number in numbers:
             self._receive(Queued(number))
         self._report_disk_error()
@@ -107,9 +109,9 @@ class Outbox(ABC):
             return
         host = socket.gethostname() or "localhost"
         # The Message-ID is stored, so that a mail client can recognise a duplicate caused by a retry.
-        self.keep([StoredAlert(at, alert.subject, alert.body, _identification(host)) for alert, at in alerts])
+        self.enqueue([StoredAlert(at, alert.subject, alert.body, _new_message_id(host)) for alert, at in alerts])
 
-    def keep(self, alerts: Sequence[StoredAlert]) -> None:
+    def enqueue(self, alerts: Sequence[StoredAlert]) -> None:
         """Write alerts to the spool, and queue them."""
         numbers = self.spool.add_all([msgspec.json.encode(alert) for alert in alerts])
         self._report_disk_error()
@@ -126,8 +128,8 @@ class Outbox(ABC):
 
     async def flush(self, limit_s: float) -> None:
         """Wait up to ``limit_s`` until all alerts are sent; the rest stays on disk."""
-        self.machine.hurried = True
-        self._try_now()
+        self.machine.flushing = True
+        self._retry_now()
         try:
             async with asyncio.timeout(limit_s):
                 while self.machine.state is State.SENDING and self._delivery is not None:
@@ -142,27 +144,29 @@ class Outbox(ABC):
 
     def _report_disk_error(self) -> None:
         """Report a new error of the spool. The same error is not reported twice in a row."""
-        former, self._disk_error = self._disk_error, ""
+        previous, self._disk_error = self._disk_error, ""
         if self.spool.errors > self._disk_errors:
             self._disk_errors, self._disk_error = self.spool.errors, self.spool.last_error
-            if self._disk_error != former:
-                self._say(Incident(f"mail queue: {self._disk_error}; alerts are kept in memory", kind=Mishap.NOT_WRITTEN))
+            if self._disk_error != previous:
+                self._report(
+                    Incident(f"mail queue: {self._disk_error}; alerts are kept in memory", kind=IncidentKind.NOT_WRITTEN)
+                )
 
     # -- driving the state machine -----------------------------------------------------------------------------
 
     def _receive(self, event: Input) -> None:
         self._execute(self.machine.receive(event, time.monotonic()))
 
-    def _try_now(self) -> None:
+    def _retry_now(self) -> None:
         """End the state machine's current wait early."""
         if self._timer is not None:
             self._timer.cancel()
             self._end_wait()
 
     async def _await_credentials(self) -> None:
-        await self.credentials.change()
+        await self.credentials.wait_for_change()
         self._credentials_watch = None
-        self._try_now()
+        self._retry_now()
 
     def _end_wait(self) -> None:
         self._timer = None
@@ -173,61 +177,61 @@ class Outbox(ABC):
         for effect in effects:
             match effect:
                 case Deliver(numbers=numbers):
-                    self._delivery = asyncio.create_task(self._deliver(numbers), name=f"{self.what} {numbers[0]}")
-                case Forget():
-                    self._forget(effect)
+                    self._delivery = asyncio.create_task(self._deliver(numbers), name=f"{self.label} {numbers[0]}")
+                case Dequeue():
+                    self._remove(effect)
                 case Postponed():
                     self._postpone(effect)
-                case Gathering(delay_s=delay_s):
+                case BatchPause(delay_s=delay_s):
                     self._timer = asyncio.get_running_loop().call_later(delay_s, self._end_wait)
         self._changed()
 
     def _postpone(self, effect: Postponed) -> None:
-        text = f"{self.what} not sent ({effect.reason}): retrying in {effect.delay_s:g} s, {len(self.machine)} queued"
-        self._say(Symptom(text, kind=Kind.ALERTS_STUCK))
+        text = f"{self.label} not sent ({effect.reason}): retrying in {effect.delay_s:g} s, {len(self.machine)} queued"
+        self._report(ProblemLog(text, kind=Kind.ALERTS_STUCK))
         # A disk error is raised as a problem only while alerts are queued. Otherwise its own alert would cause the next error.
         if self._disk_error:
-            self._say(Hold(Kind.STATE_NOT_KEPT, f"the queue of {self.way}", self._disk_error))
+            self._report(RaiseProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}", self._disk_error))
         self._timer = asyncio.get_running_loop().call_later(effect.delay_s, self._end_wait)
-        if self.credentials.are_refused and self._credentials_watch is None:
+        if self.credentials.are_rejected and self._credentials_watch is None:
             self._credentials_watch = asyncio.create_task(self._await_credentials(), name="wait for new credentials")
 
-    def _forget(self, effect: Forget) -> None:
+    def _remove(self, effect: Dequeue) -> None:
         count = len(effect.numbers)
         self.spool.remove(*effect.numbers)
         if effect.delivered:
             self.delivered += count
-            sent = f"{self.what} successfully sent." if count == 1 else f"{count} {self.what}s successfully sent together."
-            self._say(Log(sent))
-            self._say(Release(Kind.ALERTS_LOST, self.way))
+            sent = f"{self.label} successfully sent." if count == 1 else f"{count} {self.label}s successfully sent together."
+            self._report(Log(sent))
+            self._report(ClearProblem(Kind.ALERTS_LOST, self.destination))
         else:
             self.dropped += count
-            self._say(Incident(f"{self.what} dropped: {effect.reason}", kind=Mishap.LOST))
+            self._report(Incident(f"{self.label} dropped: {effect.reason}", kind=IncidentKind.LOST))
             if self.is_configured:  # alerts for a removed destination are not reported as lost
-                self._say(Hold(Kind.ALERTS_LOST, self.way, effect.reason, ask="relevo alert test"))
+                self._report(RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, ask="relevo alert test"))
         if not len(self.machine):
-            self._say(Release(Kind.STATE_NOT_KEPT, f"the queue of {self.way}"))
+            self._report(ClearProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
         """Read alerts from the spool, deliver them, and pass the outcome to the state machine."""
         first = numbers[0]
         try:
-            alerts = [_read(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
+            alerts = [_decode_alert(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
             if alerts:
                 outcome = await self.deliver(first, alerts)
             else:
-                gone = not self.spool.holds(first)  # a file that exists may be readable later
+                gone = not self.spool.contains(first)  # a file that exists may be readable later
                 outcome = Failed(first, self.spool.last_error or "the alert is missing from the queue directory", permanent=gone)
         except Exception as error:  # without an outcome, the whole queue would wait for ever
             outcome = Failed(first, f"{type(error).__name__}: {error}")
         self._receive(outcome)
 
 
-def _identification(host: str) -> str:
+def _new_message_id(host: str) -> str:
     return f"<{time.time_ns():x}.{os.urandom(6).hex()}@{host}>"
 
 
-def _read(text: bytes, number: int) -> StoredAlert:
+def _decode_alert(text: bytes, number: int) -> StoredAlert:
     """Decode a stored alert. A corrupt alert is replaced by a notice about the corruption."""
     try:
         return msgspec.json.decode(text, type=StoredAlert)

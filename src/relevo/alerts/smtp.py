@@ -16,7 +16,7 @@ from relevo.fsm.mail_queue import Failed, Sent
 from relevo.host.sockets.tcp_connect import connect, try_last, verifying_context
 from relevo.model import Mail
 
-NEEDS_ACCOUNT: Final = 530
+AUTH_REQUIRED: Final = 530
 """Reply code of a server that requires a login or TLS (RFC 4954 §6, RFC 3207 §4): the settings are wrong, not the email."""
 TOO_LARGE: Final = 552
 TIMEOUTS_PER_MAIL: Final = 4
@@ -24,20 +24,20 @@ TIMEOUTS_PER_MAIL: Final = 4
 NO_UTF8: Final = "the server accepts only ASCII addresses (no SMTPUTF8 support)"
 
 
-class _OnlyAscii(Exception):
+class _Utf8Unsupported(Exception):
     """An address is not ASCII, and the server does not support SMTPUTF8 (RFC 6531)."""
 
 
 class Delivery(msgspec.Struct, frozen=True):
     """The result of sending an email: the ``outcome`` for the queue, and the replies for recipients that were not accepted.
 
-    The server accepts an email if it accepts at least one recipient. Recipients in ``later`` were deferred (greylisting or a full
-    mailbox) and may succeed on a retry. Recipients in ``never`` were rejected permanently.
+    The server accepts an email if it accepts at least one recipient. Recipients in ``deferred`` were deferred (greylisting or a
+    full mailbox) and may succeed on a retry. Recipients in ``rejected`` were rejected permanently.
     """
 
     outcome: Sent | Failed
-    later: dict[str, str] = {}
-    never: dict[str, str] = {}
+    deferred: dict[str, str] = {}
+    rejected: dict[str, str] = {}
 
 
 async def deliver(
@@ -50,22 +50,22 @@ async def deliver(
         async with asyncio.timeout(mail.connect_timeout_s * TIMEOUTS_PER_MAIL):
             if mail.user:
                 password = await credentials.read()
-                if (refused := credentials.refused(mail, password)) is not None:
+                if (refused := credentials.rejection(mail, password)) is not None:
                     reason, wait_s = refused
                     return Delivery(Failed(queue_number, reason, permanent=False, wait_s=wait_s))
             answers = await _send(text, mail, recipients, sender, password)
-    except (aiosmtplib.SMTPException, _OnlyAscii, OSError, TimeoutError, ConfigurationError, ValueError) as error:
-        failed = _failure(error, queue_number, mail, sender)
+    except (aiosmtplib.SMTPException, _Utf8Unsupported, OSError, TimeoutError, ConfigurationError, ValueError) as error:
+        failed = _classify_error(error, queue_number, mail, sender)
         if isinstance(error, aiosmtplib.SMTPAuthenticationError) and error.code >= 500:  # 4xx is a temporary failure
             reason = f"{failed.reason}; fix the password in {mail.password_file or 'its file'} to retry immediately"
-            failed = Failed(queue_number, reason, permanent=False, wait_s=credentials.refuse(mail, password, reason))
+            failed = Failed(queue_number, reason, permanent=False, wait_s=credentials.record_rejection(mail, password, reason))
         return Delivery(failed)
-    later = {who: f"{answer.code} {answer.message}" for who, answer in answers.items() if answer.code < 500}
-    never = {who: f"{answer.code} {answer.message}" for who, answer in answers.items() if answer.code >= 500}
-    return Delivery(Sent(queue_number), later, never)
+    deferred = {recipient: f"{answer.code} {answer.message}" for recipient, answer in answers.items() if answer.code < 500}
+    rejected = {recipient: f"{answer.code} {answer.message}" for recipient, answer in answers.items() if answer.code >= 500}
+    return Delivery(Sent(queue_number), deferred, rejected)
 
 
-def _failure(error: Exception, queue_number: int, mail: Mail, sender: str) -> Failed:
+def _classify_error(error: Exception, queue_number: int, mail: Mail, sender: str) -> Failed:
     """Classify an exception for the queue, which drops an email after a permanent failure and retries after any other.
 
     A failure is permanent only if the server rejects this email's recipients, size or content. A fault in the network, the login
@@ -77,13 +77,13 @@ def _failure(error: Exception, queue_number: int, mail: Mail, sender: str) -> Fa
         case aiosmtplib.SMTPRecipientsRefused(recipients=answers):  # raised only if every recipient is refused
             reason = "; ".join(f"{answer.recipient}: {answer.code} {answer.message}" for answer in answers)
             return Failed(queue_number, reason, permanent=bool(answers) and all(answer.code >= 500 for answer in answers))
-        case _OnlyAscii():
+        case _Utf8Unsupported():
             only_recipients_at_fault = parseaddr(sender)[1].isascii()
             return Failed(queue_number, f"{error}: {NO_UTF8}", permanent=only_recipients_at_fault)
         case aiosmtplib.SMTPSenderRefused():  # a server also rejects an oversized email at this step (RFC 1870 §6.1)
             return Failed(queue_number, f"sender {error.sender}: {error.code} {error.message}", permanent=error.code == TOO_LARGE)
         case aiosmtplib.SMTPDataError(code=code):
-            return Failed(queue_number, f"{code} {error.message}", permanent=code >= 500 and code != NEEDS_ACCOUNT)
+            return Failed(queue_number, f"{code} {error.message}", permanent=code >= 500 and code != AUTH_REQUIRED)
         case _:
             reason = getattr(error, "strerror", None) or str(error) or "timed out"
             return Failed(queue_number, f"{mail.server}: {reason}", permanent=False)
@@ -118,7 +118,7 @@ async def _send(
         try:
             answers, _ = await client.sendmail(sender, list(recipients), text, mail_options=["SMTPUTF8"] if international else [])
         except aiosmtplib.SMTPNotSupported:
-            raise _OnlyAscii(international) from None
+            raise _Utf8Unsupported(international) from None
         try:
             await client.quit()
         except (aiosmtplib.SMTPException, OSError):

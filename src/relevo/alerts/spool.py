@@ -17,25 +17,27 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-MAX_MAIL: Final = 1 << 20
+MAX_ALERT_BYTES: Final = 1 << 20
 """Maximum bytes read back for one alert; a typical alert has about a thousand."""
-MAX_BATCH: Final = 16 << 20
+MAX_BATCH_BYTES: Final = 16 << 20
 """Maximum bytes read back from a batch file."""
-MOST_TOGETHER: Final = 1000
+MAX_BATCH_ALERTS: Final = 1000
 """Maximum number of alerts in one batch file."""
 
 
 class Spool:
-    """The alerts in ``folder``. An alert that cannot be written is kept in memory: it is still sent, but lost at a restart.
+    """The alerts in ``directory``. An alert that cannot be written is kept in memory: it is still sent, but lost at a restart.
 
-    ``former`` describes the files of an earlier release: their suffix, and a function that converts their content.
+    ``legacy_format`` describes the files of an earlier release: their suffix, and a function that converts their content.
     """
 
-    def __init__(self, folder: Path, suffix: str = ".mail", former: tuple[str, Callable[[bytes], bytes]] | None = None) -> None:
-        self.folder = folder
+    def __init__(
+        self, directory: Path, suffix: str = ".mail", legacy_format: tuple[str, Callable[[bytes], bytes]] | None = None
+    ) -> None:
+        self.directory = directory
         self._suffix = suffix
-        self._former = former
-        self._former_files: dict[int, str] = {}  # by the number that ``recover`` assigned
+        self._legacy_format = legacy_format
+        self._legacy_files: dict[int, str] = {}  # by the number that ``recover`` assigned
         self._batch_name = re.compile(rf"(\d{{1,18}})-(\d{{1,18}}){re.escape(suffix)}")
         self.errors = 0
         self.last_error = ""
@@ -48,26 +50,26 @@ class Spool:
     def recover(self) -> list[int]:
         """Return the numbers of the alerts left by a previous run, oldest first; remove incomplete files."""
         numbers: list[int] = []
-        former_files: list[str] = []
+        legacy_files: list[str] = []
         try:
-            self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            for path in self.folder.iterdir():
+            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            for path in self.directory.iterdir():
                 if path.suffix == self._suffix and path.stem.isdecimal():
                     numbers.append(int(path.stem))
-                elif self._former is not None and path.suffix == self._former[0]:
-                    former_files.append(str(path))
+                elif self._legacy_format is not None and path.suffix == self._legacy_format[0]:
+                    legacy_files.append(str(path))
                 elif path.suffix == ".part":
                     self._unlink(str(path))
-                elif (name := self._batch_name.fullmatch(path.name)) and 0 <= int(name[2]) - int(name[1]) < MOST_TOGETHER:
+                elif (name := self._batch_name.fullmatch(path.name)) and 0 <= int(name[2]) - int(name[1]) < MAX_BATCH_ALERTS:
                     # The range is checked because the name of a foreign file could claim any number of alerts.
                     numbers += self._index(_Batch(str(path), int(name[1]), int(name[2])))
         except OSError as error:
             self._record_error(error)
         self._next = max(numbers, default=0) + 1
-        for file in sorted(former_files):
-            self._former_files[self._next] = file
+        for file in sorted(legacy_files):
+            self._legacy_files[self._next] = file
             self._next += 1
-        return [*self._former_files, *sorted(numbers)]
+        return [*self._legacy_files, *sorted(numbers)]
 
     def _index(self, batch: _Batch) -> set[int]:
         self._batches |= dict.fromkeys(batch.remaining, batch)
@@ -85,8 +87,8 @@ class Spool:
         if len(mails) == 1:
             return [self.add(mails[0])]
         numbers: list[int] = []
-        for start in range(0, len(mails), MOST_TOGETHER):
-            batch = mails[start : start + MOST_TOGETHER]
+        for start in range(0, len(mails), MAX_BATCH_ALERTS):
+            batch = mails[start : start + MAX_BATCH_ALERTS]
             first, self._next = self._next, self._next + len(batch)
             path = self._path(first, self._next - 1)
             if self._write(path, b"\n".join(batch)):
@@ -120,7 +122,7 @@ class Spool:
         added, self._unsynced = self._unsynced, []
         if not added:
             return False
-        for path in (*added, str(self.folder)):  # the directory too, for the file names (fsync(2))
+        for path in (*added, str(self.directory)):  # the directory too, for the file names (fsync(2))
             try:
                 descriptor = os.open(path, os.O_RDONLY)
             except OSError:
@@ -141,11 +143,11 @@ class Spool:
         try:
             if batch is None:
                 with open(self._file(number), "rb") as file:
-                    mail = file.read(MAX_MAIL)
-                return self._former[1](mail) if self._former is not None and number in self._former_files else mail
+                    mail = file.read(MAX_ALERT_BYTES)
+                return self._legacy_format[1](mail) if self._legacy_format is not None and number in self._legacy_files else mail
             if self._lines[0] != batch.path:
                 with open(batch.path, "rb") as file:
-                    self._lines = (batch.path, file.read(MAX_BATCH).split(b"\n"))
+                    self._lines = (batch.path, file.read(MAX_BATCH_BYTES).split(b"\n"))
         except OSError as error:
             self._record_error(error)
             return None
@@ -153,7 +155,7 @@ class Spool:
         lines, from_end = self._lines[1], batch.last - number + 1
         return lines[-from_end] if from_end <= len(lines) else b""
 
-    def holds(self, number: int) -> bool:
+    def contains(self, number: int) -> bool:
         """Whether an alert exists, readable or not."""
         batch = self._batches.get(number)
         return number in self._in_memory or os.path.exists(self._file(number) if batch is None else batch.path)
@@ -191,11 +193,11 @@ class Spool:
             self._record_error(error)
 
     def _file(self, number: int) -> str:
-        return self._former_files.get(number) or self._path(number)
+        return self._legacy_files.get(number) or self._path(number)
 
     def _path(self, first: int, last: int | None = None) -> str:
         name = f"{first:012d}" if last is None else f"{first:012d}-{last:012d}"
-        return f"{self.folder}/{name}{self._suffix}"
+        return f"{self.directory}/{name}{self._suffix}"
 
     def _record_error(self, error: OSError) -> None:
         self.errors += 1

@@ -15,34 +15,34 @@ from urllib.parse import urlsplit
 
 import h11
 
-from relevo.alerts.credentials import Credentials, Secret
+from relevo.alerts.credentials import Credentials, SecretReader
 from relevo.alerts.message import StoredAlert
 from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.alerts.webhook_formats import Receiver, receiver_of, request_body
 from relevo.errors import ConfigurationError
 from relevo.fsm.mail_queue import Failed, Input, Sent
-from relevo.fsm.reporting import Say
+from relevo.fsm.reporting import Reporter
 from relevo.host.sockets.http_client import request
 from relevo.model.problems import WEBHOOK_ALERTS
 
-LIMIT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 """Timeout in seconds for one request, from connecting to receiving the status."""
-NEVER_TAKEN: Final = frozenset((400, 413, 415, 422))
+PERMANENT_STATUSES: Final = frozenset((400, 413, 415, 422))
 """Statuses for which a retry would fail too (RFC 9110 §15.5). Any other error may get fixed at the receiver."""
-LONGEST_PAUSE_S: Final = 900.0
+MAX_RETRY_AFTER_S: Final = 900.0
 """Maximum delay in seconds that a receiver can request (RFC 9110 §10.2.3, ``Retry-After``)."""
-_REFUSAL: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error (?P<status>[45]\d\d)")
+_TEAMS_ERROR: Final = re.compile(rb"Microsoft Teams endpoint returned HTTP error (?P<status>[45]\d\d)")
 """A Teams connector returns status 200 even if Teams rejected the message, and reports the error only in the body."""
 
 
 class WebhookOutbox(Outbox):
     """The queue for ``webhook``. ``secret`` reads the URL from a file, or raises ``ConfigurationError``."""
 
-    what, way = "Webhook alert", WEBHOOK_ALERTS
+    label, destination = "Webhook alert", WEBHOOK_ALERTS
 
-    def __init__(self, spool: Spool, say: Say, secret: Secret, changed: Callable[[], None] = lambda: None) -> None:
-        super().__init__(spool, say, Credentials(self._url), changed)
+    def __init__(self, spool: Spool, report: Reporter, secret: SecretReader, changed: Callable[[], None] = lambda: None) -> None:
+        super().__init__(spool, report, Credentials(self._url), changed)
         self._secret = secret
         self.last_status = 0
 
@@ -59,15 +59,15 @@ class WebhookOutbox(Outbox):
         if not self.is_configured:
             return Failed(number, "webhook is no longer configured", permanent=True)
         try:
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 url = await self.credentials.read()
-                refusal = self.credentials.refused(self.mail, url)
+                refusal = self.credentials.rejection(self.mail, url)
                 if refusal is not None:  # repeating a wrong password may get this node banned
                     reason, wait_s = refusal
                     return Failed(number, reason, wait_s=wait_s)
                 status, pause_s = await post(url, alerts, self.router_id)
         except TimeoutError:
-            return Failed(number, f"no response within {LIMIT_S:g} s")
+            return Failed(number, f"no response within {REQUEST_TIMEOUT_S:g} s")
         except (OSError, h11.ProtocolError, ValueError, ConfigurationError) as error:
             return Failed(number, getattr(error, "strerror", None) or str(error) or "the connection was lost")
         self.last_status = status
@@ -76,8 +76,8 @@ class WebhookOutbox(Outbox):
         reason = f"status {status}"
         if status == HTTPStatus.UNAUTHORIZED and urlsplit(url).username:
             reason += ": the credentials in the URL were rejected; fix the URL to retry immediately"
-            return Failed(number, reason, wait_s=self.credentials.refuse(self.mail, url, reason))
-        return Failed(number, reason, permanent=status in NEVER_TAKEN, wait_s=pause_s)
+            return Failed(number, reason, wait_s=self.credentials.record_rejection(self.mail, url, reason))
+        return Failed(number, reason, permanent=status in PERMANENT_STATUSES, wait_s=pause_s)
 
 
 async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple[int, float]:
@@ -87,9 +87,9 @@ async def post(url: str, alerts: Sequence[StoredAlert], router_id: str) -> tuple
     """
     receiver = receiver_of(url)
     body = request_body(receiver, alerts, router_id)
-    async with request(url, method="POST", headers={"Content-Type": "application/json"}, body=body) as answer:
-        refusal = _REFUSAL.search(await answer.read()) if receiver is Receiver.CONNECTOR else None
-        status = int(refusal["status"]) if refusal else answer.status
-        retry_after = answer.headers.get("retry-after", "")
+    async with request(url, method="POST", headers={"Content-Type": "application/json"}, body=body) as response:
+        refusal = _TEAMS_ERROR.search(await response.read()) if receiver is Receiver.TEAMS_CONNECTOR else None
+        status = int(refusal["status"]) if refusal else response.status
+        retry_after = response.headers.get("retry-after", "")
         pause_s = float(retry_after) if retry_after.isdecimal() else 0.0  # a date is ignored: the queue's own backoff applies
-        return status, min(pause_s, LONGEST_PAUSE_S)
+        return status, min(pause_s, MAX_RETRY_AFTER_S)

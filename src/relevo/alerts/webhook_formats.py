@@ -15,9 +15,9 @@ import msgspec
 
 from relevo.alerts.message import StoredAlert
 
-MOST_SHOWN: Final = 15
+MAX_LISTED_ALERTS: Final = 15
 """Maximum number of alerts listed in one chat message; the rest are only counted."""
-LONGEST_LINE: Final = 200
+MAX_LINE_LENGTH: Final = 200
 """Maximum characters in a subject or reason. Even at four bytes each, a message fits Teams (28 kB) and Google Chat (32 kB)."""
 _NO_MARKUP: Final = str.maketrans({"<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}", "`": "'"})
 """Google Chat has no escapes: ``<users/all>`` notifies all users, ``<URL|words>`` is a link, a backquote ends a code block."""
@@ -28,13 +28,13 @@ _ENTITIES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
 class Receiver(enum.Enum):
     """The type of service behind a webhook URL."""
 
-    PROGRAM = enum.auto()
+    GENERIC = enum.auto()
     """Mattermost, a Slack workflow, or any other program."""
     SLACK = enum.auto()
     """A Slack incoming webhook."""
-    WORKFLOW = enum.auto()
+    TEAMS_WORKFLOW = enum.auto()
     """A Microsoft Teams workflow, or any other Power Automate or Logic Apps workflow: their URLs look the same."""
-    CONNECTOR = enum.auto()
+    TEAMS_CONNECTOR = enum.auto()
     """A Microsoft Teams connector, the predecessor of workflows."""
     GOOGLE_CHAT = enum.auto()
 
@@ -47,30 +47,30 @@ def receiver_of(url: str) -> Receiver:
     if re.search(r"/services/T[A-Z0-9]*/B[A-Z0-9]*/[^/]+/?$", parts.path):  # the team ID and the bot ID
         return Receiver.SLACK
     if "/webhookb2/" in parts.path:
-        return Receiver.CONNECTOR
+        return Receiver.TEAMS_CONNECTOR
     if "/workflows/" in parts.path and parts.hostname != "hooks.slack.com":  # Slack has workflows too
-        return Receiver.WORKFLOW
-    return Receiver.PROGRAM
+        return Receiver.TEAMS_WORKFLOW
+    return Receiver.GENERIC
 
 
 def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: str) -> bytes:
     """Return the JSON body of a request."""
     match receiver:
-        case Receiver.PROGRAM:
-            fields = _for_programs(alerts, router_id)
+        case Receiver.GENERIC:
+            fields = _for_generic(alerts, router_id)
         case Receiver.SLACK:  # with ``mrkdwn`` off, ``_`` in a name does not start italics
-            fields = _for_programs(alerts, router_id)
+            fields = _for_generic(alerts, router_id)
             fields |= {"text": fields["text"].translate(_ENTITIES), "mrkdwn": False}
-        case Receiver.WORKFLOW:  # Teams reads only the card; a custom workflow may read the other fields
-            fields = _for_programs(alerts, router_id) | _for_teams(alerts, router_id)
-        case Receiver.CONNECTOR:
+        case Receiver.TEAMS_WORKFLOW:  # Teams reads only the card; a custom workflow may read the other fields
+            fields = _for_generic(alerts, router_id) | _for_teams(alerts, router_id)
+        case Receiver.TEAMS_CONNECTOR:
             fields = _for_teams(alerts, router_id)
         case Receiver.GOOGLE_CHAT:
             fields = _for_google_chat(alerts, router_id)
     return msgspec.json.encode(fields)
 
 
-def _for_programs(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
+def _for_generic(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
     """Return ``text``, which chats display, and the alerts as structured fields."""
     text = "\n".join(f"[{router_id}] {alert.subject}" for alert in alerts)
     entries = [
@@ -101,13 +101,13 @@ def _for_google_chat(alerts: Sequence[StoredAlert], router_id: str) -> dict[str,
 
 def _lines(alerts: Sequence[StoredAlert], router_id: str) -> list[str]:
     """Return the lines of a chat message: each subject, followed by its reason if it has one."""
-    lines = [line for alert in alerts[:MOST_SHOWN] for line in (f"[{router_id}] {alert.subject}", alert.reason) if line]
-    if len(alerts) > MOST_SHOWN:
-        lines.append(f"and {len(alerts) - MOST_SHOWN} more: see relevo events")
-    return [_shortened(line) for line in lines]
+    lines = [line for alert in alerts[:MAX_LISTED_ALERTS] for line in (f"[{router_id}] {alert.subject}", alert.reason) if line]
+    if len(alerts) > MAX_LISTED_ALERTS:
+        lines.append(f"and {len(alerts) - MAX_LISTED_ALERTS} more: see relevo events")
+    return [_truncate(line) for line in lines]
 
 
-def _shortened(line: str) -> str:
+def _truncate(line: str) -> str:
     # A control character takes six bytes in JSON, and is invisible.
-    shown = "".join(character if character.isprintable() else " " for character in line[:LONGEST_LINE])
-    return f"{shown}…" if len(line) > LONGEST_LINE else shown
+    shown = "".join(character if character.isprintable() else " " for character in line[:MAX_LINE_LENGTH])
+    return f"{shown}…" if len(line) > MAX_LINE_LENGTH else shown

@@ -13,44 +13,44 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from relevo.api.schema import ANSWERS, RequestRefusal, _Request, changes, limit_s
-from relevo.errors import ControlError, NoAnswer
-from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, is_taken
+from relevo.api.schema import RESPONSE_TYPES, RequestRefusal, _Request, changes, response_timeout_s
+from relevo.errors import ControlError, NoResponse
+from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, is_locked
 
 A = TypeVar("A")
-AGAIN_S: Final = 0.05
+RETRY_S: Final = 0.05
 """Seconds between connection attempts while the daemon is starting."""
-SHORTEST_S: Final = 0.001
+MIN_TIMEOUT_S: Final = 0.001
 """Minimum socket timeout. The kernel treats 0 as no timeout, and Python treats it as non-blocking."""
 READ_BYTES: Final = 1 << 20
 
 
-def ask_daemon(run_dir: str | None, request: _Request[A]) -> A:
-    """Send a request to the daemon at ``run_dir`` (default: the only running daemon). Raises the same errors as ``ask``."""
-    return ask(directory_of_daemon(run_dir), request)
+def request_daemon(run_dir: str | None, request: _Request[A]) -> A:
+    """Send a request to the daemon at ``run_dir`` (default: the only running daemon). Errors are those of ``send_request``."""
+    return send_request(directory_of_daemon(run_dir), request)
 
 
-def ask(run_dir: Path, request: _Request[A], timeout_s: float | None = None) -> A:
+def send_request(run_dir: Path, request: _Request[A], timeout_s: float | None = None) -> A:
     """Send a request and return the response. Raise ``ControlError`` if the request is rejected or times out."""
-    raw = ask_raw(run_dir / SOCKET_NAME, request, timeout_s)
+    raw = send_raw(run_dir / SOCKET_NAME, request, timeout_s)
     try:
         refused = msgspec.json.decode(raw, type=RequestRefusal)  # any other response decodes as an empty error
         if refused.error:
             raise refused.as_error()
-        answer: A = msgspec.json.decode(raw, type=ANSWERS[type(request)])
+        answer: A = msgspec.json.decode(raw, type=RESPONSE_TYPES[type(request)])
     except msgspec.MsgspecError as error:
         hint = "the daemon may be running a different release; restart it"
         raise ControlError(f"cannot decode the response from the daemon at {run_dir}: {error}", hint=hint) from error
     return answer
 
 
-def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:
+def send_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:
     """Send a request to the socket at ``path`` and return the raw response line."""
     if changes(request) and not request.by:  # the daemon sees only the UID, which is root under sudo
-        from relevo.host.processes.calling_user import caller
+        from relevo.host.processes.calling_user import calling_user
 
-        request = msgspec.structs.replace(request, by=caller().encode(errors="replace").decode())  # may not be UTF-8
-    limit = max(SHORTEST_S, limit_s(request) if timeout_s is None else timeout_s)
+        request = msgspec.structs.replace(request, by=calling_user().encode(errors="replace").decode())  # may not be UTF-8
+    limit = max(MIN_TIMEOUT_S, response_timeout_s(request) if timeout_s is None else timeout_s)
     with socket.socket(socket.AF_UNIX) as sock:
         try:
             deadline = _connect_when_open(sock, path, limit) + limit
@@ -58,10 +58,10 @@ def ask_raw(path: Path, request: _Request[A], timeout_s: float | None = None) ->
             sock.sendall(msgspec.json.encode(request) + b"\n")
             return _read_line(sock, path, deadline)
         except FileNotFoundError as error:
-            raise NoAnswer(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
+            raise NoResponse(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
         except OSError as error:
-            what = error.strerror or "timed out"  # Python's TimeoutError has no errno
-            raise NoAnswer(f"no response from the daemon at {path}: {what}") from error
+            cause = error.strerror or "timed out"  # Python's TimeoutError has no errno
+            raise NoResponse(f"no response from the daemon at {path}: {cause}") from error
 
 
 def _read_line(sock: socket.socket, path: Path, deadline: float) -> bytes:
@@ -71,28 +71,28 @@ def _read_line(sock: socket.socket, path: Path, deadline: float) -> bytes:
         sock.settimeout(_time_left(deadline))
         data = sock.recv(READ_BYTES)
         if not data:
-            raise NoAnswer(f"the daemon at {path} closed the connection before the response was complete")
+            raise NoResponse(f"the daemon at {path} closed the connection before the response was complete")
         received += data
     return bytes(received)
 
 
 def _time_left(deadline: float) -> float:
-    return max(SHORTEST_S, deadline - time.monotonic())
+    return max(MIN_TIMEOUT_S, deadline - time.monotonic())
 
 
 def _connect_when_open(sock: socket.socket, path: Path, limit_s: float) -> float:
     """Connect, retrying while the daemon owns its run directory but has no socket. Return the last attempt's start time."""
-    gives_up = time.monotonic() + limit_s / 2
+    retry_until = time.monotonic() + limit_s / 2
     while True:
         now = time.monotonic()
         try:
             _connect(sock, path, limit_s)
         except (FileNotFoundError, ConnectionRefusedError):
-            if not is_taken(path.parent):
+            if not is_locked(path.parent):
                 raise
-            if now >= gives_up:
-                raise NoAnswer(f"the daemon at {path.parent} is starting or stopping", hint="try again shortly") from None
-            time.sleep(AGAIN_S)
+            if now >= retry_until:
+                raise NoResponse(f"the daemon at {path.parent} is starting or stopping", hint="try again shortly") from None
+            time.sleep(RETRY_S)
         else:
             return now
 

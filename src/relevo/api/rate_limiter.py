@@ -11,14 +11,14 @@ BURST: Final = 100
 """Number of tokens available without delay after an idle period."""
 
 
-class Turns:
+class RateLimiter:
     """A token bucket that delays callers instead of rejecting them, and serves them in arrival order."""
 
     def __init__(self) -> None:
         self._due_at = 0.0  # time of the latest token; in the past while burst capacity remains
         self._queue = asyncio.Lock()
 
-    async def take(self) -> None:
+    async def acquire(self) -> None:
         """Wait for a token."""
         loop = asyncio.get_running_loop()
         async with self._queue:

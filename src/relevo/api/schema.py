@@ -7,7 +7,7 @@ Existing clients must keep working, so names are only ever added, and a new fiel
 class. Responses that the HTTP API returns also keep their class names, which appear in the OpenAPI document.
 
 A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
-modifies state, to ``_LONG`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
+modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Any, Final, Generic, TypeVar, get_args
 
 import msgspec
 
-from relevo.errors import ControlError, DaemonFault, NoAnswer, RelevoError, UnknownName
-from relevo.model import PlaneTimeouts, ServerMode, ServerOrder, ServiceKey
-from relevo.model.access_lists import Listings
+from relevo.errors import ControlError, DaemonInternalError, NoResponse, RelevoError, UnknownName
+from relevo.model import PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
+from relevo.model.access_lists import AccessListSummary
 from relevo.model.plan import Consequence, Step
 from relevo.model.process import PlaneAtStop
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
@@ -31,7 +31,7 @@ from relevo.observe.snapshot import Snapshot
 A = TypeVar("A")
 
 
-_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoAnswer, DaemonFault)}
+_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoResponse, DaemonInternalError)}
 
 
 class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -70,7 +70,7 @@ class Done(msgspec.Struct, frozen=True):
     """Always true; a failed request returns an error response instead."""
 
 
-class WentBack(msgspec.Struct, frozen=True):
+class RollbackResult(msgspec.Struct, frozen=True):
     """Details of the previous configuration, which a rollback has made active again."""
 
     used_at: float
@@ -92,7 +92,7 @@ class Reloaded(msgspec.Struct, frozen=True):
     """Differences from the previous configuration. Older releases send neither this field nor ``findings``."""
     findings: list[str] = []
     """Errors, warnings and notes about the configuration file."""
-    went_back: WentBack | None = None
+    went_back: RollbackResult | None = None
     """Details of the restored configuration; set only after a rollback (``reloadformer``)."""
 
 
@@ -100,7 +100,7 @@ class Reload(_Request[Reloaded], frozen=True, tag="reload"):
     """Reload the configuration file. A file with fatal errors is rejected, and nothing changes."""
 
 
-class ReloadFormer(_Request[Reloaded], frozen=True, tag="reloadformer"):
+class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
     """Roll back to the previously active configuration. The configuration file is not modified.
 
     This is a separate command because an older daemon would ignore an unknown field of ``reload`` and load the file.
@@ -168,7 +168,7 @@ class Connections(_Request[ConnectionList], frozen=True, tag="connections"):
     drop: bool = False
 
 
-class Access(_Request[Listings], frozen=True, tag="access"):
+class Access(_Request[AccessListSummary], frozen=True, tag="access"):
     """Add prefixes to the ``deny`` or ``allow`` list, or ``forget`` them; return at most ``limit`` entries of the lists.
 
     If any value is not a valid address or prefix, nothing is changed.
@@ -229,14 +229,14 @@ class Table(_Request[TableAnswer], frozen=True, tag="table"):
     show: bool = True
 
 
-class HandedOver(msgspec.Struct, frozen=True):
+class FailoverResult(msgspec.Struct, frozen=True):
     """Result of a planned failover."""
 
     handed_over: bool
     """Whether another node is now master of the instance; false after a request with ``back``."""
 
 
-class Failover(_Request[HandedOver], frozen=True, tag="failover"):
+class Failover(_Request[FailoverResult], frozen=True, tag="failover"):
     """Sync all connections, then fail an instance over to another node. With ``back``, allow preemption by priority again."""
 
     instance: str
@@ -250,7 +250,7 @@ MAX_REASON: Final = 200
 class ServersSet(msgspec.Struct, frozen=True):
     """The overrides in effect after a request, including ``ready``. An unchanged override keeps its original time and user."""
 
-    servers: list[ServerOrder] = []
+    servers: list[ServerOverride] = []
     """One override for each server in the request."""
     not_kept: str = ""
     """Why persistent overrides could not be saved; empty if they were. They apply now, and are saved once the disk is
@@ -354,7 +354,7 @@ Request = (
     | Record
     | Rates
     | Reload
-    | ReloadFormer
+    | ReloadPrevious
     | Plan
     | Stop
     | Plane
@@ -368,14 +368,14 @@ Request = (
     | TestAlert
 )
 
-ANSWERS: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
+RESPONSE_TYPES: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
 """The response type of each request, from its base class: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
-COMMANDS: Final = {request: str(request.__struct_config__.tag) for request in ANSWERS}
+COMMANDS: Final = {request: str(request.__struct_config__.tag) for request in RESPONSE_TYPES}
 """The ``command`` of each request."""
 
-ANSWER_S: Final = 5.0
+RESPONSE_TIMEOUT_S: Final = 5.0
 """Default response timeout in seconds."""
-CALL_S: Final = 30.0
+LONG_TIMEOUT_S: Final = 30.0
 """Timeout in seconds for data plane requests and reloads: listing a million connections takes several seconds."""
 
 
@@ -389,14 +389,14 @@ def changes(request: _Request[Any]) -> bool:
         case Table():
             return bool(request.operations or request.zero or request.zero_all or request.timeouts != PlaneTimeouts())
         case _:
-            return isinstance(request, Reload | ReloadFormer | Stop | Failover | Server | TestAlert)
+            return isinstance(request, Reload | ReloadPrevious | Stop | Failover | Server | TestAlert)
 
 
-_LONG: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, ReloadFormer, Plan, Record)
+_SLOW_REQUESTS: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, ReloadPrevious, Plan, Record)
 
 
-def limit_s(request: _Request[Any]) -> float:
+def response_timeout_s(request: _Request[Any]) -> float:
     """Return the response timeout for a request, in seconds."""
     if isinstance(request, Events):
-        return ANSWER_S + request.wait_s
-    return CALL_S if isinstance(request, _LONG) else ANSWER_S
+        return RESPONSE_TIMEOUT_S + request.wait_s
+    return LONG_TIMEOUT_S if isinstance(request, _SLOW_REQUESTS) else RESPONSE_TIMEOUT_S

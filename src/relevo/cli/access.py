@@ -14,19 +14,19 @@ from typing import Final
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.access_lists import Listings
+from relevo.model.access_lists import AccessListSummary
 from relevo.model.service_table import ConnectionFilter
 
 ACTIONS: Final = ("deny", "allow", "forget")
-SHOWN: Final = 20
+DEFAULT_LIMIT: Final = 20
 """Default number of prefixes to list."""
 MAX_COUNTED: Final = 20
 """Maximum number of prefixes whose connections are counted for the prompt: each count scans the whole connection table."""
-ALL_OF_IPV4: Final = IPv6Network("::ffff:0:0/96")
+IPV4_MAPPED: Final = IPv6Network("::ffff:0:0/96")
 """The data plane stores IPv4 addresses in this range, so an IPv6 prefix that contains it also denies all of IPv4."""
 
 Network = IPv4Network | IPv6Network
@@ -57,17 +57,17 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     if bool(action) is not bool(prefix):
         raise click.UsageError("missing PREFIX: deny, allow and forget need at least one address or prefix")
     if limit is None:
-        limit = 0 if action else SHOWN
+        limit = 0 if action else DEFAULT_LIMIT
     networks = _networks(prefix)
-    slips = _slips(networks)
-    versions = _locked_out(networks.values()) if action == "deny" else []
-    for slip in slips:
-        echo(f"relevo: {slip}", err=True)
-    if action == "deny" and (slips or versions) and not yes and _has_terminal():
-        _ask_first(run_dir, networks.values(), versions)
+    warnings = _host_bit_warnings(networks)
+    versions = _covered_families(networks.values()) if action == "deny" else []
+    for warning in warnings:
+        echo(f"relevo: {warning}", err=True)
+    if action == "deny" and (warnings or versions) and not yes and _has_terminal():
+        _confirm_deny(run_dir, networks.values(), versions)
     deny, allow, forget = (list(prefix) if name == action else [] for name in ACTIONS)
     request = schema.Access(deny=deny, allow=allow, forget=forget, limit=limit)
-    listings = ask_daemon(run_dir, request)
+    listings = request_daemon(run_dir, request)
     locked_out = list(listings.everybody_denied)
     if not locked_out and listings.ended is None and not listings.allowed:
         locked_out = versions  # older daemons report neither closed connections nor a lockout
@@ -87,7 +87,7 @@ def _networks(prefixes: tuple[str, ...]) -> dict[str, Network]:
         return {}
 
 
-def _slips(networks: dict[str, Network]) -> list[str]:
+def _host_bit_warnings(networks: dict[str, Network]) -> list[str]:
     """Return a warning for each prefix that has host bits set."""
     return [
         f"{prefix} has host bits set and means {network} ({network.num_addresses} addresses)"
@@ -96,12 +96,12 @@ def _slips(networks: dict[str, Network]) -> list[str]:
     ]
 
 
-def _locked_out(networks: Collection[Network]) -> list[str]:
+def _covered_families(networks: Collection[Network]) -> list[str]:
     """Return the address families that these networks cover completely."""
     ipv4 = list(collapse_addresses(network for network in networks if isinstance(network, IPv4Network)))
     ipv6 = list(collapse_addresses(network for network in networks if isinstance(network, IPv6Network)))
     whole = {
-        "IPv4": any(not network.prefixlen for network in ipv4) or any(network.supernet_of(ALL_OF_IPV4) for network in ipv6),
+        "IPv4": any(not network.prefixlen for network in ipv4) or any(network.supernet_of(IPV4_MAPPED) for network in ipv6),
         "IPv6": any(not network.prefixlen for network in ipv6),
     }
     return [version for version, is_whole in whole.items() if is_whole]
@@ -111,20 +111,20 @@ def _has_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _ask_first(run_dir: str | None, networks: Collection[Network], versions: list[str]) -> None:
+def _confirm_deny(run_dir: str | None, networks: Collection[Network], versions: list[str]) -> None:
     """Prompt for confirmation of a suspicious deny entry, and abort the command unless the user confirms."""
     clients = ["0.0.0.0/0" if version == "IPv4" else "::/0" for version in versions] or list(map(str, networks))
     connections = "not counted"
     if len(clients) <= MAX_COUNTED:
         # The reply contains the total number of matches, regardless of the limit.
         requests = (schema.Connections(ConnectionFilter(client=client, templates=False), limit=1) for client in clients)
-        connections = str(sum(ask_daemon(run_dir, request).total for request in requests))
-    who = f"all {' and '.join(versions)} clients that are not on the allow list" if versions else "all of these addresses"
-    if not click.confirm(f"Deny {who} (open or recently closed connections: {connections})?", err=True):
+        connections = str(sum(request_daemon(run_dir, request).total for request in requests))
+    targets = f"all {' and '.join(versions)} clients that are not on the allow list" if versions else "all of these addresses"
+    if not click.confirm(f"Deny {targets} (open or recently closed connections: {connections})?", err=True):
         raise ControlError("cancelled; nothing was changed")
 
 
-def _show(listings: Listings) -> None:
+def _show(listings: AccessListSummary) -> None:
     echo(f"{listings.denied} denied, {listings.allowed} always allowed")
     if listings.ended is not None:
         echo(f"clients with open connections: {listings.ended.clients}; connections closed: {listings.ended.connections}")

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.observe.snapshot import MailSnapshot, Snapshot
@@ -41,8 +41,8 @@ def alert() -> None:
 @run_dir_option
 def test(timeout: float, run_dir: str | None) -> None:
     """Send a test alert to every email recipient and to the webhook, and print the delivery results."""
-    before = ask_daemon(run_dir, schema.Status())
-    ask_daemon(run_dir, schema.TestAlert())
+    before = request_daemon(run_dir, schema.Status())
+    request_daemon(run_dir, schema.TestAlert())
     queues = _wait_for_delivery(run_dir, before, timeout)
     if not queues:
         echo("relevo: the test alert was not queued for email or the webhook; check the daemon's log for the cause", err=True)
@@ -58,7 +58,7 @@ def _wait_for_delivery(run_dir: str | None, before: Snapshot, timeout_s: float) 
     printed: set[str] = set()
     while True:
         time.sleep(POLL_S)
-        now = ask_daemon(run_dir, schema.Status())
+        now = request_daemon(run_dir, schema.Status())
         both = _Queue("mail", before.mail, now.mail), _Queue("webhook", before.webhook, now.webhook)
         queues = [queue for queue in both if queue.now != queue.before]  # a queue without a recipient does not change
         is_done = bool(queues) and not any(queue.now.waiting for queue in queues)
@@ -80,11 +80,11 @@ def _report(queue: _Queue) -> bool:
     if error:
         echo(f"relevo: {queue.name}: accepted for only some recipients: {error}", err=True)
         return False
-    echo(f"{queue.name}: {_receipt(queue.now) if queue.name == 'webhook' else 'accepted'}")
+    echo(f"{queue.name}: {_webhook_result(queue.now) if queue.name == 'webhook' else 'accepted'}")
     return True
 
 
-def _receipt(webhook: MailSnapshot) -> str:
+def _webhook_result(webhook: MailSnapshot) -> str:
     """Describe the webhook's response. Status 202 is noncommittal (RFC 9110 §15.3.3): Teams returns it for any request."""
     if webhook.last_status == HTTPStatus.ACCEPTED:
         return "received (HTTP 202), which does not confirm delivery; check that the receiver shows the alert"

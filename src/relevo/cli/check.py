@@ -9,19 +9,24 @@ from typing import Final
 import click
 import msgspec
 
-from relevo.cli.load_config import compiled_or_exit
+from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
-from relevo.config import Compiled, Finding, Places, Severity, exit_status, render
-from relevo.config.tools.lint import pitfalls, plain_sorry_servers, unlike_keepalived, unsynchronised
+from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, exit_status, render
+from relevo.config.tools.lint import (
+    keepalived_differences,
+    likely_mistakes,
+    missing_connection_sync,
+    sorry_servers_without_proxy_header,
+)
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
-from relevo.observe.legacy_json_keys import with_former_names
+from relevo.observe.legacy_json_keys import with_legacy_keys
 from relevo.observe.redacted_config import without_secrets
 
 STATUS_FINDINGS: Final = 5
 """The exit status for warnings and errors, as in ``keepalived -t``."""
-NOUNS: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
+COUNTABLE_SEVERITIES: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
 """Severities whose names can be pluralised, unlike "fatal"."""
 
 
@@ -54,33 +59,33 @@ def check(
 
     Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors.
     """
-    places = Places()  # source positions for diagnostics; the model itself stores none
-    compiled = compiled_or_exit(file, config_id, places)
+    places = PositionIndex()  # source positions for diagnostics; the model itself stores none
+    compiled = compile_or_exit(file, config_id, places)
     plane = compiled.configuration.global_defs.plane
-    of_keepalived = []
+    migration_remarks = []
     if not offline:
-        from relevo.compat.keepalived.migration_checks import changeover
+        from relevo.compat.keepalived.migration_checks import migration_diagnostics
         from relevo.daemon.config.preflight import Preflight  # imports sockets and netlink, which --offline does not need
 
         preflight = Preflight(compiled, places, file)
-        preflight.look()
+        preflight.run()
         plane = preflight.plane
-        of_keepalived = list(changeover(compiled.configuration, file, config_id))
-    obstacles = [remark for remark in of_keepalived if remark.severity is not Severity.NOTE]
-    notices = [remark for remark in of_keepalived if remark.severity is Severity.NOTE]
-    for remark in *pitfalls(compiled.configuration, places, plane), *obstacles:
-        remark.add_to(compiled.findings, places, file)
-    findings = compiled.findings.in_order()
+        migration_remarks = list(migration_diagnostics(compiled.configuration, file, config_id))
+    obstacles = [remark for remark in migration_remarks if remark.severity is not Severity.NOTE]
+    notices = [remark for remark in migration_remarks if remark.severity is Severity.NOTE]
+    for remark in *likely_mistakes(compiled.configuration, places, plane), *obstacles:
+        remark.add_to(compiled.diagnostics, places, file)
+    findings = compiled.diagnostics.in_order()
     status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # only --strict fails on notes
-    notices += [*unsynchronised(compiled.configuration, plane), *unlike_keepalived(compiled.configuration)]
-    notices += plain_sorry_servers(compiled.configuration)
+    notices += [*missing_connection_sync(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
+    notices += sorry_servers_without_proxy_header(compiled.configuration)
     for remark in notices:  # added after the status is computed, so they never fail --strict
-        remark.add_to(compiled.findings, places, file)
-    findings = compiled.findings.in_order()
+        remark.add_to(compiled.diagnostics, places, file)
+    findings = compiled.diagnostics.in_order()
     if as_json or as_sarif:
-        from relevo.config.tools.diagnostics_export import plain_finding, sarif
+        from relevo.config.tools.diagnostics_export import diagnostic_as_dict, sarif
 
-        echo(json_of(sarif(findings) if as_sarif and not as_json else list(map(plain_finding, findings))))
+        echo(json_of(sarif(findings) if as_sarif and not as_json else list(map(diagnostic_as_dict, findings))))
     elif not quiet:
         for finding in findings:
             echo(render(finding, compiled.sources) + "\n", err=True)  # each has several lines, and a blank one after it
@@ -99,14 +104,14 @@ def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> Non
         text = json_of(msgspec.json.schema(Configuration))
         echo(text if as_json else msgspec.json.format(text))
         return
-    compiled = compiled_or_exit(file, config_id)
-    for finding in compiled.findings.in_order():
+    compiled = compile_or_exit(file, config_id)
+    for finding in compiled.diagnostics.in_order():
         echo(render(finding, compiled.sources) + "\n", err=True)
-    text = json_of(with_former_names(without_secrets(compiled.configuration)))
+    text = json_of(with_legacy_keys(without_secrets(compiled.configuration)))
     echo(text if as_json else msgspec.json.format(text))
 
 
-def _summary(compiled: Compiled, findings: list[Finding]) -> str:
+def _summary(compiled: Compiled, findings: list[Diagnostic]) -> str:
     model = compiled.configuration
     servers = sum(len(service.real_servers) for service in model.virtual_servers)
     contents = (
@@ -116,7 +121,9 @@ def _summary(compiled: Compiled, findings: list[Finding]) -> str:
     )
     severities = Counter(finding.severity for finding in findings)
     counts = [
-        _counted(severities[severity], severity.value) if severity in NOUNS else f"{severities[severity]} {severity.value}"
+        _counted(severities[severity], severity.value)
+        if severity in COUNTABLE_SEVERITIES
+        else f"{severities[severity]} {severity.value}"
         for severity in Severity
         if severities[severity]
     ]

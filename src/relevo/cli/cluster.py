@@ -18,13 +18,13 @@ from collections import Counter
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.non_utf8 import visible
-from relevo.observe.explain import span
+from relevo.non_utf8 import escape_unprintable
+from relevo.observe.explain import format_duration
 from relevo.observe.snapshot import DirectorPeerSnapshot
 
 EXIT_DIFFERENT = 1
@@ -45,7 +45,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
 
     Exit 1 if the nodes differ.
     """
-    snapshot = ask_daemon(run_dir, schema.Status())
+    snapshot = request_daemon(run_dir, schema.Status())
     directors = snapshot.balancer.directors
     if not directors:
         raise ControlError(
@@ -57,7 +57,7 @@ def status(as_json: bool, run_dir: str | None) -> None:
         for line in _lines(directors, snapshot.taken_at):
             echo(line, styled=True)
         for silent in snapshot.balancer.silent_directors:
-            state = f"{state_text('UNREACHABLE')} for {span(snapshot.taken_at - silent.since_at)}"
+            state = f"{state_text('UNREACHABLE')} for {format_duration(snapshot.taken_at - silent.since_at)}"
             echo(f"{silent.name or '-':<20} {silent.address:<16} {state}", styled=True)
         if len({director.services for director in directors}) > 1:
             echo("! configurations differ in virtual servers, real servers or weights; compare them with relevo pair", err=True)
@@ -80,19 +80,19 @@ def _lines(directors: tuple[DirectorPeerSnapshot, ...], now: float) -> list[str]
         numbers = f"{director.routes:>6} {share:>6} {director.rate:>8.0f}"
         file = _marked(director.services, different=director.services != usual_file)
         table = _marked(director.table, different=director.table != usual_table)
-        heard = "this node" if not director.address else f"{span(now - director.heard_at)} ago"
-        out.append(f"{director.name:<20} {director.address or '-':<16} {numbers}  {file} {table} {heard}")
-        if standing := _standing(director):
-            out.append(f"  {standing}")
+        last_seen = "this node" if not director.address else f"{format_duration(now - director.heard_at)} ago"
+        out.append(f"{director.name:<20} {director.address or '-':<16} {numbers}  {file} {table} {last_seen}")
+        if health := _health_line(director):
+            out.append(f"  {health}")
     return out
 
 
-def _standing(director: DirectorPeerSnapshot) -> str:
+def _health_line(director: DirectorPeerSnapshot) -> str:
     """Format the health that a node reports: the instances for which it is master, and its worst problem."""
-    parts = [f"master of {visible(', '.join(director.masters))}"] if director.masters else []
+    parts = [f"master of {escape_unprintable(', '.join(director.masters))}"] if director.masters else []
     if director.problems:
         more = f" (and {director.problems - 1} more)" if director.problems > 1 else ""
-        parts.append(f"{state_text(director.level.upper())} {visible(director.worst)}{more}")
+        parts.append(f"{state_text(director.level.upper())} {escape_unprintable(director.worst)}{more}")
     elif director.level:  # older releases report neither the level nor the problems
         parts.append("all is well")
     return "; ".join(parts)

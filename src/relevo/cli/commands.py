@@ -103,9 +103,9 @@ def run(words: list[str]) -> None:
         relevo(words, standalone_mode=False)  # in standalone mode, click exits with 1 instead of 130 after Ctrl-C
     except click.ClickException as error:
         if words[:1] == ["status"] and "--plugin" in words:  # Nagios would read the usage status, 2, as CRITICAL
-            from relevo.cli.nagios_plugin import unknown
+            from relevo.cli.nagios_plugin import exit_unknown
 
-            unknown(error.format_message())
+            exit_unknown(error.format_message())
         error.show()
         sys.exit(error.exit_code)
     except click.Abort:

@@ -1,7 +1,7 @@
 """Shell completion of the running daemon's VRRP instances, virtual servers and real servers.
 
-The public functions are callbacks for click's ``shell_complete``; ``begun`` is the partial word. If no daemon is running, they
-return no candidates and print no message, which would corrupt the line being edited.
+The public functions are callbacks for click's ``shell_complete``; ``incomplete`` is the partial word. If no daemon is running,
+they return no candidates and print no message, which would corrupt the line being edited.
 """
 
 from __future__ import annotations
@@ -13,51 +13,51 @@ import click
 from click.shell_completion import CompletionItem
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import RelevoError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
-WAIT_S: Final = 2.0
+TIMEOUT_S: Final = 2.0
 """Timeout in seconds for the daemon's reply during Tab completion."""
 
 
-def instances(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+def instances(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Complete the name of a VRRP instance."""
-    return _complete(context, begun, _instance_names)
+    return _complete(context, incomplete, _instance_names)
 
 
-def services(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+def services(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Complete the name of a virtual server, or ``all``."""
-    return _complete(context, begun, lambda snapshot: ["all", *_service_names(snapshot)])
+    return _complete(context, incomplete, lambda snapshot: ["all", *_service_names(snapshot)])
 
 
-def servers(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+def servers(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Complete the last item of a comma-separated list of real servers, within the service on the command line."""
     service = context.params.get("service") or "all"
-    before, comma, last = begun.rpartition(",")
+    before, comma, last = incomplete.rpartition(",")
     names = _complete(context, last, lambda snapshot: _server_names(snapshot, service))
     return [f"{before}{comma}{name}" for name in names if name not in before.split(",")]
 
 
-def everything(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
+def any_name(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Complete the name of an instance, a virtual server or a real server."""
-    return _complete(context, begun, _all_names)
+    return _complete(context, incomplete, _all_names)
 
 
-def name_or_file(context: click.Context, parameter: click.Parameter, begun: str) -> list[str] | list[CompletionItem]:
+def name_or_file(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str] | list[CompletionItem]:
     """Complete any name, and fall back to the shell's file completion if none matches."""
-    return everything(context, parameter, begun) or [CompletionItem(begun, type="file")]
+    return any_name(context, parameter, incomplete) or [CompletionItem(incomplete, type="file")]
 
 
-def _complete(context: click.Context, begun: str, names_in: Callable[[Snapshot], Iterable[str]]) -> list[str]:
+def _complete(context: click.Context, incomplete: str, names_in: Callable[[Snapshot], Iterable[str]]) -> list[str]:
     run_dir = context.params.get("run_dir")  # click has parsed the line only up to the cursor
     try:
-        snapshot = ask(directory_of_daemon(run_dir), schema.Status(), WAIT_S)
+        snapshot = send_request(directory_of_daemon(run_dir), schema.Status(), TIMEOUT_S)
     except RelevoError:
         return []
-    return sorted({name for name in names_in(snapshot) if name.startswith(begun)})
+    return sorted({name for name in names_in(snapshot) if name.startswith(incomplete)})
 
 
 def _all_names(snapshot: Snapshot) -> list[str]:

@@ -9,8 +9,8 @@ from __future__ import annotations
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
-from relevo.cli.endpoint_args import End, EndType, virtual_ends
+from relevo.api.client import request_daemon
+from relevo.cli.endpoint_args import EndpointArg, EndpointType, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Protocol
@@ -20,9 +20,9 @@ _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 
 
 @click.command()
-@click.option("--client", type=EndType(), default=End(), help="Match this client address, network or port.")
-@click.option("--virtual", type=EndType(or_group=True), default=End(), help="Match this VIP, port or group.")
-@click.option("--server", type=EndType(), default=End(), help="Match this real server.")
+@click.option("--client", type=EndpointType(), default=EndpointArg(), help="Match this client address, network or port.")
+@click.option("--virtual", type=EndpointType(or_group=True), default=EndpointArg(), help="Match this VIP, port or group.")
+@click.option("--server", type=EndpointType(), default=EndpointArg(), help="Match this real server.")
 @click.option("--tcp", "protocol", flag_value="TCP", help="Match TCP connections only.")
 @click.option("--udp", "protocol", flag_value="UDP", help="Match UDP flows only.")
 @click.option("--state", default="", metavar="STATE", help="Match this connection state, such as ESTABLISHED.")
@@ -36,9 +36,9 @@ _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
 def connections(
-    client: End,
-    virtual: End | str,
-    server: End,
+    client: EndpointArg,
+    virtual: EndpointArg | str,
+    server: EndpointArg,
     protocol: str | None,
     state: str,
     templates: bool | None,
@@ -66,13 +66,15 @@ def connections(
             state=state.upper(),
             templates=templates,
         )
-        for end in virtual_ends(virtual, run_dir)
+        for end in virtual_endpoints(virtual, run_dir)
     ]
     if drop and not everything and ConnectionFilter() in filters:  # an empty filter matches all
         raise click.UsageError("--drop without a filter would drop every connection: add --all to confirm")
     # The reply contains the total, so a limit of 1 is enough for counting; a limit of 0 would list everything.
     limit = 1 if count else max(0, limit)
-    answers = [ask_daemon(run_dir, schema.Connections(matching, limit=limit, drop=drop)) for matching in dict.fromkeys(filters)]
+    answers = [
+        request_daemon(run_dir, schema.Connections(matching, limit=limit, drop=drop)) for matching in dict.fromkeys(filters)
+    ]
     listed = [connection for answer in answers for connection in answer.connections]
     answer = schema.ConnectionList(sum(answer.total for answer in answers), listed[: limit or None])
     _show(answer, drop=drop, count=count, as_json=as_json)

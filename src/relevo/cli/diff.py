@@ -7,12 +7,12 @@ import sys
 import click
 
 from relevo.cli.keyword_names import difference_in_keywords
-from relevo.cli.load_config import compiled_or_exit
+from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.observe.config_diff import differences
 
-STATUS_DIFFERENT, STATUS_TROUBLE = 1, 2
+STATUS_DIFFERENT, STATUS_ERROR = 1, 2
 """The exit statuses of diff(1)."""
 
 
@@ -29,7 +29,7 @@ def diff(old_file: str, new_file: str, as_json: bool, config_id: str | None) -> 
 
     Exit 0 if the files are equivalent, 1 if they differ, and 2 if a file cannot be read.
     """
-    models = [compiled_or_exit(file, config_id, status=STATUS_TROUBLE).configuration for file in (old_file, new_file)]
+    models = [compile_or_exit(file, config_id, status=STATUS_ERROR).configuration for file in (old_file, new_file)]
     different = differences(*models)
     if as_json:
         echo(json_of(different))

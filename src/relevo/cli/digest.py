@@ -16,12 +16,12 @@ import click
 
 from relevo.cli.output import echo
 from relevo.model import Endpoint, HttpCheck, Url
-from relevo.model.checks import NEVER
+from relevo.model.checks import EVENT_DRIVEN
 from relevo.probes.engine import run_exchange
 from relevo.probes.http import HttpExchange
 
 PORTS: Final = {"http": 80, "https": 443}
-ANY: Final = "0" * 32
+DUMMY_DIGEST: Final = "0" * 32
 """A digest that matches no page. A check reads the whole body only if it has a digest to compare."""
 
 
@@ -46,7 +46,7 @@ def digest(url: tuple[str, ...], servers: tuple[str, ...], timeout: float) -> No
     failed = False
     for page in url:
         for server in servers or ("",):  # by default, connect to the URL's host
-            md5, problem = _ask(page, server, timeout)
+            md5, problem = _fetch_digest(page, server, timeout)
             if problem:
                 subject = f"{page} from {server}" if server else page
                 echo(f"relevo: {subject}: {problem}", err=True)
@@ -57,37 +57,37 @@ def digest(url: tuple[str, ...], servers: tuple[str, ...], timeout: float) -> No
         sys.exit(1)
 
 
-def _ask(url: str, server: str, timeout: float) -> tuple[str, str]:
+def _fetch_digest(url: str, server: str, timeout: float) -> tuple[str, str]:
     """Return the digest of a page and an error message. An HTTP error page has both."""
-    parts = _parts(url)
+    parts = _split_url(url)
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     port = parts.port or PORTS[parts.scheme]
     try:
-        target = _endpoint(server, port) if server else _resolved(parts.hostname, port)
+        target = _endpoint(server, port) if server else _resolve(parts.hostname, port)
     except (OSError, ValueError) as error:
         return "", str(getattr(error, "strerror", None) or error)
     _, _, host_header = parts.netloc.rpartition("@")  # keep the port, drop the credentials
     check = HttpCheck(
-        timing=NEVER,
+        timing=EVENT_DRIVEN,
         connect=target,
         connect_timeout_s=timeout,
-        urls=(Url(path=path, digest=ANY, virtualhost=host_header),),
+        urls=(Url(path=path, digest=DUMMY_DIGEST, virtualhost=host_header),),
         tls=parts.scheme == "https",
         enable_sni=True,
         sni_name=parts.hostname or "",
     )
     exchange = HttpExchange(check)
     result = asyncio.run(run_exchange(exchange))
-    if exchange.page is None:
+    if exchange.response is None:
         return "", str(result.reason)
-    status = exchange.page.status
+    status = exchange.response.status
     return (
-        exchange.page.digest,
+        exchange.response.digest,
         "" if 200 <= status <= 299 else f"the server returned HTTP {status}; the digest is that of this response",
     )
 
 
-def _parts(url: str) -> SplitResult:
+def _split_url(url: str) -> SplitResult:
     """Split a URL; raise ``UsageError`` if it is invalid."""
     with contextlib.suppress(ValueError):  # ``port`` also raises it for a non-numeric port
         parts = urlsplit(url)
@@ -96,7 +96,7 @@ def _parts(url: str) -> SplitResult:
     raise click.UsageError(f"invalid URL '{url}': expected http://HOST/PATH or https://HOST/PATH")
 
 
-def _resolved(host: str | None, port: int, flags: int = 0) -> Endpoint:
+def _resolve(host: str | None, port: int, flags: int = 0) -> Endpoint:
     """Return the first address of a host; raise ``OSError`` if it does not resolve."""
     *_, socket_address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)[0]
     return Endpoint(str(socket_address[0]), port)
@@ -107,4 +107,4 @@ def _endpoint(text: str, port: int) -> Endpoint:
     is_bare_ipv6 = text.count(":") > 1 and "[" not in text
     parts = urlsplit(f"//[{text}]" if is_bare_ipv6 else f"//{text}")
     # Numeric addresses only: a host name may resolve to several real servers.
-    return _resolved(parts.hostname, parts.port or port, socket.AI_NUMERICHOST)
+    return _resolve(parts.hostname, parts.port or port, socket.AI_NUMERICHOST)

@@ -20,16 +20,16 @@ from relevo.daemon.components import ROLES
 from relevo.errors import PlaneError
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
 from relevo.planes import ebpf, ipvs
-from relevo.planes.ebpf.devices import survey
+from relevo.planes.ebpf.devices import describe_interfaces
 from relevo.planes.ebpf.loading import try_load
 from relevo.planes.proxy import native_relay
-from relevo.planes.proxy.engine import room
-from relevo.planes.registry import lacking_here
+from relevo.planes.proxy.engine import connection_limit
+from relevo.planes.registry import host_limitations
 
-WITHOUT_FORWARDING = "the ipvs data plane needs it for NAT, but not for DR or TUN; ebpf does not need it"
+FORWARDING_HINT = "the ipvs data plane needs it for NAT, but not for DR or TUN; ebpf does not need it"
 
 
-class Finding(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """One line of the report: the feature, whether it works, and the details."""
 
     name: str
@@ -49,88 +49,88 @@ def doctor(as_json: bool, load: bool) -> None:
     Exit 1 if neither the ipvs nor the ebpf data plane is available.
     """
     ipvs_plane, ebpf_plane = _ipvs(), _ebpf(load)
-    findings = [
-        Finding("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs"),
+    results = [
+        CheckResult("system", ok=True, found=f"Linux {platform.release()} on {platform.machine()}, {os.cpu_count()} CPUs"),
         ipvs_plane,
         ebpf_plane,
         _proxy(),
-        *_lacking(),
+        *_unsupported_features(),
         _namespaces(),
         _isolation(),
         *_forwarding(),
         *_interfaces(),
     ]
     if as_json:
-        echo(json_of(findings))
+        echo(json_of(results))
     else:
-        width = max(len(finding.name) for finding in findings)
-        for finding in findings:
-            echo(f"{'ok' if finding.ok else '--'}  {finding.name:{width}}  {finding.found}")
+        width = max(len(result.name) for result in results)
+        for result in results:
+            echo(f"{'ok' if result.ok else '--'}  {result.name:{width}}  {result.found}")
     sys.exit(0 if ipvs_plane.ok or ebpf_plane.ok else 1)  # the proxy data plane works everywhere, so it is ignored here
 
 
-def _ipvs() -> Finding:
+def _ipvs() -> CheckResult:
     obstacle = ipvs.unavailable_reason()
-    return Finding("plane ipvs", not obstacle, obstacle or "IPVS is available in the kernel")
+    return CheckResult("plane ipvs", not obstacle, obstacle or "IPVS is available in the kernel")
 
 
-def _ebpf(load: bool) -> Finding:
+def _ebpf(load: bool) -> CheckResult:
     obstacle = ebpf.unavailable_reason()
     if obstacle:
-        return Finding("plane ebpf", ok=False, found=obstacle)
+        return CheckResult("plane ebpf", ok=False, found=obstacle)
     if not load:
         present = "BPF is permitted, and the library and programs are installed (use --load to test the verifier)"
-        return Finding("plane ebpf", ok=True, found=present)
+        return CheckResult("plane ebpf", ok=True, found=present)
     try:
         seconds = try_load()
     except PlaneError as error:
-        return Finding("plane ebpf", ok=False, found=str(error))
-    return Finding("plane ebpf", ok=True, found=f"programs accepted by the verifier in {seconds:.1f} s")
+        return CheckResult("plane ebpf", ok=False, found=str(error))
+    return CheckResult("plane ebpf", ok=True, found=f"programs accepted by the verifier in {seconds:.1f} s")
 
 
-def _proxy() -> Finding:
+def _proxy() -> CheckResult:
     # The figure depends on this shell's open file limit; the systemd unit has a different limit.
-    text = f"always available; up to {room()} connections with this shell's open file limit"
+    text = f"always available; up to {connection_limit()} connections with this shell's open file limit"
     try:
         native_relay.load()
     except OSError as error:
         text += f"; the native relay cannot be loaded, so the slower Python relay is used: {error}"
-    return Finding("plane proxy", ok=True, found=text)
+    return CheckResult("plane proxy", ok=True, found=text)
 
 
-def _lacking() -> list[Finding]:
+def _unsupported_features() -> list[CheckResult]:
     """Return the features that each data plane does not support on this host."""
     names = ("ebpf", "proxy") if ipvs.unavailable_reason() else ("ipvs", "ebpf", "proxy")
-    return [Finding(f"{name} here", ok=False, found=text) for name in names for text in lacking_here(name)]
+    return [CheckResult(f"{name} here", ok=False, found=text) for name in names for text in host_limitations(name)]
 
 
-def _namespaces() -> Finding:
+def _namespaces() -> CheckResult:
     obstacle = namespaces_unavailable()
-    return Finding("network namespaces", not obstacle, obstacle or "available for relevo lab")
+    return CheckResult("network namespaces", not obstacle, obstacle or "available for relevo lab")
 
 
-def _isolation() -> Finding:
-    lacking = sandbox.shortcomings(ROLES)
-    return Finding(
+def _isolation() -> CheckResult:
+    missing = sandbox.unavailable_features(ROLES)
+    return CheckResult(
         "isolation",
-        not lacking,
-        "; ".join(lacking) or "each process runs as its own user, with restricted files and system calls",
+        not missing,
+        "; ".join(missing) or "each process runs as its own user, with restricted files and system calls",
     )
 
 
-def _forwarding() -> list[Finding]:
-    findings = []
+def _forwarding() -> list[CheckResult]:
+    results = []
     for family, file in (("IPv4", "/proc/sys/net/ipv4/ip_forward"), ("IPv6", "/proc/sys/net/ipv6/conf/all/forwarding")):
         try:
             on = Path(file).read_text(encoding="ascii").strip() == "1"
         except OSError:  # a kernel without IPv6 has no such file
             continue
-        findings.append(Finding(f"{family} forwarding", on, "on" if on else f"off: {WITHOUT_FORWARDING} ({file})"))
-    return findings
+        results.append(CheckResult(f"{family} forwarding", on, "on" if on else f"off: {FORWARDING_HINT} ({file})"))
+    return results
 
 
-def _interfaces() -> list[Finding]:
+def _interfaces() -> list[CheckResult]:
     try:
-        return [Finding(f"interface {name}", ok, text) for name, ok, text in survey()]
+        return [CheckResult(f"interface {name}", ok, text) for name, ok, text in describe_interfaces()]
     except Exception as error:  # the netlink library raises its own types
-        return [Finding("interfaces", ok=False, found=str(error))]
+        return [CheckResult("interfaces", ok=False, found=str(error))]

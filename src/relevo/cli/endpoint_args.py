@@ -8,14 +8,14 @@ from typing import Any, NamedTuple
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.errors import UnknownName
 from relevo.model import Protocol
 from relevo.model.service_table import ConnectionFilter
-from relevo.observe.service_names import is_same, names_of_service, plain, server_and_service
+from relevo.observe.service_names import is_same, names_of_service, normalise, server_and_service
 
 
-class End(NamedTuple):
+class EndpointArg(NamedTuple):
     """An address or network, and a port. An empty, 0 or ``None`` field matches anything."""
 
     address: str = ""
@@ -23,10 +23,10 @@ class End(NamedTuple):
     protocol: Protocol | None = None
 
 
-class EndType(click.ParamType[End | str]):
+class EndpointType(click.ParamType[EndpointArg | str]):
     """``ADDRESS``, ``NETWORK/LENGTH``, ``ADDRESS:PORT``, ``[IPV6]:PORT`` or ``:PORT``.
 
-    With ``or_group``, any other name is returned unchanged, and ``virtual_ends`` resolves it through the daemon.
+    With ``or_group``, any other name is returned unchanged, and ``virtual_endpoints`` resolves it through the daemon.
     """
 
     name = "end"
@@ -34,19 +34,19 @@ class EndType(click.ParamType[End | str]):
     def __init__(self, *, or_group: bool = False) -> None:
         self._or_group = or_group
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> End | str:
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> EndpointArg | str:
         """Parse an endpoint."""
-        if isinstance(value, End):  # click converts the default too
+        if isinstance(value, EndpointArg):  # click converts the default too
             return value
         if not value.strip():  # probably an unset shell variable, which --drop must not treat as "any"
             self.fail("the value is empty", param, ctx)
-        protocol, rest = plain(server_and_service(value)[0])
+        protocol, rest = normalise(server_and_service(value)[0])
         address, port = _split(rest)
         if port > 65_535:
             self.fail(f"port {port} is out of range (0 to 65535)", param, ctx)
         try:
-            ConnectionFilter(client=address).test()
-            return End(address, port, Protocol(protocol.upper()) if protocol else None)
+            ConnectionFilter(client=address).predicate()
+            return EndpointArg(address, port, Protocol(protocol.upper()) if protocol else None)
         except ValueError:
             if self._or_group and re.fullmatch(r"[^:]*[a-z][^:]*", rest):
                 return str(value)
@@ -59,17 +59,17 @@ def _split(value: str) -> tuple[str, int]:
     return (parts[1], int(parts[2] or 0)) if parts else (value, 0)
 
 
-def mark_of(virtual: End | str) -> int:
+def mark_of(virtual: EndpointArg | str) -> int:
     """Return the firewall mark in a name such as ``mark 7``, or 0."""
-    mark = re.fullmatch(r"mark (\d{1,10})", plain(virtual)[1]) if isinstance(virtual, str) else None
+    mark = re.fullmatch(r"mark (\d{1,10})", normalise(virtual)[1]) if isinstance(virtual, str) else None
     return int(mark[1]) if mark else 0
 
 
-def virtual_ends(virtual: End | str, run_dir: str | None) -> list[End]:
+def virtual_endpoints(virtual: EndpointArg | str, run_dir: str | None) -> list[EndpointArg]:
     """Return the endpoint itself, or the endpoints of the named group's members."""
-    if isinstance(virtual, End):
+    if isinstance(virtual, EndpointArg):
         return [virtual]
-    services = ask_daemon(run_dir, schema.Status()).balancer.services
+    services = request_daemon(run_dir, schema.Status()).balancer.services
     members = [member for member in services if any(is_same(virtual, name) for name in names_of_service(member) if name)]
     if not members:
         raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
@@ -77,4 +77,4 @@ def virtual_ends(virtual: End | str, run_dir: str | None) -> list[End]:
         raise click.UsageError(
             f"{virtual} uses a firewall mark, which connections do not record: give the ADDRESS:PORT that its clients connect to"
         )
-    return [End(member.address, member.port, Protocol(member.protocol)) for member in members]
+    return [EndpointArg(member.address, member.port, Protocol(member.protocol)) for member in members]

@@ -15,17 +15,17 @@ from typing import Final
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli import completion
 from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.observe.event_history import Event, EventKind, concerns
+from relevo.observe.event_history import Event, EventKind, matches_filter
 from relevo.observe.parse_time import period
-from relevo.observe.service_names import spelled
+from relevo.observe.service_names import display_name
 
-LINES: Final = 100
+DEFAULT_LINES: Final = 100
 """Default number of events to print if no time range is given."""
 WAIT_S: Final = 25.0
 """Timeout in seconds of one long-poll request."""
@@ -34,7 +34,7 @@ RETRY_S: Final = 1.0
 
 
 @click.command()
-@click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=completion.everything)
+@click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=completion.any_name)
 @click.option(
     "-n", "--lines", type=int, help="Show only this many recent events; 0 for all [default: 100, or all with --since or --until]."
 )
@@ -78,30 +78,30 @@ def events(
         raise click.UsageError(str(error)) from None
     if until and follow:
         raise click.UsageError("--follow cannot be combined with --until")
-    request = _of_period(since, until) if since or until else schema.Events(limit=0)  # fetch all: names are filtered here
+    request = _period_request(since, until) if since or until else schema.Events(limit=0)  # fetch all: names are filtered here
     if lines is None:
-        lines = 0 if since or until else LINES
-    subjects = (*names, *_other_names(names, run_dir))
+        lines = 0 if since or until else DEFAULT_LINES
+    subjects = (*names, *_aliases(names, run_dir))
     for batch in _events(run_dir, request, follow):
-        concerned = [event for event in batch if concerns(event, subjects, kinds)]
+        concerned = [event for event in batch if matches_filter(event, subjects, kinds)]
         for event in concerned[-lines:]:  # [-0:] is all of them
-            echo(json_of(event) if as_json else line_of(event), styled=True)
+            echo(json_of(event) if as_json else format_event(event), styled=True)
         lines = 0  # the limit applies only to past events
 
 
-def _of_period(since: str, until: str) -> schema.Events:
+def _period_request(since: str, until: str) -> schema.Events:
     since_at, until_at = period(since, until, time.time())
     return schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
 
 
-def _other_names(names: Collection[str], run_dir: str | None) -> list[str]:
+def _aliases(names: Collection[str], run_dir: str | None) -> list[str]:
     """Return the other names under which events refer to these objects: a group member is logged under its group's name."""
     if not names:
         return []
     from relevo.observe.snapshot_filter import names_in_events  # imported late: most calls give no name
 
     try:
-        snapshot = ask_daemon(run_dir, schema.Status())
+        snapshot = request_daemon(run_dir, schema.Status())
     except ControlError:  # a worker is hung, and the events may show why
         return []
     return [alias for name in names for alias in names_in_events(snapshot, name)]
@@ -109,7 +109,7 @@ def _other_names(names: Collection[str], run_dir: str | None) -> list[str]:
 
 def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
     """Yield the stored events and, with ``follow``, new events indefinitely."""
-    answer = ask_daemon(run_dir, request)
+    answer = request_daemon(run_dir, request)
     since_at = -math.inf if request.since_at is None else request.since_at
     until_at = math.inf if request.until_at is None else request.until_at
     last = 0  # the number of the last event received
@@ -121,25 +121,25 @@ def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterat
             since_at = -math.inf
         if not follow:
             return
-        answer = _next(run_dir, schema.Events(after=last, started_at=answer.started_at, wait_s=WAIT_S))
+        answer = _request_with_retry(run_dir, schema.Events(after=last, started_at=answer.started_at, wait_s=WAIT_S))
 
 
-def _next(run_dir: str | None, request: schema.Events) -> schema.EventList:
+def _request_with_retry(run_dir: str | None, request: schema.Events) -> schema.EventList:
     """Send a request. If the daemon has exited, retry until a new one replies."""
     try:
-        return ask_daemon(run_dir, request)
+        return request_daemon(run_dir, request)
     except ControlError as error:
         echo(f"relevo: {error}; waiting for the daemon", err=True)
     while True:
         time.sleep(RETRY_S)
         with suppress(ControlError):
-            return ask_daemon(run_dir, request)
+            return request_daemon(run_dir, request)
 
 
-def line_of(event: Event) -> str:
+def format_event(event: Event) -> str:
     """Format an event: time, name, state and reason."""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
-    name = spelled(event.name)
+    name = display_name(event.name)
     if event.server:
-        name = f"{spelled(event.server, server=True)} of {name}"
+        name = f"{display_name(event.server, server=True)} of {name}"
     return f"{when}  {event.kind:<8}  {name}  {state_text(event.state)}" + (f"  {event.reason}" if event.reason else "")

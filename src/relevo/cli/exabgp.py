@@ -7,7 +7,7 @@ import contextlib
 import click
 
 from relevo.cli.options import PATH
-from relevo.model.bgp import CONTROLS, RoutingDaemon
+from relevo.model.bgp import DEFAULT_CONTROL_PATHS, RoutingDaemon
 from relevo.speakers.exabgp_process import relay
 
 
@@ -16,7 +16,7 @@ from relevo.speakers.exabgp_process import relay
     "--socket",
     "path",
     type=PATH,
-    default=CONTROLS[RoutingDaemon.EXABGP],
+    default=DEFAULT_CONTROL_PATHS[RoutingDaemon.EXABGP],
     show_default=True,
     help="The daemon's socket; must match `control` in the bgp block.",
 )

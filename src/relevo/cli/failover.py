@@ -7,13 +7,13 @@ import contextlib
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli import completion
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
-from relevo.observe.explain import MAX_NAMED
-from relevo.observe.health import ORDERED_OUT
+from relevo.observe.explain import MAX_LISTED
+from relevo.observe.health import DISABLED_MODES
 
 
 @click.command()
@@ -32,21 +32,21 @@ def failover(instance: str, back: bool, run_dir: str | None) -> None:
     Afterwards, this node does not preempt, even with a higher priority. It becomes master again only if no other node is master,
     or after --back. Exit 1 if no peer takes over; this node then remains master.
     """
-    ask_daemon(run_dir, schema.Failover(instance, back=back))
+    request_daemon(run_dir, schema.Failover(instance, back=back))
     if back:
         result = "routes are announced again" if instance == "bgp" else "the node with the highest priority becomes master"
         echo(f"planned failover of {instance} cleared: {result}")
     else:
         echo(f"planned failover of {instance} completed")
-        _name_orders(run_dir)
+        _warn_about_overrides(run_dir)
 
 
-def _name_orders(run_dir: str | None) -> None:
+def _warn_about_overrides(run_dir: str | None) -> None:
     """Warn about servers that an override disables on this node: the new master may still send them traffic."""
     with contextlib.suppress(ControlError):  # the failover has succeeded, even if this request fails
-        servers = ask_daemon(run_dir, schema.Status()).balancer.servers
-        if out := sorted({f"{server.endpoint} {server.order}" for server in servers if server.order in ORDERED_OUT}):
-            named = ", ".join(out[:MAX_NAMED]) + (", …" if len(out) > MAX_NAMED else "")
+        servers = request_daemon(run_dir, schema.Status()).balancer.servers
+        if out := sorted({f"{server.endpoint} {server.order}" for server in servers if server.order in DISABLED_MODES}):
+            named = ", ".join(out[:MAX_LISTED]) + (", …" if len(out) > MAX_LISTED else "")
             echo(
                 f"relevo: these overrides apply only to this node: {named}; check that they are also set on the new master",
                 err=True,

@@ -22,17 +22,17 @@ from msgspec.structs import replace
 from relevo.config.language.reference import blocks
 from relevo.config.language.registry import Keyword
 from relevo.model import Check, Configuration, RealServer, SyncGroup, VirtualServer, VrrpInstance
-from relevo.model.plan import Consequence, Do, Step
+from relevo.model.plan import Consequence, Step, StepAction
 from relevo.model.trackers import TrackFile, TrackProcess, VrrpScript
 from relevo.observe.config_diff import Difference
 
 Model = type[msgspec.Struct]
 
-_EDITED: Final[dict[Do, tuple[Model, ...]]] = {
-    Do.EDIT_SERVICE: (VirtualServer,),
-    Do.EDIT_SERVER: (RealServer,),
-    Do.EDIT_CHECK: get_args(Check),
-    Do.EDIT_TRACKER: (VrrpScript, TrackFile, TrackProcess),
+_EDITED: Final[dict[StepAction, tuple[Model, ...]]] = {
+    StepAction.EDIT_SERVICE: (VirtualServer,),
+    StepAction.EDIT_SERVER: (RealServer,),
+    StepAction.EDIT_CHECK: get_args(Check),
+    StepAction.EDIT_TRACKER: (VrrpScript, TrackFile, TrackProcess),
 }
 """The operations whose detail lists changed fields, and the models that have those fields."""
 _NAMED: Final[tuple[Model, ...]] = (VrrpInstance, SyncGroup, VirtualServer, RealServer, *get_args(Check))
@@ -87,7 +87,7 @@ def _written(value: Any, keyword: Keyword[Any] | None) -> Any:
     """Convert a number or a switch to its keyword's notation: ``min_rx`` is in milliseconds, and some switches are inverted."""
     if keyword is None or not isinstance(value, int | float):
         return value
-    return keyword.argument.written(value) or value
+    return keyword.argument.format(value) or value
 
 
 def _translate(

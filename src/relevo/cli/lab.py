@@ -30,13 +30,13 @@ from relevo.cli.options import RenamedOption
 from relevo.config import Severity, compile_text, render
 from relevo.daemon.config.configuration import compile_file, flat_text
 from relevo.errors import LabError
-from relevo.lab.backends import choose_stage
+from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
-from relevo.lab.drill import Drill, Outcome
-from relevo.lab.sanitise_config import seal
+from relevo.lab.drill import Drill, StepResult
+from relevo.lab.sanitise_config import sanitise
 from relevo.lab.servers import nginx
-from relevo.lab.topology import plan
+from relevo.lab.topology import plan_topology
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -104,7 +104,7 @@ def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_
     """Start the cluster and keep it running until Ctrl-C."""
     _require_libraries()
     console = _progress_console()
-    ended = _end_on_signals()
+    interrupted = _unwind_on_signals()
     with contextlib.suppress(KeyboardInterrupt), _plan_cluster(files, config_ids, backend, speed_up, console, web=web) as cluster:
         cluster.start_servers()
         for director in cluster.topology.directors:
@@ -115,10 +115,10 @@ def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_
         for director in cluster.topology.directors:
             click.echo(f"relevo status --run-dir {cluster.run_dir(director)}")
         if web:
-            for name, address in Dashboards(cluster.stage, cluster.topology.directors).addresses.items():
+            for name, address in Dashboards(cluster.backend, cluster.topology.directors).addresses.items():
                 click.echo(f"dashboard of {name}: {address}")
         console.print("Press Ctrl-C to stop and remove the lab.")
-        while not ended.is_set():
+        while not interrupted.is_set():
             time.sleep(1.0)
     console.print("The lab has been removed.")
 
@@ -143,10 +143,10 @@ def drill(
     """Run load balancing and failover tests on the cluster. Exit 1 if a test fails."""
     _require_libraries()
     console = _progress_console()
-    _end_on_signals()
-    begun = time.monotonic()
+    _unwind_on_signals()
+    started_at = time.monotonic()
     if keep_logs:
-        _make_log_folder(keep_logs)
+        _make_log_directory(keep_logs)
     try:
         with _plan_cluster(files, config_ids, backend, speed_up, console) as cluster:
             outcomes = list(_drill(cluster, console))
@@ -160,11 +160,11 @@ def drill(
         click.echo(msgspec.json.encode([_json_fields(outcome) for outcome in outcomes]))
     else:
         _show(outcomes, details)
-        click.echo(f"{passed} of {len(outcomes)} steps passed in {time.monotonic() - begun:.0f} s")
+        click.echo(f"{passed} of {len(outcomes)} steps passed in {time.monotonic() - started_at:.0f} s")
     sys.exit(0 if passed == len(outcomes) else 1)
 
 
-def _drill(cluster: Cluster, console: Console) -> Iterator[Outcome]:
+def _drill(cluster: Cluster, console: Console) -> Iterator[StepResult]:
     """Run the steps and show progress: a line for each step, and on a terminal a live line below them."""
     from rich.markup import escape
 
@@ -176,20 +176,20 @@ def _drill(cluster: Cluster, console: Console) -> Iterator[Outcome]:
             yield outcome
 
 
-def _make_log_folder(folder: str) -> None:
+def _make_log_directory(directory: str) -> None:
     """Create the directory before the drill, because a later error would discard the results."""
     try:
-        Path(folder).mkdir(parents=True, exist_ok=True)
+        Path(directory).mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise LabError(f"cannot create log directory {folder}: {error.strerror}") from error
+        raise LabError(f"cannot create log directory {directory}: {error.strerror}") from error
 
 
-def _keep_logs(cluster: Cluster, folder: str) -> None:
+def _keep_logs(cluster: Cluster, directory: str) -> None:
     for director in cluster.topology.directors:
-        (Path(folder) / f"{director.name}.log").write_text(cluster.log_text(director), encoding="utf-8")
+        (Path(directory) / f"{director.name}.log").write_text(cluster.log_text(director), encoding="utf-8")
 
 
-def _show(outcomes: list[Outcome], details: bool) -> None:
+def _show(outcomes: list[StepResult], details: bool) -> None:
     from rich.console import Console
     from rich.markup import escape
     from rich.table import Table
@@ -206,7 +206,7 @@ def _show(outcomes: list[Outcome], details: bool) -> None:
             click.echo(f"\n{outcome.name}:\n{outcome.detail}")
 
 
-def _json_fields(outcome: Outcome) -> dict[str, Any]:
+def _json_fields(outcome: StepResult) -> dict[str, Any]:
     return {
         "step": outcome.name,
         "passed": outcome.passed,
@@ -225,21 +225,23 @@ def _plan_cluster(
     nodes: list[tuple[str, str | None]] = list(zip_longest(files, config_ids))
     for file, config_id in nodes:
         compiled = compile_file(file, config_id)
-        for finding in compiled.findings.in_order():
+        for finding in compiled.diagnostics.in_order():
             if finding.severity not in (Severity.NOTE, Severity.WARNING):
                 console.print(render(finding, compiled.sources), style="red", markup=False, highlight=False)
-    chosen = choose_stage(backend)
+    chosen = choose_backend(backend)
     console.print(f"Lab backend: {chosen.description}.", highlight=False)
     if nginx() is None:
         console.print("nginx is not installed; using Relevo's built-in web server instead.", highlight=False)
     if speed_up != 1.0:
         console.print(f"Speed-up: check intervals and persistence timeouts are divided by {speed_up:g}.", highlight=False)
     own_network = chosen.name != "loopback"
-    sealed = [seal(flat_text(file, config_id), own_network=own_network) for file, config_id in nodes]
-    if left_out := sorted({keyword for copy in sealed for keyword in copy.left_out}):
-        console.print(f"Keywords ignored to keep the lab isolated: {', '.join(left_out)}.", highlight=False)
-    topology = plan([(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sealed, strict=True)])
-    for director, (_, config_id), copy in zip(topology.directors, nodes, sealed, strict=True):
+    sanitised = [sanitise(flat_text(file, config_id), has_namespace=own_network) for file, config_id in nodes]
+    if ignored := sorted({keyword for copy in sanitised for keyword in copy.removed}):
+        console.print(f"Keywords ignored to keep the lab isolated: {', '.join(ignored)}.", highlight=False)
+    topology = plan_topology(
+        [(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sanitised, strict=True)]
+    )
+    for director, (_, config_id), copy in zip(topology.directors, nodes, sanitised, strict=True):
         director.config_id, director.text = config_id, copy.text
     return Cluster(topology, chosen, speed_up=speed_up, web=web)
 
@@ -257,19 +259,19 @@ def _progress_console() -> Console:
     return Console(stderr=True, soft_wrap=True)
 
 
-def _end_on_signals() -> threading.Event:
+def _unwind_on_signals() -> threading.Event:
     """Handle SIGTERM and SIGHUP like Ctrl-C, so that the lab is removed. Return an event that any of these signals sets.
 
     Python discards an exception that is raised in a destructor; the event is then the only record of the signal.
     """
-    ended = threading.Event()
+    interrupted = threading.Event()
 
     def unwind(number: int, frame: FrameType | None) -> NoReturn:
-        ended.set()
+        interrupted.set()
         raise KeyboardInterrupt
 
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         # A non-interactive shell starts background jobs with SIGINT ignored; keep it that way.
         if number is not signal.SIGINT or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, unwind)
-    return ended
+    return interrupted

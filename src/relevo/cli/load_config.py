@@ -6,13 +6,13 @@ import sys
 from typing import NoReturn
 
 from relevo.cli.output import echo
-from relevo.config import STATUS_UNREADABLE, Compiled, Places
+from relevo.config import STATUS_UNREADABLE, Compiled, PositionIndex
 from relevo.daemon.config.configuration import compile_file
 from relevo.errors import ConfigurationError
 
 
-def compiled_or_exit(
-    file: str, config_id: str | None, places: Places | None = None, *, status: int = STATUS_UNREADABLE
+def compile_or_exit(
+    file: str, config_id: str | None, places: PositionIndex | None = None, *, status: int = STATUS_UNREADABLE
 ) -> Compiled:
     """Compile a configuration file, or exit with ``status`` if it cannot be read."""
     try:

@@ -21,11 +21,11 @@ def main() -> None:
         _fork_for_daemon(sys.argv[2:])
     gc.disable()  # commands are too short-lived to need it; the lab enables it again
     from relevo.cli.commands import run
-    from relevo.cli.output import echo, use_any_encoding
+    from relevo.cli.output import echo, install_encoding_fallback
     from relevo.errors import RelevoError
 
-    use_any_encoding()
-    words = [_as_in_files(word) for word in sys.argv[1:]]
+    install_encoding_fallback()
+    words = [_decode_argument(word) for word in sys.argv[1:]]
     try:
         run(words)
     except KeyboardInterrupt:
@@ -45,7 +45,7 @@ def main() -> None:
         sys.exit(1)
     except SystemExit as end:
         if isinstance(end.code, int):
-            _leave(end.code)
+            _exit_fast(end.code)
         raise  # Python prints the message
 
 
@@ -56,17 +56,17 @@ def _fork_for_daemon(words: list[str]) -> None:
     """
     from relevo.host.processes import early_signals
 
-    early_signals.remember()
-    _take_run_folder(words)
-    from relevo.daemon.launch import split
+    early_signals.defer()
+    _lock_run_directory(words)
+    from relevo.daemon.launch import fork_parser
 
-    split("relevo")
+    fork_parser("relevo")
 
 
-def _take_run_folder(words: list[str]) -> None:
+def _lock_run_directory(words: list[str]) -> None:
     """Lock the run directory immediately, so that other commands wait instead of failing during the seconds of start-up."""
     from relevo.errors import HostError
-    from relevo.host.files.run_dir import runtime_directory, take
+    from relevo.host.files.run_dir import lock_directory, runtime_directory
 
     if "--help" in words or "-h" in words:
         return
@@ -75,22 +75,22 @@ def _take_run_folder(words: list[str]) -> None:
         if word == "--run-dir" or word.startswith("--run-dir="):
             run_dir = word.partition("=")[2] if "=" in word else following
     try:
-        take(runtime_directory(run_dir))
+        lock_directory(runtime_directory(run_dir))
     except (HostError, OSError):
         pass  # ``cli.run`` reports the error
 
 
-def _as_in_files(word: str) -> str:
+def _decode_argument(word: str) -> str:
     """Decode an argument that is not valid UTF-8 in the same way as names in files. Existing paths are left unchanged."""
     # Python represents such bytes as lone surrogates, which are neither printable nor valid in a JSON request.
     if word.isprintable() or os.path.exists(word):
         return word
-    from relevo.non_utf8 import text_of
+    from relevo.non_utf8 import decode_lossless
 
-    return text_of(os.fsencode(word))
+    return decode_lossless(os.fsencode(word))
 
 
-def _leave(status: int) -> NoReturn:
+def _exit_fast(status: int) -> NoReturn:
     """Exit without freeing objects one by one, which would take a quarter of the time of checking 10,000 servers."""
     try:
         for stream in (sys.stdout, sys.stderr):

@@ -18,46 +18,46 @@ from relevo.cli.output import echo
 from relevo.cli.status_summary import all_is_well
 from relevo.errors import RelevoError
 from relevo.model.problems import Level
-from relevo.observe.health import Verdict, verdict
-from relevo.observe.problem_grouping import foremost
+from relevo.observe.health import NodeHealth, health_of
+from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.snapshot import Snapshot
 
 STATUS: Final = {Level.OK: 0, Level.WARNING: 1, Level.CRITICAL: 2}
 UNKNOWN: Final = 3
-MOST_PROBLEMS: Final = 10
-LONGEST_TEXT: Final = 300
+MAX_PROBLEMS: Final = 10
+MAX_TEXT_LENGTH: Final = 300
 """Maximum characters per problem. Agents such as NRPE truncate long output, and the performance data must not be lost."""
 
 
-def report(look: Callable[[], Snapshot]) -> NoReturn:
-    """Print the health of the snapshot that ``look`` returns, and exit with the matching status."""
+def report(get_snapshot: Callable[[], Snapshot]) -> NoReturn:
+    """Print the health of the snapshot that ``get_snapshot`` returns, and exit with the matching status."""
     try:
-        snapshot = look()
-        health = verdict(snapshot)
+        snapshot = get_snapshot()
+        health = health_of(snapshot)
         lines, status = _lines(health, snapshot), STATUS[health.level]
     except RelevoError as error:
-        unknown(f"{error} ({error.hint})" if error.hint else str(error))
+        exit_unknown(f"{error} ({error.hint})" if error.hint else str(error))
     except Exception as error:  # Python would exit with 1, which means WARNING
-        unknown(f"{type(error).__name__}: {error}")
+        exit_unknown(f"{type(error).__name__}: {error}")
     echo("\n".join(lines))
     sys.exit(status)
 
 
-def unknown(why: str) -> NoReturn:
+def exit_unknown(why: str) -> NoReturn:
     """Print the UNKNOWN state with a reason, and exit."""
-    echo(f"RELEVO UNKNOWN - {_text(why)}")
+    echo(f"RELEVO UNKNOWN - {_sanitise(why)}")
     sys.exit(UNKNOWN)
 
 
-def _lines(health: Verdict, snapshot: Snapshot) -> list[str]:
+def _lines(health: NodeHealth, snapshot: Snapshot) -> list[str]:
     worst, *others = health.problems or (all_is_well(health),)
     more = f" (and {len(others)} more)" if others else ""
-    first = f"RELEVO {health.level.upper()} - {_text(str(worst))}{more} | {_performance(health, snapshot)}"
-    further = foremost(health.problems, MOST_PROBLEMS)[1:]  # the worst one is in the first line
-    return [first, *(f"{problem.level.upper()} {_text(str(problem))}" for problem in further)]
+    first = f"RELEVO {health.level.upper()} - {_sanitise(str(worst))}{more} | {_performance_data(health, snapshot)}"
+    further = truncate_fairly(health.problems, MAX_PROBLEMS)[1:]  # the worst one is in the first line
+    return [first, *(f"{problem.level.upper()} {_sanitise(str(problem))}" for problem in further)]
 
 
-def _performance(health: Verdict, snapshot: Snapshot) -> str:
+def _performance_data(health: NodeHealth, snapshot: Snapshot) -> str:
     """Return ``label=value;warn;crit;min;max`` for each value; the unit ``c`` marks a counter."""
     problems = f"problems={len(health.problems)};;;0"
     if not all(worker.answered for worker in snapshot.workers):
@@ -76,7 +76,7 @@ def _performance(health: Verdict, snapshot: Snapshot) -> str:
     )
 
 
-def _text(text: str) -> str:
+def _sanitise(text: str) -> str:
     """Sanitise text from servers and files: one line, and no ``|``, which would start the performance data."""
     line = " ".join(text.replace("|", "/").split())
-    return line if len(line) <= LONGEST_TEXT else f"{line[:LONGEST_TEXT]}..."
+    return line if len(line) <= MAX_TEXT_LENGTH else f"{line[:MAX_TEXT_LENGTH]}..."

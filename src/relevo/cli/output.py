@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.non_utf8 import bytes_of, text_of, visible
+from relevo.non_utf8 import decode_lossless, encode_lossless, escape_unprintable
 
-_IN_ASCII: Final = {"→": "->", "…": "...", "\N{REPLACEMENT CHARACTER}": "?"}
+_ASCII_FALLBACKS: Final = {"→": "->", "…": "...", "\N{REPLACEMENT CHARACTER}": "?"}
 """ASCII replacements for Relevo's own symbols, for encodings that cannot represent them."""
 _STYLE: Final = r"(\x1b\[[0-9;]*m)"
 
@@ -32,10 +32,10 @@ def echo(message: object = "", *, nl: bool = True, err: bool = False, styled: bo
         text = str(message)
         if styled and "\x1b" in text:
             parts = re.split(_STYLE, text)  # text and colour codes alternate
-            parts[::2] = map(visible, parts[::2])
+            parts[::2] = map(escape_unprintable, parts[::2])
             text = "".join(parts if stream.isatty() else parts[::2])
         else:
-            text = visible(text)
+            text = escape_unprintable(text)
         stream.write(f"{text}\n" if nl else text)
     stream.flush()  # a pipe is block-buffered, and `events --follow` must show each line immediately
 
@@ -51,7 +51,7 @@ def json_of(value: Any) -> bytes:
 def _encodable(value: Any) -> Any:
     match value:
         case str():
-            return text_of(bytes_of(value))
+            return decode_lossless(encode_lossless(value))
         case dict():
             return {_encodable(key): _encodable(item) for key, item in value.items()}
         case list() | tuple():
@@ -59,17 +59,17 @@ def _encodable(value: Any) -> Any:
     return value
 
 
-def use_any_encoding() -> None:
+def install_encoding_fallback() -> None:
     """Replace characters that the terminal cannot encode, so that a non-UTF-8 locale does not crash a command."""
-    codecs.register_error("relevo", _in_other_characters)
+    codecs.register_error("relevo", _ascii_fallback)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="relevo")
 
 
-def _in_other_characters(error: UnicodeError) -> tuple[str, int]:
+def _ascii_fallback(error: UnicodeError) -> tuple[str, int]:
     if not isinstance(error, UnicodeEncodeError):
         raise error
-    lacking = error.object[error.start : error.end]
+    unencodable = error.object[error.start : error.end]
     # Return only ASCII: Python encodes the replacement too, and does not call the handler again.
-    return "".join(_IN_ASCII.get(c) or c.encode("ascii", "backslashreplace").decode() for c in lacking), error.end
+    return "".join(_ASCII_FALLBACKS.get(c) or c.encode("ascii", "backslashreplace").decode() for c in unencodable), error.end

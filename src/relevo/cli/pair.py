@@ -7,17 +7,17 @@ from typing import NoReturn
 
 import click
 
-from relevo.cli.load_config import compiled_or_exit, exit_unreadable
+from relevo.cli.load_config import compile_or_exit, exit_unreadable
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
-from relevo.config import Places, exit_status, render
-from relevo.config.tools.diagnostics_export import plain_finding
-from relevo.config.tools.pair import peer_of
-from relevo.config.tools.pair_check import look_at_pair
+from relevo.config import PositionIndex, exit_status, render
+from relevo.config.tools.diagnostics_export import diagnostic_as_dict
+from relevo.config.tools.pair import generate_peer
+from relevo.config.tools.pair_check import check_pair
 from relevo.config.tools.pair_node import Node
 from relevo.errors import ConfigurationError
-from relevo.host.files.configuration_file import read_written_configuration
-from relevo.host.files.host_facts import surroundings
+from relevo.host.files.configuration_file import read_decoded_configuration
+from relevo.host.files.host_facts import collect_host_facts
 from relevo.host.files.includes import read_included
 
 
@@ -41,27 +41,27 @@ def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> 
     if other is not None:
         _compare(file, other, as_json, config_id)
     try:
-        written = read_written_configuration(file)
-        peer = peer_of(written.text, file, read_included, surroundings(file, config_id))
+        written = read_decoded_configuration(file)
+        peer = generate_peer(written.text, file, read_included, collect_host_facts(file, config_id))
     except ConfigurationError as error:
         exit_unreadable(error)
-    for finding in peer.findings.in_order():
+    for finding in peer.diagnostics.in_order():
         echo(render(finding, {}) + "\n", err=True)
-    if peer.lacking:
-        gain = "if both nodes run Relevo, add this to global_defs on both to reduce the failover time after a crash to 0.4 s"
-        echo(f"note: {gain}:\n  {peer.lacking}\n", err=True)
+    if peer.suggested_directors:
+        advice = "if both nodes run Relevo, add this to global_defs on both to reduce the failover time after a crash to 0.4 s"
+        echo(f"note: {advice}:\n  {peer.suggested_directors}\n", err=True)
     echo(written.to_bytes(peer.text), nl=False)
 
 
 def _compare(file: str, other: str, as_json: bool, config_id: str | None) -> NoReturn:
     nodes = []
     for name in (file, other):
-        places = Places()
-        nodes.append(Node(name, compiled_or_exit(name, config_id, places), places))
-    findings = look_at_pair(*nodes)
+        places = PositionIndex()
+        nodes.append(Node(name, compile_or_exit(name, config_id, places), places))
+    findings = check_pair(*nodes)
     ordered = findings.in_order()
     if as_json:
-        echo(json_of([plain_finding(finding) for finding in ordered]))
+        echo(json_of([diagnostic_as_dict(finding) for finding in ordered]))
     else:
         for finding in ordered:
             echo(render(finding, findings.sources) + "\n", err=True)

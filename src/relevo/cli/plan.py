@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import click
 
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.api.schema import Plan, ReloadPlan
 from relevo.cli.keyword_names import consequence_in_keywords, difference_in_keywords, step_in_keywords
 from relevo.cli.options import PATH, RenamedOption, run_dir_option
@@ -16,7 +16,7 @@ from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
 from relevo.model.plan import Certainty, Step
 from relevo.observe.config_diff import Difference
-from relevo.observe.plan_text import HEADINGS, counted, line_of, subjects_of
+from relevo.observe.plan_text import HEADINGS, format_step, format_subjects, pluralise
 
 
 @click.command()
@@ -42,9 +42,9 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     if file and rollback:
         raise click.UsageError("FILE cannot be combined with --rollback")
     # The daemon has a different working directory.
-    reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=rollback, ask_checks=True))
+    reload = request_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=rollback, ask_checks=True))
     if rollback and reload.consequences is None:  # older daemons ignore ``former`` and plan the current file
-        raise keeps_no_former()
+        raise rollback_unsupported()
     if as_json:
         echo(json_of(reload))
     else:
@@ -52,7 +52,7 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     sys.exit(1 if reload.refused else 0)
 
 
-def keeps_no_former() -> ControlError:
+def rollback_unsupported() -> ControlError:
     """Return the error for a daemon that does not support rollback."""
     message = "cannot roll back: the running daemon is an older release that does not keep the previous configuration"
     return ControlError(message, hint="nothing was changed; restart the daemon to upgrade it")
@@ -66,13 +66,13 @@ def print_paragraphs(*paragraphs: list[str]) -> None:
 
 def change_paragraphs(changes: Sequence[Difference], steps: Sequence[Step]) -> tuple[list[str], list[str]]:
     """Format the changed settings and the operations of a reload, using configuration keywords."""
-    return [str(difference_in_keywords(change)) for change in changes], [line_of(step_in_keywords(step)) for step in steps]
+    return [str(difference_in_keywords(change)) for change in changes], [format_step(step_in_keywords(step)) for step in steps]
 
 
 def summary(changes: Sequence[Difference], steps: Sequence[Step], impact: str, findings: Sequence[str]) -> str:
     """Return the first line of the output: the size of a reload, its client impact, and whether the file has issues."""
-    issues = f" The file has {counted(len(findings), 'issue')}." if findings else ""
-    return f"{counted(len(changes), 'change')}, {counted(len(steps), 'operation')}. {impact}.{issues}"
+    issues = f" The file has {pluralise(len(findings), 'issue')}." if findings else ""
+    return f"{pluralise(len(changes), 'change')}, {pluralise(len(steps), 'operation')}. {impact}.{issues}"
 
 
 def _show(reload: ReloadPlan) -> None:
@@ -87,7 +87,7 @@ def _show(reload: ReloadPlan) -> None:
     consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences or ()]
     impacts = []
     for certainty, heading in HEADINGS.items():
-        if lines := [f"  {subjects_of(each)}: {each.why}" for each in consequences if each.certainty is certainty]:
+        if lines := [f"  {format_subjects(each)}: {each.why}" for each in consequences if each.certainty is certainty]:
             impacts.append([f"{heading}:", *lines])
     print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
     for problem in reload.problems:
@@ -104,5 +104,5 @@ def _impact(reload: ReloadPlan) -> str:
     if reload.problems:
         return "Client impact unknown: the plan is incomplete"
     if unknown := {subject for each in consequences if each.certainty is Certainty.NOT_KNOWN for subject in each.subjects}:
-        return f"Client impact unknown for {counted(len(unknown), 'item')}"
+        return f"Client impact unknown for {pluralise(len(unknown), 'item')}"
     return "No client impact"

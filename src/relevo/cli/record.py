@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli.options import PATH, run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import RecordingError
@@ -25,7 +25,7 @@ def record(file: str, force: bool, run_dir: str | None) -> None:
     relevo replay, on any host, to see the decisions that follow from them. FILE is a text file in which secrets are replaced by
     placeholders; "-" means standard output.
     """
-    content = ask_daemon(run_dir, schema.Record()).content.encode()
+    content = request_daemon(run_dir, schema.Record()).content.encode()
     if file == "-":
         echo(content, nl=False)
         return
@@ -34,7 +34,7 @@ def record(file: str, force: bool, run_dir: str | None) -> None:
     try:
         if force:
             Path(file).unlink(missing_ok=True)
-        with open(file, "xb", opener=_private) as written:
+        with open(file, "xb", opener=_open_private) as written:
             written.write(content)
     except FileExistsError as error:
         raise RecordingError(f"{file} already exists", hint="use --force to overwrite it") from error
@@ -42,6 +42,6 @@ def record(file: str, force: bool, run_dir: str | None) -> None:
         raise RecordingError(f"cannot write {file}: {error.strerror}") from error
 
 
-def _private(path: str, flags: int) -> int:
+def _open_private(path: str, flags: int) -> int:
     """Open a file with owner-only permissions, because a recording contains names and addresses."""
     return os.open(path, flags, 0o600)

@@ -7,12 +7,12 @@ import time
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.plan import change_paragraphs, keeps_no_former, print_paragraphs, summary
+from relevo.cli.plan import change_paragraphs, print_paragraphs, rollback_unsupported, summary
 from relevo.errors import ControlError
-from relevo.observe.plan_text import counted
+from relevo.observe.plan_text import pluralise
 
 
 @click.command()
@@ -30,10 +30,10 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
     try:
-        reloaded = ask_daemon(run_dir, schema.ReloadFormer() if rollback else schema.Reload())
+        reloaded = request_daemon(run_dir, schema.ReloadPrevious() if rollback else schema.Reload())
     except ControlError as error:
         if rollback and str(error).startswith("unknown command"):  # older daemons have no error kind for this
-            raise keeps_no_former() from error
+            raise rollback_unsupported() from error
         raise
     if as_json:
         echo(json_of(reloaded))
@@ -48,10 +48,10 @@ def _show(reloaded: schema.Reloaded) -> None:
     print_paragraphs(*change_paragraphs(reloaded.changes or (), reloaded.steps))
     for problem in reloaded.problems:
         echo(f"relevo: {problem}", err=True)
-    if (back := reloaded.went_back) is not None:
-        since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(back.used_at))
-        echo(f"Rolled back to the configuration of {since}; a copy is in {back.copy}", err=True)
-        echo(f"{back.file} was not changed: fix it before the next reload or restart, which reads it again", err=True)
+    if (rollback := reloaded.went_back) is not None:
+        since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rollback.used_at))
+        echo(f"Rolled back to the configuration of {since}; a copy is in {rollback.copy}", err=True)
+        echo(f"{rollback.file} was not changed: fix it before the next reload or restart, which reads it again", err=True)
 
 
 def _summary(reloaded: schema.Reloaded) -> str:
@@ -61,8 +61,8 @@ def _summary(reloaded: schema.Reloaded) -> str:
     if not (reloaded.changes or reloaded.steps or reloaded.problems):
         return "nothing to do"
     if disruptive := sum(bool(step.breaks) for step in reloaded.steps):
-        impact = f"{counted(disruptive, 'operation')} disrupted clients"
+        impact = f"{pluralise(disruptive, 'operation')} disrupted clients"
     else:
         impact = "Client impact unknown" if reloaded.problems else "No disruptive operations"
-    result = f"Reloaded with {counted(len(reloaded.problems), 'error')}" if reloaded.problems else "Reloaded"
+    result = f"Reloaded with {pluralise(len(reloaded.problems), 'error')}" if reloaded.problems else "Reloaded"
     return f"{result}: {summary(reloaded.changes, reloaded.steps, impact, reloaded.findings)}"

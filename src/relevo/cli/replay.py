@@ -18,23 +18,23 @@ import msgspec
 from msgspec import UNSET
 
 from relevo import __version__
-from relevo.cli.events import line_of
+from relevo.cli.events import format_event
 from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.model.plan import Do
+from relevo.host.files.regular_file import NotRegularFile, open_regular
+from relevo.model.plan import StepAction
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
 from relevo.node.balancer.bgp import RouteChanged
 from relevo.node.recorder.decode_calls import Decision
 from relevo.node.recorder.file import MAX_SIZE, header, read
 from relevo.node.recorder.records import Gap
-from relevo.node.recorder.replay import Ended, Moment, Outcome
+from relevo.node.recorder.replay import Crashed, ReplayEvent, ReplayResult
 from relevo.node.recorder.replay import replay as make_again
-from relevo.node.vrrp.effects import DirectorChanged, GroupChanged, InstanceChanged, SessionChanged
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
 from relevo.observe.event_history import Event, EventKind
 
 STATUS_DIFFERENT: Final = 1
@@ -42,7 +42,7 @@ MAX_S: Final = 60
 MAX_MEMORY: Final = 2 << 30
 
 
-class Replayed(msgspec.Struct, frozen=True, omit_defaults=True):
+class ReplayReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """The JSON output of ``relevo replay``."""
 
     events: list[Event]
@@ -72,15 +72,15 @@ def replay(file: str, as_json: bool) -> None:
     """
     _limit_resources()
     try:
-        content = _content(file)
+        content = _read_recording(file)
         release = header(content).release
         outcome = make_again(read(content), ignore_wording=release != __version__)
     except RecordingError as error:
-        _refuse(file, str(error), error.hint)
+        _exit_unreadable(file, str(error), error.hint)
     except MemoryError:
-        _refuse(file, f"the replay exceeded the memory limit of {MAX_MEMORY >> 30} GB", "")
+        _exit_unreadable(file, f"the replay exceeded the memory limit of {MAX_MEMORY >> 30} GB", "")
     except TimeoutError:
-        _refuse(file, f"the replay exceeded the time limit of {MAX_S} s", "")
+        _exit_unreadable(file, f"the replay exceeded the time limit of {MAX_S} s", "")
     signal.alarm(0)  # a pager can block the output indefinitely
     _show(outcome, as_json)
     if outcome.difference is not None and release != __version__:
@@ -101,49 +101,49 @@ def _limit_resources() -> None:
         resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, hard))
 
 
-def _content(path: str) -> bytes:
+def _read_recording(path: str) -> bytes:
     try:
         with open_regular(path) as file:
             if os.fstat(file.fileno()).st_size > MAX_SIZE:
                 raise RecordingError(f"the file exceeds the maximum size of a recording ({MAX_SIZE >> 20} MB)")
             return file.read()
-    except NotRegular:
+    except NotRegularFile:
         raise RecordingError("not a regular file") from None
     except OSError as error:
         raise RecordingError(f"cannot read the file: {error.strerror}") from error
 
 
-def _refuse(file: str, reason: str, hint: str) -> NoReturn:
+def _exit_unreadable(file: str, reason: str, hint: str) -> NoReturn:
     echo(f"relevo: {file}: {reason}", err=True)
     if hint:
         echo(f"  hint: {hint}", err=True)
     sys.exit(STATUS_UNREADABLE)
 
 
-def _show(outcome: Outcome, as_json: bool) -> None:
+def _show(outcome: ReplayResult, as_json: bool) -> None:
     difference = outcome.difference
     recorded = None if difference is None else events_of(difference.recorded)
     replayed = None if difference is None else events_of(difference.replayed)
     events = events_of(outcome.moments)
     if as_json:
-        echo(json_of(Replayed(events, outcome.compared, recorded, replayed)))
+        echo(json_of(ReplayReport(events, outcome.compared, recorded, replayed)))
         return
     for event in events:
-        echo(line_of(event), styled=True)
+        echo(format_event(event), styled=True)
     if recorded is None or replayed is None:
         echo(f"{len(events)} events; {outcome.compared} decisions replayed, all match the recording", err=True)
         return
     echo("relevo: first decision that differs from the recording:", err=True)
     for side, decided in (("recorded", recorded), ("replayed", replayed)):
-        for line in [line_of(event) for event in decided] or ["nothing"]:
+        for line in [format_event(event) for event in decided] or ["nothing"]:
             echo(f"  {side}: {line}", err=True)
 
 
 # -- conversion to events, so that ``relevo replay`` prints the same lines as ``relevo events``
-# A new type in ``Decision`` needs a case in ``_decided``.
+# A new type in ``Decision`` needs a case in ``_describe_decision``.
 
 
-class Described(NamedTuple):
+class EventFields(NamedTuple):
     """An ``Event`` without its number and its time."""
 
     kind: EventKind
@@ -153,66 +153,72 @@ class Described(NamedTuple):
     server: str = ""
 
 
-def events_of(moments: Iterable[Moment]) -> list[Event]:
+def events_of(moments: Iterable[ReplayEvent]) -> list[Event]:
     """Convert moments to consecutively numbered events."""
     return [_event(moment, number) for number, moment in enumerate(moments, 1)]
 
 
-def _event(moment: Moment, number: int) -> Event:
-    kind, name, state, reason, server = _described(moment)
+def _event(moment: ReplayEvent, number: int) -> Event:
+    kind, name, state, reason, server = _describe_moment(moment)
     why = reason if isinstance(reason, Reason) else UNSET
     return Event(number=number, at=moment.clock, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why)
 
 
-def _described(moment: Moment) -> Described:
+def _describe_moment(moment: ReplayEvent) -> EventFields:
     match moment.what:
         case AddService() | EditService() | DeleteService() | AddServer() | EditServer() | DeleteServer() as operation:
-            return _ordered(operation)
+            return _describe_operation(operation)
         case Gap() as gap:
             reason = f"{gap.inputs} inputs within {gap.until - gap.since:.3g} s: {gap.reason}" if gap.until else gap.reason
-            return Described(EventKind.WORKER, moment.process, "not recorded", reason)
-        case Ended(error=error):
-            return Described(EventKind.WORKER, moment.process, "ended", error)
+            return EventFields(EventKind.WORKER, moment.process, "not recorded", reason)
+        case Crashed(error=error):
+            return EventFields(EventKind.WORKER, moment.process, "ended", error)
         case decision:
-            return _decided(decision)
+            return _describe_decision(decision)
 
 
-def _decided(decision: Decision) -> Described:
+def _describe_decision(decision: Decision) -> EventFields:
     """Describe a decision with the wording of ``alerts.dispatch``, so that it can be compared with the node's own events."""
     match decision:
         case InstanceChanged(name=name, state=state, reason=reason):
-            return Described(EventKind.INSTANCE, name, state, reason)
+            return EventFields(EventKind.INSTANCE, name, state, reason)
         case GroupChanged(name=name, state=state):
-            return Described(EventKind.GROUP, name, state)
+            return EventFields(EventKind.GROUP, name, state)
         case SessionChanged(name=name, up=up):
-            return Described(EventKind.BFD, name, "UP" if up else "DOWN")
-        case DirectorChanged(address=address, name=name, heard=heard, reason=reason):
+            return EventFields(EventKind.BFD, name, "UP" if up else "DOWN")
+        case PeerChanged(address=address, name=name, heard=heard, reason=reason):
             director = f"{name} ({address})" if name else address
-            return Described(EventKind.DIRECTOR, director, "HEARD" if heard else "SILENT", reason or "")
+            return EventFields(EventKind.DIRECTOR, director, "HEARD" if heard else "SILENT", reason or "")
         case ServerChanged(service=name, server=server, up=up, check=check, reason=reason):
             state = "UP" if up else "DOWN"
             if not decision.transition:  # one check changed, but the server's state did not
                 state = f"check {state.lower()}"
-            return Described(EventKind.SERVER, name, state, check if reason is None else Reason(Why.OF, (check, reason)), server)
+            return EventFields(
+                EventKind.SERVER, name, state, check if reason is None else Reason(Why.OF, (check, reason)), server
+            )
         case QuorumChanged(service=name, up=up, weight=weight):
-            return Described(EventKind.SERVICE, name, "UP" if up else "DOWN", f"weight {weight}")
+            return EventFields(EventKind.SERVICE, name, "UP" if up else "DOWN", f"weight {weight}")
         case RouteChanged(prefix=prefix, route=route, text=text):
-            return Described(EventKind.ROUTE, prefix, "WITHDRAWN" if route is None else "ANNOUNCED", text)
+            return EventFields(EventKind.ROUTE, prefix, "WITHDRAWN" if route is None else "ANNOUNCED", text)
     raise AssertionError(decision)
 
 
-def _ordered(operation: Operation) -> Described:
+def _describe_operation(operation: Operation) -> EventFields:
     """Describe an operation on the data plane table with the wording of ``relevo plan``."""
     match operation:
         case AddService(service=service):
-            return Described(EventKind.SERVICE, str(service.key), Do.ADD_SERVICE.value, service.scheduler)
+            return EventFields(EventKind.SERVICE, str(service.key), StepAction.ADD_SERVICE.value, service.scheduler)
         case EditService(service=service):
-            return Described(EventKind.SERVICE, str(service.key), Do.EDIT_SERVICE.value, service.scheduler)
+            return EventFields(EventKind.SERVICE, str(service.key), StepAction.EDIT_SERVICE.value, service.scheduler)
         case DeleteService(key=key):
-            return Described(EventKind.SERVICE, str(key), Do.DELETE_SERVICE.value)
+            return EventFields(EventKind.SERVICE, str(key), StepAction.DELETE_SERVICE.value)
         case AddServer(key=key, server=server):
-            return Described(EventKind.SERVER, str(key), Do.ADD_SERVER.value, f"weight {server.weight}", str(server.endpoint))
+            return EventFields(
+                EventKind.SERVER, str(key), StepAction.ADD_SERVER.value, f"weight {server.weight}", str(server.endpoint)
+            )
         case EditServer(key=key, server=server):
-            return Described(EventKind.SERVER, str(key), Do.EDIT_SERVER.value, f"weight {server.weight}", str(server.endpoint))
+            return EventFields(
+                EventKind.SERVER, str(key), StepAction.EDIT_SERVER.value, f"weight {server.weight}", str(server.endpoint)
+            )
         case DeleteServer(key=key, endpoint=endpoint):
-            return Described(EventKind.SERVER, str(key), Do.DELETE_SERVER.value, server=str(endpoint))
+            return EventFields(EventKind.SERVER, str(key), StepAction.DELETE_SERVER.value, server=str(endpoint))

@@ -13,12 +13,12 @@ import click
 
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
-from relevo.daemon.config.reader import read_apart
-from relevo.daemon.launch import Start, hand_over
+from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.launch import Start, send_to_daemon
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.run_dir import runtime_directory
-from relevo.host.files.state_dir import passed_over, state_directory
+from relevo.host.files.state_dir import fallback_warnings, state_directory
 
 EXIT_NO_CONFIGURATION: Final = 6
 """keepalived's exit status for a file that cannot be read (lib/scheduler.h)."""
@@ -37,7 +37,7 @@ EXIT_NO_CONFIGURATION: Final = 6
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""
-    reading = read_apart(file, config_id, strict=strict)
+    reading = load_in_child(file, config_id, strict=strict)
     if reading.error:
         echo(f"relevo: {reading.error}", err=True)
         if reading.hint:
@@ -55,8 +55,8 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         state_directory(state_dir, runtime),
         console=log_console or sys.stderr.isatty(),  # started interactively
         strict=strict,
-        left_out=reading.left_out,
+        ignored_errors=reading.ignored_errors,
         config_id=config_id,
-        notes=passed_over(state_dir),
+        notes=fallback_warnings(state_dir),
     )
-    hand_over(Start(options, reading.configuration, texts=reading.texts))
+    send_to_daemon(Start(options, reading.configuration, texts=reading.texts))

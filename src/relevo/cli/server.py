@@ -10,20 +10,20 @@ import click
 import msgspec
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli import completion
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
-from relevo.model import ServerMode, ServerOrder
+from relevo.model import ServerMode, ServerOverride
 from relevo.model.service_table import ConnectionFilter
-from relevo.observe.plan_text import counted
-from relevo.observe.remaining_capacity import ordered, remaining
+from relevo.observe.plan_text import pluralise
+from relevo.observe.remaining_capacity import overridden_servers, remaining
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 
 POLL_S: Final = 0.5
 HALF_CLOSED: Final = ("FIN_WAIT", "CLOSE_WAIT")
-REACHING: Final = {"TCP": HALF_CLOSED, "UDP": ("UDP",)}
+LIVE_INACTIVE_STATES: Final = {"TCP": HALF_CLOSED, "UDP": ("UDP",)}
 """Inactive states in which data can still arrive, by protocol: half-closed TCP connections, and UDP flows.
 
 In other inactive states, such as TIME_WAIT, a connection only waits for its timer, so ``--wait`` ignores it.
@@ -69,30 +69,30 @@ def server(
     if (weight is not None) != (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and the other modes take none")
     request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
-    answer = ask_daemon(run_dir, request)
-    orders = answer.servers
-    for order in orders:
-        echo(f"{order.server} of {order.service}: {order}")
+    answer = request_daemon(run_dir, request)
+    overrides = answer.servers
+    for override in overrides:
+        echo(f"{override.server} of {override.service}: {override}")
     if answer.not_kept:
         echo(f"relevo: cannot save the change: {answer.not_kept}", err=True)
         echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)
-    _say_what_remains(run_dir, orders, takes_away=mode != ServerMode.READY)
+    _print_remaining_capacity(run_dir, overrides, reduces_capacity=mode != ServerMode.READY)
     if wait and (mode in (ServerMode.DRAIN, ServerMode.MAINT) or weight == 0):
-        _wait(run_dir, orders, timeout)
+        _wait_for_drain(run_dir, overrides, timeout)
     elif wait:
         echo("relevo: --wait has no effect, because the server still receives new connections", err=True)
     if answer.not_kept:
         sys.exit(1)
 
 
-def _say_what_remains(run_dir: str | None, orders: list[ServerOrder], *, takes_away: bool) -> None:
+def _print_remaining_capacity(run_dir: str | None, overrides: list[ServerOverride], *, reduces_capacity: bool) -> None:
     """Print the remaining capacity of the services. The overrides are already in effect, so an error here is not fatal."""
     try:
-        snapshot = ask_daemon(run_dir, schema.Status())
+        snapshot = request_daemon(run_dir, schema.Status())
     except ControlError as error:
         echo(f"relevo: cannot determine the remaining capacity: {error}", err=True)
         return
-    for service in remaining(snapshot, orders) if takes_away else ():
+    for service in remaining(snapshot, overrides) if reduces_capacity else ():
         echo(service)
         if service.weight < service.quorum:
             sorry = "; traffic goes to the sorry server" if service.uses_sorry_server else ""
@@ -102,12 +102,12 @@ def _say_what_remains(run_dir: str | None, orders: list[ServerOrder], *, takes_a
         echo("relevo: applied on this node only; run the same command on its peers", err=True)
 
 
-def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> None:
+def _wait_for_drain(run_dir: str | None, overrides: list[ServerOverride], timeout: float) -> None:
     """Wait until these servers are known to have no connections, and print the remaining number whenever it changes."""
     deadline, shown = time.monotonic() + timeout, ""
     while True:
-        count = _connections(run_dir, orders)
-        left = "the number of remaining connections is unknown" if count is None else f"{counted(count, 'connection')} left"
+        count = _connection_count(run_dir, overrides)
+        left = "the number of remaining connections is unknown" if count is None else f"{pluralise(count, 'connection')} left"
         if count == 0 or time.monotonic() >= deadline:
             break
         if left != shown:
@@ -119,21 +119,21 @@ def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> Non
         sys.exit(1)
 
 
-def _connections(run_dir: str | None, orders: list[ServerOrder]) -> int | None:
+def _connection_count(run_dir: str | None, overrides: list[ServerOverride]) -> int | None:
     """Return the number of connections that can still reach these servers, or ``None`` if it is unknown."""
-    snapshot = ask_daemon(run_dir, schema.Status())
+    snapshot = request_daemon(run_dir, schema.Status())
     # If the balancer process does not respond or cannot read the data plane, the snapshot has no servers or only zeros.
     if snapshot.balancer.plane_error or any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
         return None
-    servers = list(ordered(snapshot, orders))
+    servers = list(overridden_servers(snapshot, overrides))
     if active := sum(server.active for _, server in servers):
         return active
     # Checked last, because counting the relevant inactive connections scans the whole table.
-    return sum(_reaching(run_dir, service, server) for service, server in servers if server.inactive)
+    return sum(_live_inactive_count(run_dir, service, server) for service, server in servers if server.inactive)
 
 
-def _reaching(run_dir: str | None, service: ServiceSnapshot, server: ServerSnapshot) -> int:
-    """Return the number of connections from a service to a server that are in a ``REACHING`` state."""
+def _live_inactive_count(run_dir: str | None, service: ServiceSnapshot, server: ServerSnapshot) -> int:
+    """Return the number of connections from a service to a server that are in a ``LIVE_INACTIVE_STATES`` state."""
     matching = ConnectionFilter(
         virtual="" if service.mark else service.address,
         virtual_port=service.port,
@@ -142,6 +142,6 @@ def _reaching(run_dir: str | None, service: ServiceSnapshot, server: ServerSnaps
         templates=False,
     )
     # DNS has a TCP and a UDP service on the same address and port; count them separately. A firewall mark covers both.
-    states = (*HALF_CLOSED, "UDP") if service.mark else REACHING.get(service.protocol, ())
+    states = (*HALF_CLOSED, "UDP") if service.mark else LIVE_INACTIVE_STATES.get(service.protocol, ())
     requests = (schema.Connections(msgspec.structs.replace(matching, state=state), limit=1) for state in states)
-    return sum(ask_daemon(run_dir, request).total for request in requests)
+    return sum(request_daemon(run_dir, request).total for request in requests)

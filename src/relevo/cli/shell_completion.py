@@ -36,7 +36,7 @@ class Bash(BashComplete):
 }
 complete -o nosort -F %(complete_func)s %(prog_name)s
 """
-    _kept = ""
+    _fixed_prefix = ""
     """The beginning of the last word, which bash does not replace."""
     _quoted = False
     """Whether the cursor is inside quotes, which bash closes."""
@@ -51,12 +51,14 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
             if piece.isspace():
                 if words[-1]:
                     words.append("")
-                self._kept = ""
+                self._fixed_prefix = ""
             else:
                 words[-1] += self._unquoted(piece, word_so_far=words[-1])
                 if piece in breaks:
-                    self._kept = words[-1]
-        self._kept = re.sub(r"^--[\w-]+=", "", self._kept)  # click completes the value of an option without its name
+                    self._fixed_prefix = words[-1]
+        self._fixed_prefix = re.sub(
+            r"^--[\w-]+=", "", self._fixed_prefix
+        )  # click completes the value of an option without its name
         return words[1:-1], words[-1]
 
     def _unquoted(self, piece: str, word_so_far: str) -> str:
@@ -66,12 +68,12 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
         except ValueError:  # the line ends within quotes, or after a backslash
             self._quoted = not piece.startswith("\\")
             if self._quoted:
-                self._kept = word_so_far
+                self._fixed_prefix = word_so_far
             return piece[1:]
 
     def format_completion(self, item: CompletionItem) -> str:
         """Return the type of an item and the text that bash inserts."""
-        text = str(item.value).removeprefix(self._kept)
+        text = str(item.value).removeprefix(self._fixed_prefix)
         escaped = text if self._quoted or "COMP_LINE" not in os.environ else _SPECIAL.sub(r"\\\g<0>", text)
         return f"{item.type},{escaped}"
 

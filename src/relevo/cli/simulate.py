@@ -14,26 +14,26 @@ from typing import Final
 
 import click
 
-from relevo.cli.load_config import compiled_or_exit
+from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE, Severity
-from relevo.daemon.config.configuration import blocking_problem
+from relevo.daemon.config.configuration import blocking_error
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.model import Configuration
-from relevo.sim.build_cluster import cluster_of
+from relevo.sim.build_cluster import build_cluster
 from relevo.sim.cluster import Cluster
-from relevo.sim.events import WORDS
-from relevo.sim.generator import HISTORY_S
-from relevo.sim.outages import Masters
-from relevo.sim.scenario import Moment
-from relevo.sim.worst_case import SEVERAL, Cost, Survey, not_known
+from relevo.sim.events import FAULT_TEXTS
+from relevo.sim.generator import SCENARIO_S
+from relevo.sim.outages import OutageKind
+from relevo.sim.scenario import TimelineEntry
+from relevo.sim.worst_case import SEVERAL, Cost, WorstCaseReport, not_known
 
-TIMELINE: Final = 12
+TIMELINE_LINES: Final = 12
 """Number of timeline lines to show; ``--seed`` shows all."""
 WIDTH: Final = 100
 """Columns at which paragraphs are wrapped."""
-_SPELLS: Final = {Masters.NONE: "without a master", Masters.TWO: "with two masters"}
+_PERIODS: Final = {OutageKind.NONE: "without a master", OutageKind.TWO: "with two masters"}
 
 
 @click.command()
@@ -66,12 +66,12 @@ def simulate(files: tuple[str, ...], hours: int, timeout: int, seed: int | None,
     if len(files) == 1 and ids:
         files *= len(ids)
     try:
-        cluster = cluster_of(_read(files, ids))
+        cluster = build_cluster(_read(files, ids))
     except ConfigurationError as error:  # handled here, because the default status, 1, would mean a violation
         echo(f"relevo: {error}" + (f"\n  hint: {error.hint}" if error.hint else ""), err=True)
         sys.exit(STATUS_UNREADABLE)
-    seeds = range(math.ceil(hours * 3600 / HISTORY_S)) if seed is None else range(seed, seed + 1)
-    survey = _survey(cluster, seeds, timeout, whole=seed is not None)
+    seeds = range(math.ceil(hours * 3600 / SCENARIO_S)) if seed is None else range(seed, seed + 1)
+    survey = _survey(cluster, seeds, timeout, keep_timeline=seed is not None)
     if survey.timeline and not as_json:
         echo("\n".join((f"Timeline of seed {seed}:", *_timeline(survey.timeline, len(survey.timeline)), "")))
     echo(json_of(survey) if as_json else "\n".join(_report(survey, len(seeds))))
@@ -83,11 +83,11 @@ def _read(files: tuple[str, ...], ids: tuple[str, ...]) -> dict[str, Configurati
     nodes: list[tuple[str, str | None]] = list(zip_longest(files, ids))
     configurations = {}
     for name, (file, config_id) in zip(_names(nodes), nodes, strict=True):
-        compiled = compiled_or_exit(file, config_id)
-        for finding in compiled.findings.in_order():
+        compiled = compile_or_exit(file, config_id)
+        for finding in compiled.diagnostics.in_order():
             if finding.severity is Severity.ERROR:  # the daemon would ignore the invalid part, and so does the simulation
-                echo(f"{finding.place}: error: {finding.message}", err=True)
-        if problem := blocking_problem(compiled, strict=False):
+                echo(f"{finding.position}: error: {finding.message}", err=True)
+        if problem := blocking_error(compiled, strict=False):
             raise ConfigurationError(problem, hint=f"run relevo check {file} for details")
         configurations[name] = compiled.configuration
     return configurations
@@ -103,26 +103,28 @@ def _names(nodes: list[tuple[str, str | None]]) -> list[str]:
     raise ConfigurationError("two nodes have the same name", hint="give each node its own file or its own --config-id")
 
 
-def _survey(cluster: Cluster, seeds: range, timeout_s: int, *, whole: bool) -> Survey:
-    """Run scenarios until the timeout or Ctrl-C, and return the results. With ``whole``, keep the last scenario's timeline."""
-    survey = Survey(list(cluster.nodes), not_known(cluster))
+def _survey(cluster: Cluster, seeds: range, timeout_s: int, *, keep_timeline: bool) -> WorstCaseReport:
+    """Run scenarios until the timeout or Ctrl-C, and return the results. With ``keep_timeline``, keep the last scenario's
+    timeline.
+    """
+    survey = WorstCaseReport(list(cluster.nodes), not_known(cluster))
     # The timeout acts like Ctrl-C. Checking the clock between scenarios is not enough: one can take minutes in a large cluster.
-    former = signal.signal(signal.SIGALRM, signal.default_int_handler)
+    previous = signal.signal(signal.SIGALRM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         signal.alarm(timeout_s)
         for seed in seeds:
-            moments = survey.add(cluster, seed).moments
-            survey.timeline = moments if whole else []
+            moments = survey.add(cluster, seed).timeline
+            survey.timeline = moments if keep_timeline else []
             if survey.violated is not None and not survey.violated.events:
                 break  # the violation needs no fault, so every scenario would hit it
     signal.alarm(0)
-    signal.signal(signal.SIGALRM, former)
+    signal.signal(signal.SIGALRM, previous)
     if not survey.histories:
         raise RelevoError("no scenario was completed", hint="increase --timeout if there are many instances or short intervals")
     return survey
 
 
-def _report(survey: Survey, planned: int) -> Iterator[str]:
+def _report(survey: WorstCaseReport, planned: int) -> Iterator[str]:
     """Yield the lines of the report, the most serious first. ``planned`` is the number of scenarios requested."""
     violated = survey.violated
     if violated is not None and not violated.events:
@@ -138,25 +140,25 @@ def _report(survey: Survey, planned: int) -> Iterator[str]:
         yield f"\nVIOLATION in {survey.violations} of {survey.histories} scenarios: {violated.violation.text}."
         yield f"These faults from --seed {violated.seed} are enough to reproduce it:"
         yield from _timeline(violated.timeline)
-    yield from _longest_spells(survey)
-    yield from _table_of_costs(survey)
-    yield from _reservations(survey)
+    yield from _longest_periods(survey)
+    yield from _table_by_fault(survey)
+    yield from _caveats(survey)
 
 
-def _longest_spells(survey: Survey) -> Iterator[str]:
-    for masters in Masters:
+def _longest_periods(survey: WorstCaseReport) -> Iterator[str]:
+    for masters in OutageKind:
         if not any(longest.masters is masters for longest in survey.longest):
-            yield f"\nNo period {_SPELLS[masters]} was observed."  # "observed": a random search is not a proof
+            yield f"\nNo period {_PERIODS[masters]} was observed."  # "observed": a random search is not a proof
     for longest in survey.longest:
         where = "while adverts are lost" if longest.adverts_lost else "while adverts arrive"
         lasted = _seconds(longest.lasts_s) + (", until the fault was fixed" if longest.until_mended else "")
-        yield f"\nLongest period {_SPELLS[longest.masters]} {where}: {lasted} ({longest.instance}, --seed {longest.seed})"
+        yield f"\nLongest period {_PERIODS[longest.masters]} {where}: {lasted} ({longest.instance}, --seed {longest.seed})"
         yield from _timeline(longest.timeline)
 
 
-def _table_of_costs(survey: Survey) -> Iterator[str]:
-    yield "\n" + _row("Longest period by fault", _SPELLS.values())
-    causes = {trouble.value: words.in_general for trouble, words in WORDS.items()} | {SEVERAL: "several faults at once"}
+def _table_by_fault(survey: WorstCaseReport) -> Iterator[str]:
+    yield "\n" + _row("Longest period by fault", _PERIODS.values())
+    causes = {fault.value: words.summary for fault, words in FAULT_TEXTS.items()} | {SEVERAL: "several faults at once"}
     for cause, words in causes.items():
         if cause in survey.costs:
             yield _row(f"  {words}", map(_cost, survey.costs[cause].values()))
@@ -166,7 +168,7 @@ def _row(head: str, cells: Iterable[str]) -> str:
     return (head.ljust(32) + "".join(cell.ljust(18) for cell in cells)).rstrip()
 
 
-def _reservations(survey: Survey) -> Iterator[str]:
+def _caveats(survey: WorstCaseReport) -> Iterator[str]:
     """Yield the ways in which the simulation differs from real hosts."""
     skipped = survey.skipped_s / (survey.simulated_s + survey.skipped_s)
     yield ""
@@ -181,11 +183,11 @@ def _reservations(survey: Survey) -> Iterator[str]:
     yield from (textwrap.fill(text, WIDTH, initial_indent="  - ", subsequent_indent="    ") for text in survey.not_known)
 
 
-def _timeline(moments: list[Moment], most: int = TIMELINE) -> Iterator[str]:
+def _timeline(moments: list[TimelineEntry], limit: int = TIMELINE_LINES) -> Iterator[str]:
     """Yield the last lines of a timeline, such as ``  2:46:07.250  lb1: crashes``."""
-    if len(moments) > most:
-        yield f"  … {len(moments) - most} earlier lines omitted"
-    for moment in moments[max(0, len(moments) - most) :]:
+    if len(moments) > limit:
+        yield f"  … {len(moments) - limit} earlier lines omitted"
+    for moment in moments[max(0, len(moments) - limit) :]:
         minutes, milliseconds = divmod(round(moment.at * 1000), 60_000)
         yield f"  {minutes // 60}:{minutes % 60:02}:{milliseconds / 1000:06.3f}  {moment.node}: {moment.text}"
 

@@ -26,20 +26,20 @@ import click
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli import completion
 from relevo.cli.colours import state_text
-from relevo.cli.nagios_plugin import report, unknown
+from relevo.cli.nagios_plugin import exit_unknown, report
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.status_summary import MAX_PROBLEMS, STATUS, summary_lines, verdict_lines
+from relevo.cli.status_summary import EXIT_STATUS, MAX_PROBLEMS, health_lines, summary_lines
 from relevo.errors import ControlError
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.model.service_table import ShieldState
-from relevo.observe.drop_reasons import MEANINGS
-from relevo.observe.explain import MAX_NAMED, explain, remarks, span, state_of_server
-from relevo.observe.health import verdict
-from relevo.observe.plan_text import counted
+from relevo.observe.drop_reasons import DESCRIPTIONS
+from relevo.observe.explain import MAX_LISTED, explain, format_duration, remarks, state_of_server
+from relevo.observe.health import health_of
+from relevo.observe.plan_text import pluralise
 from relevo.observe.service_names import all_names, similar, title
 from relevo.observe.snapshot import (
     BalancerSnapshot,
@@ -54,11 +54,11 @@ from relevo.observe.snapshot import (
 )
 from relevo.observe.snapshot_filter import select
 
-LATE_S: Final = 0.1
+CHECK_DELAY_THRESHOLD_S: Final = 0.1
 """Health check start delay, in seconds, above which a line is printed."""
 MIN_RANGE: Final = 4
 """Minimum number of consecutive ports of a group that are shown as one service."""
-WAITING: Final = {
+NO_PREEMPT_REASONS: Final = {
     "nopreempt": "nopreempt",
     "handed_over": "planned failover; clear it with relevo failover --back",
     "data_plane": "the data plane is not ready",
@@ -74,7 +74,7 @@ WAITING: Final = {
 @click.option("-p", "--problems", is_flag=True, help="Show only the problems.")
 @click.option("-a", "--all", "everything", is_flag=True, help="Show all details, even if they do not fit in the terminal.")
 @click.option("--plugin", is_flag=True, help="Act as a Nagios or Icinga plugin, with performance data and plugin exit statuses.")
-@click.argument("name", nargs=-1, shell_complete=completion.everything)
+@click.argument("name", nargs=-1, shell_complete=completion.any_name)
 @run_dir_option
 def status(
     name: tuple[str, ...],
@@ -98,27 +98,27 @@ def status(
     subject = " ".join(name) if name else None  # names such as "mark 7" and "TCP 192.0.2.80:80" are usually not quoted
     if plugin:
         if as_json or listing:
-            unknown("--plugin cannot be combined with --json or --listing")
-        report(lambda: _selected(ask_daemon(run_dir, schema.Status()), subject))
+            exit_unknown("--plugin cannot be combined with --json or --listing")
+        report(lambda: _selected(request_daemon(run_dir, schema.Status()), subject))
     if listing:
         from relevo.compat.ipvsadm.program import listing_of  # imports netlink, subprocess and the data planes
 
         echo(listing_of(directory_of_daemon(run_dir)), nl=False)
         return
-    whole = ask_daemon(run_dir, schema.Status())
+    whole = request_daemon(run_dir, schema.Status())
     snapshot = _selected(whole, subject)
     if as_json:
         echo(json_of(snapshot))
         return  # --json always exits 0; the caller evaluates the health fields
-    health = verdict(snapshot)
-    lines = verdict_lines(health, snapshot.taken_at, None if problems else MAX_PROBLEMS)
-    if name and not health.problems and (others := len(verdict(whole).problems)):
+    health = health_of(snapshot)
+    lines = health_lines(health, snapshot.taken_at, None if problems else MAX_PROBLEMS)
+    if name and not health.problems and (others := len(health_of(whole).problems)):
         lines = [f"no problems with {subject}, but {others} elsewhere; see relevo status --problems"]
     if not problems:
         details = _node_lines(snapshot, len(lines), everything) if subject is None else _subject_lines(snapshot, subject)
         lines += ["", *details] if details and details[0] else details  # exactly one blank line; the details may begin with one
     echo("\n".join(lines), styled=True)
-    sys.exit(STATUS[health.level])
+    sys.exit(EXIT_STATUS[health.level])
 
 
 def _selected(snapshot: Snapshot, subject: str | None) -> Snapshot:
@@ -129,15 +129,15 @@ def _selected(snapshot: Snapshot, subject: str | None) -> Snapshot:
     return selected
 
 
-def _node_lines(snapshot: Snapshot, verdict_height: int, everything: bool) -> list[str]:
+def _node_lines(snapshot: Snapshot, health_height: int, everything: bool) -> list[str]:
     """Format the whole node, or only a summary if the health lines would scroll out of the terminal."""
     lines = _daemon_lines(snapshot) + _state_lines(snapshot)
     if everything or not sys.stdout.isatty():
         return lines
     from shutil import get_terminal_size  # shutil imports three compression libraries
 
-    room = get_terminal_size().lines - verdict_height - 2  # a blank line, and the shell's prompt
-    return lines if len(lines) <= room else summary_lines(snapshot)
+    free_lines = get_terminal_size().lines - health_height - 2  # a blank line, and the shell's prompt
+    return lines if len(lines) <= free_lines else summary_lines(snapshot)
 
 
 def _subject_lines(snapshot: Snapshot, subject: str) -> list[str]:
@@ -151,7 +151,7 @@ def _daemon_lines(snapshot: Snapshot) -> list[str]:
     now = snapshot.taken_at
     lines = [
         f"Relevo {snapshot.version} [{snapshot.router_id}] pid {snapshot.pid}, "
-        f"up {span(now - snapshot.started_at)}, {snapshot.file}"
+        f"up {format_duration(now - snapshot.started_at)}, {snapshot.file}"
     ]
     if snapshot.reload_error:
         lines.append(f"  last reload rejected: {snapshot.reload_error}")
@@ -159,7 +159,9 @@ def _daemon_lines(snapshot: Snapshot) -> list[str]:
         if not worker.answered:
             lines.append(f"  {worker.role} worker (pid {worker.pid}) is not responding")
         elif worker.restarts:
-            lines.append(f"  {worker.role} worker was restarted {worker.restarts} times, last {span(now - worker.since_at)} ago")
+            lines.append(
+                f"  {worker.role} worker was restarted {worker.restarts} times, last {format_duration(now - worker.since_at)} ago"
+            )
     if snapshot.mail.waiting or snapshot.mail.last_error:
         lines.append(f"  {snapshot.mail.waiting} emails queued: {snapshot.mail.last_error}")
     if snapshot.webhook.waiting or snapshot.webhook.last_error:
@@ -176,7 +178,7 @@ def _state_lines(snapshot: Snapshot) -> list[str]:
     for group in snapshot.director.groups:
         lines.append(f"group {group.name}: {state_text(group.state)} ({' '.join(group.members)})")
     for session in snapshot.director.sessions:
-        since = f"{state_text(session.state)} for {span(now - session.since_at)}: {session.reason}"
+        since = f"{state_text(session.state)} for {format_duration(now - session.since_at)}: {session.reason}"
         lines.append(f"bfd {session.name}: {session.neighbour} {since}; detection time {session.detection_s:.3g} s")
     lines += [*_bgp_lines(snapshot.bgp, now), *_source_lines(snapshot.sources, now)]
     if snapshot.balancer.services and snapshot.balancer.plane:
@@ -184,8 +186,8 @@ def _state_lines(snapshot: Snapshot) -> list[str]:
     for service, last_port in _ranges(snapshot.balancer.services):
         lines += ["", *_service_lines(service, last_port, now)]
     if others := snapshot.balancer.other_services:
-        more = f" and {len(others) - MAX_NAMED} more" if len(others) > MAX_NAMED else ""
-        lines += ["", f"{', '.join(others[:MAX_NAMED])}{more}: in the data plane but not configured; see relevo ipvsadm -L -n"]
+        more = f" and {len(others) - MAX_LISTED} more" if len(others) > MAX_LISTED else ""
+        lines += ["", f"{', '.join(others[:MAX_LISTED])}{more}: in the data plane but not configured; see relevo ipvsadm -L -n"]
     return lines
 
 
@@ -193,22 +195,23 @@ def _instance_lines(instance: InstanceSnapshot, now: float) -> list[str]:
     if instance.state == "MASTER":
         master = f"local address {instance.own_address}"
     elif instance.master_address:
-        hardware = f", {instance.master_hardware_address}" if instance.master_hardware_address else ""
-        master = f"master is {instance.master_address} (priority {instance.master_priority}{hardware})"
+        mac = f", {instance.master_hardware_address}" if instance.master_hardware_address else ""
+        master = f"master is {instance.master_address} (priority {instance.master_priority}{mac})"
     else:
         master = "no master known yet"
     lines = [
-        f"{instance.name}: {state_text(instance.state)} for {span(now - instance.since_at)} (last transition: {instance.reason})",
+        f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
+        f"transition: {instance.reason})",
         f"  {instance.interface or '-'} vrid {instance.virtual_router_id} VRRPv{instance.version} priority {instance.priority}"
         f" advert_int {instance.advert_interval_s:g} s; {master}",
         f"  VIPs {' '.join(instance.addresses) or '-'}; "
         f"adverts sent {instance.adverts_sent}, received {instance.adverts_received}",
     ]
     if instance.took_over_at is not None and instance.took_over != instance.why:
-        lines.append(f"  last takeover {span(now - instance.took_over_at)} ago: {instance.took_over}")
+        lines.append(f"  last takeover {format_duration(now - instance.took_over_at)} ago: {instance.took_over}")
     lines += _tracker_lines(instance)
     if instance.waiting:
-        lines.append(f"  not preempting: {WAITING.get(instance.waiting, instance.waiting)}")
+        lines.append(f"  not preempting: {NO_PREEMPT_REASONS.get(instance.waiting, instance.waiting)}")
     if instance.refused:
         lines.append("  adverts dropped: " + ", ".join(f"{count} {reason}" for reason, count in instance.refused.items()))
     return lines
@@ -246,13 +249,13 @@ def _bgp_lines(bgp: BgpSnapshot, now: float) -> list[str]:
     for route in bgp.routes:
         state = state_text("ANNOUNCED" if route.announced else "WITHHELD")
         detail = f"to {' '.join(route.neighbours) or 'no neighbour yet'}" if route.announced else route.detail
-        lines.append(f"  {route.prefix}: {state} for {span(now - route.since_at)}: {detail}")
+        lines.append(f"  {route.prefix}: {state} for {format_duration(now - route.since_at)}: {detail}")
     return lines
 
 
 def _source_lines(sources: Iterable[SourceSnapshot], now: float) -> Iterator[str]:
     for source in sources:
-        since = f", unchanged for {span(now - source.changed_at)}" if source.changed_at is not None else ""
+        since = f", unchanged for {format_duration(now - source.changed_at)}" if source.changed_at is not None else ""
         problem = f"; {source.problem}" if source.problem else ""
         yield f"{source.service}: {source.servers} servers from {source.source}{since}{problem}"
 
@@ -261,7 +264,7 @@ def _plane_lines(balancer: BalancerSnapshot) -> list[str]:
     lines = ["", f"data plane {balancer.plane} ({balancer.plane_reason})"]
     if balancer.plane_error:
         lines.append(f"  {balancer.plane_error}")
-    if balancer.check_lateness_s > LATE_S:
+    if balancer.check_lateness_s > CHECK_DELAY_THRESHOLD_S:
         lines.append(f"  health checks start up to {balancer.check_lateness_s:.1f} s late: this host is overloaded")
     lines += [f"  {attachment}" for attachment in balancer.plane_attachments]
     lines += [f"  unavailable on this host: {message}" for message in balancer.plane_lacks]
@@ -270,7 +273,9 @@ def _plane_lines(balancer: BalancerSnapshot) -> list[str]:
     # Packets passed to the kernel are not lost, and most of them are unrelated to load balancing.
     for reason, count in balancer.packets.items():
         if not reason.startswith("pass_"):
-            lines.append(f"  {reason}: {counted(count, 'packet')}" + (f" ({MEANINGS[reason]})" if reason in MEANINGS else ""))
+            lines.append(
+                f"  {reason}: {pluralise(count, 'packet')}" + (f" ({DESCRIPTIONS[reason]})" if reason in DESCRIPTIONS else "")
+            )
     return lines
 
 
@@ -306,7 +311,7 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
     without_quorum = "SORRY SERVER" if service.uses_sorry_server else "DOWN"
     state = "UP" if service.up else without_quorum
     servers = f"{sum(server.up for server in service.real_servers)}/{len(service.real_servers)} servers up"
-    head += f"{state_text(state)} for {span(now - service.since_at)}, {servers}"
+    head += f"{state_text(state)} for {format_duration(now - service.since_at)}, {servers}"
     head += f" (weight {service.live_weight}, quorum {service.quorum})"
     lines = [head]
     if service.waits:
@@ -314,20 +319,20 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
     if service.listening:
         lines.append(f"  not listening: {service.listening}")
     if service.shield is not None:
-        lines += _shield_lines(service.shield, now)
+        lines += _flood_protection_lines(service.shield, now)
     lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {'active':>7} {'total':>9}  last check")
     return lines + [_server_line(server, now) for server in service.servers]
 
 
-def _shield_lines(shield: ShieldState, now: float) -> Iterator[str]:
+def _flood_protection_lines(shield: ShieldState, now: float) -> Iterator[str]:
     if shield.above is not None:
         counts = f"{shield.strangers_per_s} SYNs/s from unverified clients; {shield.asked} challenged, {shield.proven} verified"
         if shield.since_at is None:
             yield f"  SYN challenge inactive (threshold {shield.above} SYNs/s): {counts}"
         else:
-            yield f"  SYN challenge {state_text('ACTIVE')} for {span(now - shield.since_at)}: {counts}"
+            yield f"  SYN challenge {state_text('ACTIVE')} for {format_duration(now - shield.since_at)}: {counts}"
     if shield.refused_at is not None:
-        refused = f"{shield.refused} connections refused, the last one {span(now - shield.refused_at)} ago"
+        refused = f"{shield.refused} connections refused, the last one {format_duration(now - shield.refused_at)} ago"
         offenders = ", ".join(f"{offender.source} {offender.refused}" for offender in shield.offenders)
         yield f"  per-source limits: {refused}" + (f": {offenders}" if offenders else "")
 
@@ -347,8 +352,8 @@ def _server_line(server: ServerSnapshot, now: float) -> str:
 
 
 def _check_text(check: CheckSnapshot, now: float) -> str:
-    if check.is_hindered:
+    if check.cannot_run:
         return f"{check.kind} {check.last_result}"
     if check.last_at is None:
         return f"{check.kind} not run yet"
-    return f"{check.kind} {check.last_result}, {span(now - check.last_at)} ago"
+    return f"{check.kind} {check.last_result}, {format_duration(now - check.last_at)} ago"

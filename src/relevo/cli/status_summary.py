@@ -8,12 +8,12 @@ from typing import Final
 from relevo.cli.colours import state_text
 from relevo.model.condition import Condition
 from relevo.model.problems import Level
-from relevo.observe.explain import span
-from relevo.observe.health import Verdict
-from relevo.observe.problem_grouping import foremost
+from relevo.observe.explain import format_duration
+from relevo.observe.health import NodeHealth
+from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.snapshot import Snapshot
 
-STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
+EXIT_STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
 """Exit statuses; 1 means that the daemon does not respond, and 2 is a usage error."""
 MAX_PROBLEMS: Final = 10
 """Maximum number of problems shown above the details."""
@@ -21,15 +21,15 @@ MAX_INSTANCES: Final = 10
 """Maximum number of instances listed in a summary; beyond that, they are also counted by state."""
 
 
-def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> list[str]:
+def health_lines(health: NodeHealth, now: float, limit: int | None = None) -> list[str]:
     """Format the overall health, then each problem with its duration and the command that shows its details."""
-    problems = verdict.problems  # the worst come first
+    problems = health.problems  # the worst come first
     if not problems:
-        return [all_is_well(verdict)]
+        return [all_is_well(health)]
     counts = Counter(problem.level for problem in problems)
     head = ", ".join(f"{counts[level]} {level}" for level in (Level.CRITICAL, Level.WARNING) if counts[level])
     out = [f"{len(problems)} problem{'s' if len(problems) > 1 else ''}: {head}"]
-    for problem in foremost(problems, limit or len(problems)):
+    for problem in truncate_fairly(problems, limit or len(problems)):
         out.append(f"{state_text(problem.level.upper())} {problem}{age(problem, now)}")
         # The advice is a shell comment, so that the whole line can be pasted.
         next_steps = "    ".join(filter(None, (problem.ask, problem.advice and f"# {problem.advice}")))
@@ -40,14 +40,14 @@ def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> lis
     return out
 
 
-def all_is_well(verdict: Verdict) -> str:
+def all_is_well(health: NodeHealth) -> str:
     """Return the health line of a node without problems, with the number of servers that have not been checked yet."""
-    return f"all is well so far; servers not checked yet: {verdict.unchecked}" if verdict.unchecked else "all is well"
+    return f"all is well so far; servers not checked yet: {health.unchecked}" if health.unchecked else "all is well"
 
 
 def age(problem: Condition, now: float) -> str:
     """Return the duration of a problem as a suffix for its text; empty if the start is unknown."""
-    return f", for {span(now - problem.since_at)}" if problem.since_at is not None else ""
+    return f", for {format_duration(now - problem.since_at)}" if problem.since_at is not None else ""
 
 
 def summary_lines(snapshot: Snapshot) -> list[str]:
@@ -55,7 +55,8 @@ def summary_lines(snapshot: Snapshot) -> list[str]:
     now = snapshot.taken_at
     instances, services = snapshot.director.instances, snapshot.balancer.services
     out = [
-        f"{instance.name}: {state_text(instance.state)} for {span(now - instance.since_at)} (last transition: {instance.reason})"
+        f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
+        f"transition: {instance.reason})"
         for instance in instances[:MAX_INSTANCES]
     ]
     if len(instances) > MAX_INSTANCES:

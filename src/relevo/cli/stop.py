@@ -8,11 +8,11 @@ from typing import Final
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo
 from relevo.errors import ControlError
-from relevo.host.files.run_dir import directory_of_daemon, is_taken
+from relevo.host.files.run_dir import directory_of_daemon, is_locked
 from relevo.host.processes.wait_for_exit import RunningDaemon
 from relevo.model.process import PlaneAtStop
 
@@ -40,38 +40,38 @@ def stop(keep_plane: bool, for_restart: bool, timeout: int, run_dir: str | None)
     at_stop = PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
     if keep_plane:  # implies keeping the connections
         at_stop = PlaneAtStop.KEEP
-    folder = directory_of_daemon(run_dir)
-    daemon = RunningDaemon.at(folder)
-    if daemon is None and is_taken(folder):
-        ask(folder, schema.Plane())  # any request waits for a daemon that is starting
-        daemon = RunningDaemon.at(folder)
-    if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_kept_connections(folder):
+    directory = directory_of_daemon(run_dir)
+    daemon = RunningDaemon.at(directory)
+    if daemon is None and is_locked(directory):
+        send_request(directory, schema.Plane())  # any request waits for a daemon that is starting
+        daemon = RunningDaemon.at(directory)
+    if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_kept_connections(directory):
         echo("no daemon is running; removed the connections that the previous daemon had kept", err=True)
         return
-    ask(folder, schema.Stop(at_stop))  # the reply is sent when the shutdown begins
-    if daemon is not None and not daemon.has_started_us():  # the daemon waits for its scripts, so waiting would deadlock
+    send_request(directory, schema.Stop(at_stop))  # the reply is sent when the shutdown begins
+    if daemon is not None and not daemon.is_our_ancestor():  # the daemon waits for its scripts, so waiting would deadlock
         _wait(daemon, timeout)
 
 
 def _wait(daemon: RunningDaemon, timeout_s: float) -> None:
     name = f"the daemon (pid {daemon.pid})" if daemon.pid else "the daemon"
-    if daemon.ends_within(min(QUIET_S, timeout_s)):
+    if daemon.wait_for_exit(min(QUIET_S, timeout_s)):
         return
     if timeout_s > QUIET_S:
         echo(f"waiting for {name} to exit", err=True)
-        if daemon.ends_within(timeout_s - QUIET_S):
+        if daemon.wait_for_exit(timeout_s - QUIET_S):
             return
     hint = "the shutdown continues, and the log shows what it is waiting for; run relevo stop again to skip the wait"
     raise ControlError(f"{name} did not exit within {timeout_s:g} s", hint=hint)
 
 
-def _remove_kept_connections(folder: Path) -> bool:
+def _remove_kept_connections(directory: Path) -> bool:
     """Remove the kernel objects that a stopped ebpf data plane left behind, and return whether there were any."""
     from relevo.planes.ebpf.attach import remove_filters
     from relevo.planes.ebpf.pins import remove_pins
-    from relevo.planes.registry import pin_folder  # importing the data planes takes longer than the rest of the command
+    from relevo.planes.registry import pin_directory  # importing the data planes takes longer than the rest of the command
 
-    pins = pin_folder(folder)
+    pins = pin_directory(directory)
     if not pins.exists():
         return False
     remove_filters(pins)

@@ -17,7 +17,7 @@ from __future__ import annotations
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
@@ -34,7 +34,7 @@ def sync() -> None:
 @run_dir_option
 def status(as_json: bool, run_dir: str | None) -> None:
     """Show this node's sync role, interface, peers and counters. Exit 1 if connection sync is not working."""
-    answer = ask_daemon(run_dir, schema.Sync())
+    answer = request_daemon(run_dir, schema.Sync())
     state = answer.state
     if as_json:
         echo(json_of(state))
@@ -53,8 +53,8 @@ def status(as_json: bool, run_dir: str | None) -> None:
 def lines(state: SyncState, now: float) -> list[str]:
     """Format the state, omitting values that the data plane does not provide."""
     roles = " and ".join(role.value for role in state.roles) or "no role yet"
-    towards = " ".join(f"{address}:{state.port}" for address in state.peers or (state.group,))
-    out = [f"{roles} on {state.interface}, sync id {state.sync_id}, {towards}"]
+    destinations = " ".join(f"{address}:{state.port}" for address in state.peers or (state.group,))
+    out = [f"{roles} on {state.interface}, sync id {state.sync_id}, {destinations}"]
     if state.local is not None and state.received is not None:
         waiting = f", {state.waiting} waiting for their real server to be configured" if state.waiting else ""
         out.append(f"  connections: {state.local} local, {state.received} from peers{waiting}")
@@ -64,8 +64,10 @@ def lines(state: SyncState, now: float) -> list[str]:
         out.append("  in sync: all connections of the masters have been received" if state.in_sync else "  not in sync")
     for director in state.directors:
         behind = f", {director.missing_here} messages behind" if director.missing_here else ""
-        there = f", {director.missing_there} of our messages not acknowledged" if director.missing_there else ""
-        out.append(f"  {director.address}: {director.state}; last message {now - director.heard_at:.1f} s ago{behind}{there}")
+        unacknowledged = f", {director.missing_there} of our messages not acknowledged" if director.missing_there else ""
+        out.append(
+            f"  {director.address}: {director.state}; last message {now - director.heard_at:.1f} s ago{behind}{unacknowledged}"
+        )
     for name, at in (("sent", state.last_sent_at), ("received", state.last_received_at)):
         if at is not None:
             out.append(f"  last message {name} {now - at:.1f} s ago")

@@ -23,20 +23,20 @@ import click
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.api.schema import TraceReport
-from relevo.cli.endpoint_args import End, EndType, mark_of, virtual_ends
+from relevo.cli.endpoint_args import EndpointArg, EndpointType, mark_of, virtual_endpoints
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.model import Endpoint, Protocol
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, Traced
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, ServiceState, Trace, TraceDecision
 from relevo.observe import explain
 from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
-EVERY_S: Final = 1.0
+POLL_S: Final = 1.0
 """Polling interval of ``--watch``. A connection that opens and closes between two polls is missed."""
-HOW: Final = {
+SCHEDULER_METHODS: Final = {
     "rr": "round robin",
     "wrr": "weighted round robin",
     "lc": "least connections",
@@ -53,14 +53,16 @@ HOW: Final = {
 
 
 @click.command()
-@click.argument("client", type=EndType(), metavar="CLIENT[:PORT]")
-@click.argument("virtual", type=EndType(or_group=True), metavar="ADDRESS:PORT", required=False)
+@click.argument("client", type=EndpointType(), metavar="CLIENT[:PORT]")
+@click.argument("virtual", type=EndpointType(or_group=True), metavar="ADDRESS:PORT", required=False)
 @click.option("--udp", is_flag=True, help="Trace a UDP datagram instead of a TCP connection.")
 @click.option("--mark", type=click.IntRange(0, 0xFFFFFFFF), default=0, help="Trace a packet with this firewall mark.")
 @click.option("-w", "--watch", is_flag=True, help="Print CLIENT's connections as they open and close, until Ctrl-C.")
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def trace(client: End, virtual: End | str | None, udp: bool, mark: int, watch: bool, as_json: bool, run_dir: str | None) -> None:
+def trace(
+    client: EndpointArg, virtual: EndpointArg | str | None, udp: bool, mark: int, watch: bool, as_json: bool, run_dir: str | None
+) -> None:
     """Show which real server would receive a connection, and why.
 
     The connection is from CLIENT to ADDRESS:PORT, which may also be any name of a virtual server. For a group, each member is
@@ -70,12 +72,12 @@ def trace(client: End, virtual: End | str | None, udp: bool, mark: int, watch: b
     client_is_ipv6 = ":" in client.address
     if virtual is not None and (named_mark := mark_of(virtual)):  # "mark 7" selects the service regardless of the address
         mark = named_mark
-        virtual = End("::" if client_is_ipv6 else "0.0.0.0")  # noqa: S104 - nothing listens there
+        virtual = EndpointArg("::" if client_is_ipv6 else "0.0.0.0")  # noqa: S104 - nothing listens there
     if watch and mark:
         raise click.UsageError("--watch cannot be combined with a firewall mark, because connections do not record marks")
     if virtual is None and not watch:
         raise click.UsageError("missing ADDRESS:PORT of the virtual server; only --watch works without it")
-    ends = virtual_ends(virtual or End(), run_dir)
+    ends = virtual_endpoints(virtual or EndpointArg(), run_dir)
     if udp:
         ends = list(dict.fromkeys(end._replace(protocol=Protocol.UDP) for end in ends))
     if watch:
@@ -89,18 +91,18 @@ def trace(client: End, virtual: End | str | None, udp: bool, mark: int, watch: b
         raise SystemExit(1)
 
 
-def _trace(client: End, virtual: End, mark: int, run_dir: str | None, *, as_json: bool) -> bool:
+def _trace(client: EndpointArg, virtual: EndpointArg, mark: int, run_dir: str | None, *, as_json: bool) -> bool:
     """Print the trace of one connection, and return whether it would reach a server."""
     ends = Endpoint(client.address, client.port), Endpoint(virtual.address, virtual.port)
     try:  # validated before the request, so that a typo is a usage error
-        flow = Flow(*ends, virtual.protocol or Protocol.TCP, mark).checked()
+        flow = Flow(*ends, virtual.protocol or Protocol.TCP, mark).validated()
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    report = ask_daemon(run_dir, schema.Trace(flow))
+    report = request_daemon(run_dir, schema.Trace(flow))
     if as_json:
         echo(json_of(report))
     else:
-        echo("\n".join(lines(flow, report, ask_daemon(run_dir, schema.Status()))))
+        echo("\n".join(lines(flow, report, request_daemon(run_dir, schema.Status()))))
     return report.trace.server is not None or bool(report.trace.candidates)
 
 
@@ -114,7 +116,7 @@ def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
         persistent = f", persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
         rows.append(("virtual server", f"{name}, {service.scheduler}{persistent}"))
     virtual = next((service for service in snapshot.balancer.services if is_same(name, title(service))), None)
-    rows += [("server", _server(report.trace)), ("reason", _why(report, virtual))]
+    rows += [("server", _server(report.trace)), ("reason", _reason(report, virtual))]
     if virtual is not None:
         rows += [("skipped", text) for text in _unused(virtual, snapshot.taken_at)]
     rows += [("warning", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)]
@@ -129,36 +131,36 @@ def _server(trace: Trace) -> str:
     return f"one of {', '.join(map(str, trace.candidates))}" if trace.candidates else "none"
 
 
-def _why(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
+def _reason(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
     trace, service = report.trace, report.service
     remaining = "" if trace.expires_s is None else f"{trace.expires_s:.0f} s"
     match trace.by:
-        case Traced.CONNECTION:
+        case TraceDecision.CONNECTION:
             return f"existing connection; it expires after {remaining} without traffic"
-        case Traced.TEMPLATE:
+        case TraceDecision.TEMPLATE:
             until = f"for {remaining}" if trace.expires_s else "while it has open connections"
             return f"persistence: the client stays on this server {until}"
-        case Traced.NO_SERVICE if virtual is not None and virtual.waits:
+        case TraceDecision.NO_SERVICE if virtual is not None and virtual.waits:
             return "the virtual server is not accepting connections yet: waiting for the first health check results"
-        case Traced.NO_SERVICE:
+        case TraceDecision.NO_SERVICE:
             return "no virtual server has this address and port"
-        case Traced.ELSEWHERE:
+        case TraceDecision.ELSEWHERE:
             return "the VIP is on another node"
-        case Traced.DENIED:
+        case TraceDecision.DENIED:
             return "the client is on the deny list; remove it with relevo access forget"
-        case Traced.NO_SERVER:
-            return _why_none(service)
-        case Traced.SCHEDULER if virtual is not None and virtual.uses_sorry_server:
+        case TraceDecision.NO_SERVER:
+            return _no_server_reason(service)
+        case TraceDecision.SCHEDULER if virtual is not None and virtual.uses_sorry_server:
             return f"sorry server: the real servers' weight is {virtual.live_weight}, below the quorum of {virtual.quorum}"
-        case Traced.SCHEDULER:
+        case TraceDecision.SCHEDULER:
             scheduler = service.service.scheduler if service else ""
-            text = f"selected by {scheduler} ({HOW.get(scheduler, 'from its internal state')})"
+            text = f"selected by {scheduler} ({SCHEDULER_METHODS.get(scheduler, 'from its internal state')})"
             if service and any(flag.endswith("-port") for flag in service.service.scheduler_flags):  # sh-port, mh-port
                 text += "; the hash includes the client's port, so give CLIENT:PORT"
             return text if trace.server else f"{text}; IPVS does not expose which server is next"
 
 
-def _why_none(service: ServiceState | None) -> str:
+def _no_server_reason(service: ServiceState | None) -> str:
     """Explain why no server is available. A hashing scheduler may select an unavailable server although others are up."""
     if service is None or not service.servers:
         return "the virtual server has no real server in service"
@@ -175,14 +177,14 @@ def _why_none(service: ServiceState | None) -> str:
 def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
     """List the servers that are up but that this client cannot be sent to."""
     unused = [real for real in virtual.real_servers if real.unused]
-    named = [f"{real.endpoint}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_NAMED]]
+    named = [f"{real.endpoint}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_LISTED]]
     more = len(unused) - len(named)
     return [*named, f"{more} more"] if more else named
 
 
 def _master_elsewhere(address: str, snapshot: Snapshot) -> str:
     """Return a warning if the address is a VRRP VIP that this node does not hold."""
-    if (instance := explain.moved_elsewhere(snapshot, address)) is None:
+    if (instance := explain.inactive_instance(snapshot, address)) is None:
         return ""
     master = f"the master is {instance.master_address}" if instance.master_address else "no master is known"
     return f"the VIP is not on this node: {instance.name} is {instance.state}, {master}"
@@ -191,25 +193,25 @@ def _master_elsewhere(address: str, snapshot: Snapshot) -> str:
 def _firewall(report: TraceReport, snapshot: Snapshot) -> tuple[str, str]:
     """Return the row for the host firewall, which filters packets first. Only recent drops make it a warning."""
     filtered = explain.firewall(snapshot.balancer, snapshot.taken_at)
-    if filtered is None or report.service is None or report.trace.by is Traced.CONNECTION:
+    if filtered is None or report.service is None or report.trace.by is TraceDecision.CONNECTION:
         return "", ""
     return "warning" if explain.is_filtering(snapshot.balancer, snapshot.taken_at) else "note", str(filtered)
 
 
 def _watch(run_dir: str | None, filters: list[ConnectionFilter], *, as_json: bool) -> None:
     """Print the existing connections, then one line for each connection that opens or closes."""
-    former: dict[tuple[Protocol, Endpoint, Endpoint], Connection] = {}
+    previous: dict[tuple[Protocol, Endpoint, Endpoint], Connection] = {}
     new = "open"  # connections in the first poll were already open
     while True:
         present = {
             (connection.protocol, connection.client, connection.virtual): connection
             for matching in filters
-            for connection in ask_daemon(run_dir, schema.Connections(matching)).connections
+            for connection in request_daemon(run_dir, schema.Connections(matching)).connections
         }
-        _show_changes("ended", [former[key] for key in former.keys() - present.keys()], as_json=as_json)
-        _show_changes(new, [present[key] for key in present.keys() - former.keys()], as_json=as_json)
-        former, new = present, "opened"
-        time.sleep(EVERY_S)
+        _show_changes("ended", [previous[key] for key in previous.keys() - present.keys()], as_json=as_json)
+        _show_changes(new, [present[key] for key in present.keys() - previous.keys()], as_json=as_json)
+        previous, new = present, "opened"
+        time.sleep(POLL_S)
 
 
 def _show_changes(change: str, connections: list[Connection], *, as_json: bool) -> None:

@@ -8,42 +8,42 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from relevo.config.bgp.keywords import BGP
-from relevo.config.global_defs.build_model import global_defs, look_at_scripts
+from relevo.config.global_defs.build_model import check_script_security, global_defs
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.global_defs.keywords import GLOBAL_DEFS, GLOBALS
 from relevo.config.language.evaluate import name_of
 from relevo.config.language.fields import Fields
-from relevo.config.routes.build_model import RouteNames, static_network
+from relevo.config.routes.build_model import RouteBuilder, static_network
 from relevo.config.services.build_model import is_empty, services
 from relevo.config.services.checkers.bfd import SESSIONS
 from relevo.config.services.checkers.file import FILE_WEIGHTS
-from relevo.config.services.checkers.http import AUTHORITY
+from relevo.config.services.checkers.http import HAS_CA
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.macro_definitions import NOWHERE, Surroundings
-from relevo.config.text.position import Places, Position
+from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.config.text.tree import Statement
 from relevo.config.trackers.build_model import declared, used
-from relevo.config.trackers.instance_trackers import track
+from relevo.config.trackers.instance_trackers import with_trackers
 from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.vrrp.garp import GARP_GROUPS
-from relevo.config.vrrp.instances import Instances
+from relevo.config.vrrp.instances import InstanceBuilder
 from relevo.config.vrrp.keywords import INSTANCES
 from relevo.config.vrrp.link_delays import link_delays
-from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups, with_settings_of_groups
+from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups, with_group_settings
 from relevo.config.web.keywords import WEB
 from relevo.model import Configuration, TrackerKind
 from relevo.model.web import Web
 
 
-def configuration(root: Fields, places: Places, surroundings: Surroundings = NOWHERE) -> Configuration:
+def configuration(root: Fields, positions: PositionIndex, environment: HostEnvironment = EMPTY_ENVIRONMENT) -> Configuration:
     """Build the model from the evaluated blocks of ``root``."""
     defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
-    places.record(_positions(root))
-    route_names = RouteNames(surroundings.tables)
-    instances = Instances(defaults, root.given(GARP_GROUPS, []), places, route_names)
+    positions.record(_positions(root))
+    route_names = RouteBuilder(environment.tables)
+    instances = InstanceBuilder(defaults, root.given(GARP_GROUPS, []), positions, route_names)
     built = instances.build(root.given(INSTANCES, []))
 
     # Health checks need data from other blocks. It is stored in global_defs, from which every block inherits.
@@ -51,27 +51,27 @@ def configuration(root: Fields, places: Places, surroundings: Surroundings = NOW
     tls = tls_client(root)
     defaults[FILE_WEIGHTS] = trackers.weights[TrackerKind.FILE]
     defaults[SESSIONS] = trackers.weights[TrackerKind.BFD].keys()
-    defaults[AUTHORITY] = bool(tls.authorities)
+    defaults[HAS_CA] = bool(tls.authorities)
     pools = named_groups(root, LOCAL_GROUPS)
-    virtual_servers = services(root.given(SERVICES, []), defaults, named_groups(root, SERVICE_GROUPS), pools, places)
+    virtual_servers = services(root.given(SERVICES, []), defaults, named_groups(root, SERVICE_GROUPS), pools, positions)
 
     sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
     routes = None
     if BGP.key in root:  # imported late, like the dashboard, so that files without the block load faster
-        from relevo.config.bgp.build_model import announced, bgp, sysctls
+        from relevo.config.bgp.build_model import bgp, sysctls, with_bgp_settings
 
         plane = defaults.get("data_plane", "")
         routes = bgp(root, virtual_servers, plane, synced=sync_daemon is not None)
-        virtual_servers = announced(routes, virtual_servers)
+        virtual_servers = with_bgp_settings(routes, virtual_servers)
         defaults["lvs_sysctls"] = sysctls(routes, plane, defaults.get("lvs_sysctls", ()))
 
     # Tracking comes last: an instance may track a virtual server, and its sync group determines which weights apply.
     groups = sync_groups(root, defaults, {instance.name for instance in built})
-    built = with_settings_of_groups(built, instances.blocks, groups)
-    built = track(built, instances.blocks, groups, trackers, virtual_servers, places)
-    look_at_scripts(root, defaults)
-    if not built and not virtual_servers and not root.findings.too_large:
-        _nothing_to_run(root)
+    built = with_group_settings(built, instances.blocks, groups)
+    built = with_trackers(built, instances.blocks, groups, trackers, virtual_servers, positions)
+    check_script_security(root, defaults)
+    if not built and not virtual_servers and not root.diagnostics.too_large:
+        _report_nothing_to_run(root)
     return Configuration(
         global_defs=global_defs(root, defaults, sync_daemon, root.given(INSTANCES, [])),
         vrrp_instances=built,
@@ -95,43 +95,43 @@ def _web(root: Fields) -> Web | None:
     return web(root)
 
 
-def _nothing_to_run(root: Fields) -> None:
+def _report_nothing_to_run(root: Fields) -> None:
     """Report a file with nothing to run. This is fatal, unless the file may be intentionally empty for now."""
     pools = [block for block in root.given(SERVICES, []) if not is_empty(block)]  # the last server of a pool may be deleted
-    left_out: list[Fields] = [*root.given(INSTANCES, []), *pools]
-    if left_out:
+    ignored: list[Fields] = [*root.given(INSTANCES, []), *pools]
+    if ignored:
         message = "nothing to run: every vrrp_instance and virtual_server is ignored"
-        left_out[0].report(Severity.FATAL, "", message, "fix the errors and warnings reported for these blocks")
+        ignored[0].report(Severity.FATAL, "", message, "fix the errors and warnings reported for these blocks")
         return
-    has_content = root.cursor.statement.block or any(finding.severity is Severity.ERROR for finding in root.findings)
-    top = root.cursor.statement.source.place()
+    has_content = root.cursor.statement.block or any(diagnostic.severity is Severity.ERROR for diagnostic in root.diagnostics)
+    top = root.cursor.statement.source.position()
     if has_content and not root.origin:  # no line was valid
         message = "nothing to run: no vrrp_instance and no virtual_server"
-        root.findings.add(Severity.FATAL, top, message, "check that this is the right file")
+        root.diagnostics.add(Severity.FATAL, top, message, "check that this is the right file")
     else:
         message = "nothing to run yet: no vrrp_instance and no virtual_server"
-        root.findings.add(Severity.NOTE, top, message, "the daemon will start and wait for a reload")
+        root.diagnostics.add(Severity.NOTE, top, message, "the daemon will start and wait for a reload")
 
 
-def _positions(root: Fields) -> Iterator[Position]:
+def _positions(root: Fields) -> Iterator[DeclarationSite]:
     """Yield the source positions for the blocks that do not record their own."""
     if SSL.key in root.origin:
         yield (SSL.key,), root.origin[SSL.key], 0
-    for row in (GLOBALS, BGP):
-        for keyword, statement in root.given(row, root).origin.items():
-            yield _at_argument((row.key, keyword), statement)
+    for keyword_def in (GLOBALS, BGP):
+        for keyword, statement in root.given(keyword_def, root).origin.items():
+            yield _at_argument((keyword_def.key, keyword), statement)
     for block in root.cursor.statement.block or ():
         if block.keyword in (WEB.key, "bfd_instance"):
             for line in block.block or ():
                 path = (block.keyword, *block.args[:1], line.keyword)
                 yield _at_argument((*path, *line.args[:1]), line)  # the argument distinguishes repeated keywords
                 yield _at_argument(path, line)
-    blocks: list[Fields] = [fields for row in (SCRIPTS, SYNC_GROUPS) for fields in root.given(row, [])]
+    blocks: list[Fields] = [fields for keyword_def in (SCRIPTS, SYNC_GROUPS) for fields in root.given(keyword_def, [])]
     for fields in blocks:
         for keyword in fields.origin:
             yield (fields.block.name, name_of(fields), keyword), *fields.located(keyword)
 
 
-def _at_argument(path: tuple[str, ...], line: Statement) -> Position:
+def _at_argument(path: tuple[str, ...], line: Statement) -> DeclarationSite:
     """Point at the first argument of a line; at its keyword if it has none."""
     return path, line, 1 if line.args else 0

@@ -21,10 +21,10 @@ from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import evaluate, grammar_of
 from relevo.config.language.fields import Fields
 from relevo.config.root import ROOT
-from relevo.config.text.diagnostics import Findings
+from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.includes import Reader
-from relevo.config.text.macro_definitions import NOWHERE, Surroundings
-from relevo.config.text.position import Places
+from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.position import PositionIndex
 from relevo.config.text.tokenizer import Line
 from relevo.config.text.tree import Statement, parse
 from relevo.model import Configuration
@@ -37,13 +37,13 @@ class Compiled(msgspec.Struct, frozen=True):
     """
 
     configuration: Configuration
-    findings: Findings
+    diagnostics: Diagnostics
     tree: Fields
 
     @property
     def sources(self) -> dict[str, list[str]]:
         """The lines of every file, for displaying the diagnostics."""
-        return self.findings.sources
+        return self.diagnostics.sources
 
 
 def compile_text(
@@ -51,29 +51,29 @@ def compile_text(
     file: str,
     reader: Reader = lambda pattern, including: [],
     *,
-    places: Places | None = None,
-    surroundings: Surroundings = NOWHERE,
+    positions: PositionIndex | None = None,
+    environment: HostEnvironment = EMPTY_ENVIRONMENT,
 ) -> Compiled:
     """Compile ``text``; ``file`` is its name in diagnostics. Never raises: invalid parts are reported and ignored.
 
-    ``places`` receives the positions of all declarations. ``surroundings`` provides the host information that the file may use.
+    ``positions`` receives the positions of all declarations. ``environment`` provides the host information that the file may use.
     """
-    with _without_collector():
-        findings = Findings()
-        tree = parse(text, file, reader, findings, surroundings, lambda: grammar_of(ROOT))
+    with _gc_paused():
+        diagnostics = Diagnostics()
+        tree = parse(text, file, reader, diagnostics, environment, lambda: grammar_of(ROOT))
         first = tree.sources[file][0]
         top = Statement("", [], Line(file, 1, first), 0)
         top.block = tree.statements
-        root = Fields(Cursor(top, findings), ROOT)
+        root = Fields(Cursor(top, diagnostics), ROOT)
         evaluate(tree.statements, root)
-        model = configuration(root, places or Places(), surroundings)
-        findings.count_the_rest()
-        findings.hide_secrets()
-    return Compiled(model, findings, root)
+        model = configuration(root, positions or PositionIndex(), environment)
+        diagnostics.summarise_omitted()
+        diagnostics.hide_secrets()
+    return Compiled(model, diagnostics, root)
 
 
 @contextmanager
-def _without_collector() -> Iterator[None]:
+def _gc_paused() -> Iterator[None]:
     """Pause the garbage collector: the compiler creates no cycles, and collection would take a third of the time."""
     enabled = gc.isenabled()
     gc.disable()

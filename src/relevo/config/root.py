@@ -9,8 +9,8 @@ from typing import Final
 
 from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.keywords import GLOBALS
-from relevo.config.global_defs.process import ROOT_ROWS as PROCESS_ROWS
-from relevo.config.language.no_effect_keywords import ROOT_ROWS
+from relevo.config.global_defs.process import ROOT_KEYWORDS as PROCESS_KEYWORDS
+from relevo.config.language.no_effect_keywords import ROOT_KEYWORDS
 from relevo.config.language.registry import Block
 from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS
@@ -48,8 +48,8 @@ ROOT: Final = Block(
         SSL,
         WEB,
         BGP,
-        *PROCESS_ROWS,
-        *ROOT_ROWS,
+        *PROCESS_KEYWORDS,
+        *ROOT_KEYWORDS,
     ),
     (Processes,),
 )

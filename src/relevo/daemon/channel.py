@@ -3,7 +3,7 @@
     supervisor ── {"type": "TakeSnapshot", "number": 7} ──▶ worker
     supervisor ◀── {"type": "SnapshotResponse", "number": 7, "snapshot": …} ── worker
 
-The VRRP process has no asyncio loop and must never block, so it uses ``DirectorChannel``. All others use ``AsyncChannel``.
+The VRRP process has no asyncio loop and must never block, so it uses ``VrrpChannel``. All others use ``AsyncChannel``.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import own_fault
-from relevo.wire.framing import Deframer, Unreadable, decoder, frame
+from relevo.fsm.reporting import internal_error
+from relevo.wire.framing import Deframer, InvalidMessage, decoder, frame
 
 MAX_UNSENT: Final = 16 << 20
 """Bytes that the VRRP process buffers while the supervisor is not reading. Further messages are dropped; adverts continue."""
@@ -40,12 +40,13 @@ def pack(message: Any) -> bytes:
 class Unpacker(Generic[M]):
     """Splits a stream into messages of the msgspec type ``kind``.
 
-    An invalid message raises ``Unreadable``. A worker passes ``refuse`` instead, which reports the error so that it can continue.
+    An invalid message raises ``InvalidMessage``. A worker passes ``on_invalid`` instead, which reports the error so that it can
+    continue.
     """
 
-    def __init__(self, kind: Any, refuse: Callable[[Log], None] | None = None) -> None:
+    def __init__(self, kind: Any, on_invalid: Callable[[Log], None] | None = None) -> None:
         self._decode = decoder(kind)
-        self._refuse = refuse
+        self._on_invalid = on_invalid
         self._frames = Deframer()
 
     def feed(self, data: bytes) -> list[M]:
@@ -55,10 +56,10 @@ class Unpacker(Generic[M]):
     def _read(self, body: bytes) -> M | None:
         try:
             message: M = self._decode(body)
-        except Unreadable as error:
-            if self._refuse is None:
+        except InvalidMessage as error:
+            if self._on_invalid is None:
                 raise
-            self._refuse(own_fault("the worker received an invalid message", str(error)))
+            self._on_invalid(internal_error("the worker received an invalid message", str(error)))
             return None
         return message
 
@@ -130,7 +131,7 @@ class AsyncChannel(Generic[M]):
             self._socket.close()
 
 
-class DirectorChannel(Generic[M]):
+class VrrpChannel(Generic[M]):
     """The VRRP process's endpoint. It never blocks: data that does not fit into the socket is buffered and sent later."""
 
     def __init__(self, sock: socket.socket, kind: Any) -> None:
@@ -177,31 +178,31 @@ class DirectorChannel(Generic[M]):
             messages += self._unpacker.feed(data)
 
 
-class Questions(Generic[M]):
+class PendingRequests(Generic[M]):
     """Matches responses to requests by number."""
 
     def __init__(self) -> None:
         self._number = 0
         self._waiting: dict[int, asyncio.Future[M]] = {}
 
-    def ask(self) -> tuple[int, asyncio.Future[M]]:
+    def create(self) -> tuple[int, asyncio.Future[M]]:
         """Return the number for a new request, and a future for its response."""
         self._number += 1
-        answer: asyncio.Future[M] = asyncio.get_running_loop().create_future()
-        self._waiting[self._number] = answer
-        answer.add_done_callback(partial(self._forget, self._number))
-        return self._number, answer
+        response: asyncio.Future[M] = asyncio.get_running_loop().create_future()
+        self._waiting[self._number] = response
+        response.add_done_callback(partial(self._forget, self._number))
+        return self._number, response
 
     def _forget(self, number: int, _: asyncio.Future[M]) -> None:
         del self._waiting[number]
 
-    def answer(self, number: int, answer: M) -> None:
+    def resolve(self, number: int, response: M) -> None:
         """Deliver a response, unless its request was cancelled."""
         waiting = self._waiting.get(number)
         if waiting is not None and not waiting.done():
-            waiting.set_result(answer)
+            waiting.set_result(response)
 
-    def answer_all(self, answer: M) -> None:
+    def resolve_all(self, response: M) -> None:
         """Resolve every pending request with this response, because the other side has exited."""
         for number in list(self._waiting):
-            self.answer(number, answer)
+            self.resolve(number, response)

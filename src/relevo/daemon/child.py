@@ -12,46 +12,49 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from relevo.daemon.channel import AsyncChannel, Questions
-from relevo.daemon.messages import Answer
+from relevo.daemon.channel import AsyncChannel, PendingRequests
+from relevo.daemon.messages import Response
 from relevo.host.processes.fork import fork_connected, kill
-from relevo.wire.framing import Unreadable
+from relevo.wire.framing import InvalidMessage
 
 
 class Process:
-    """Forks a child that runs ``body`` with its end of the channel. Raises ``OSError`` if the fork fails.
+    """Forks a child that runs ``entry_point`` with its end of the channel. Raises ``OSError`` if the fork fails.
 
-    ``says`` is the type of the messages that the child may send. ``inherits`` lists the other descriptors that it keeps.
+    ``message_type`` is the type of the messages that the child may send. ``inherited_fds`` lists the other descriptors that it
+    keeps.
     """
 
-    def __init__(self, body: Callable[[socket.socket], None], title: str, says: Any, inherits: Iterable[int] = ()) -> None:
-        self.pid, ours = fork_connected(body, title, inherits)
-        self.channel: AsyncChannel[Any] = AsyncChannel(ours, says)
-        self.questions: Questions[Any] = Questions()
+    def __init__(
+        self, entry_point: Callable[[socket.socket], None], name: str, message_type: Any, inherited_fds: Iterable[int] = ()
+    ) -> None:
+        self.pid, ours = fork_connected(entry_point, name, inherited_fds)
+        self.channel: AsyncChannel[Any] = AsyncChannel(ours, message_type)
+        self.requests: PendingRequests[Any] = PendingRequests()
         self.started = time.monotonic()
-        self.ended = asyncio.Event()  # set by the owner, which waits with ``end_of``
+        self.ended = asyncio.Event()  # set by the owner, which waits with ``wait_for_exit``
 
-    async def listen(self, take: Callable[[Any], None], complain: Callable[[str], None]) -> None:
-        """Deliver responses to ``questions`` and other messages to ``take`` until the child exits. An invalid one kills it."""
+    async def listen(self, on_message: Callable[[Any], None], on_error: Callable[[str], None]) -> None:
+        """Pass responses to ``requests`` and other messages to ``on_message`` until the child exits. An invalid one kills it."""
         await self.channel.open()
         try:
             async for message in self.channel.messages():
-                if isinstance(message, Answer):
-                    self.questions.answer(message.number, message)
+                if isinstance(message, Response):
+                    self.requests.resolve(message.number, message)
                 else:
-                    take(message)
-        except Unreadable as error:
-            complain(f"killed after sending an invalid message ({error})")
+                    on_message(message)
+        except InvalidMessage as error:
+            on_error(f"killed after sending an invalid message ({error})")
             self.kill()
         self.channel.close()
-        self.questions.answer_all(None)
+        self.requests.resolve_all(None)
 
     def kill(self) -> None:
         """Send SIGKILL."""
         kill(self.pid)
 
 
-async def end_of(pid: int) -> int:
+async def wait_for_exit(pid: int) -> int:
     """Wait for a child to exit. Return its exit status, or the negated signal number.
 
     A closed channel is not enough: a thread of the child may still be waiting for a name server or a disk. SIGCHLD is not used

@@ -1,7 +1,7 @@
 """The base class of the daemon's components. The supervisor uses only this interface; ``components`` lists them all.
 
-A component lives in the supervisor process and may have a worker process. Components broadcast events with ``Daemon.tell``. Every
-component receives every event and picks the ones that it needs. The effects of ``relevo.node`` are passed unchanged:
+A component lives in the supervisor process and may have a worker process. Components broadcast events with ``Daemon.broadcast``.
+Every component receives every event and picks the ones that it needs. The effects of ``relevo.node`` are passed unchanged:
 
     balancer process     supervisor                                                       VRRP process
     Synced(True)  ────▶  BalancerComponent ─▶ Daemon.broadcast ─┬▶ VrrpComponent  ──────▶  Synced(True)
@@ -23,62 +23,62 @@ import msgspec
 from relevo.alerts.journal import Journal
 from relevo.api.schema import Plan, Reloaded, ReloadPlan
 from relevo.daemon.clock import Clock
-from relevo.daemon.control.history_store import Record
-from relevo.daemon.messages import StepsTaken
-from relevo.daemon.options import Options, part_of
+from relevo.daemon.control.history_store import HistoryStore
+from relevo.daemon.messages import ReloadSteps
+from relevo.daemon.options import Options, apply_options
 from relevo.daemon.sandbox import Role
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Incident, Said, hold_if, own_fault
+from relevo.fsm.reporting import Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
 from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.model.process import PlaneAtStop
-from relevo.node.problem_registry import Ledger
+from relevo.node.problem_registry import ProblemRegistry
 from relevo.observe.snapshot import Snapshot
 from relevo.planes.registry import Choice
 from relevo.severity import Severity
 
-Steps = asyncio.Future[StepsTaken | None] | None
+StepsFuture = asyncio.Future[ReloadSteps | None] | None
 """A future for the steps that a reload took or would take. ``None`` if there is no worker, or if it dies first."""
 
-LOG_AGAIN_S: Final = 1.0
+LOG_RETRY_S: Final = 1.0
 """Seconds before queued log lines are retried."""
 
-P = TypeVar("P", bound="Part")
+P = TypeVar("P", bound="Component")
 T = TypeVar("T")
 
 
-class Part:
+class Component:
     """A component of the daemon. A subclass overrides the hooks that it needs; the others do nothing.
 
     The supervisor calls one hook on all components, in the order of ``PARTS``, before it calls the next hook:
 
-        start     ``open``, ``complete``, ``match``, ``start``
-        reload    ``complete``, ``match``, ``start``; then the workers report their steps; ``reloaded``
-        plan      ``complete``, ``rehearse``
-        stop      ``leave``, ``end``; both in reverse order
+        start     ``open``, ``augment``, ``configure``, ``start``
+        reload    ``augment``, ``configure``, ``start``; then the workers report their steps; ``reloaded``
+        plan      ``augment``, ``dry_run``
+        stop      ``prepare_stop``, ``shutdown``; both in reverse order
     """
 
     def __init__(self, daemon: Daemon) -> None:
         self.daemon = daemon
 
-    def say(self, report: Said) -> None:
-        """Call ``Daemon.say`` on behalf of this component, so that no other component can clear its problems."""
-        self.daemon.say(report, type(self).__name__)
+    def report(self, report: Reportable) -> None:
+        """Call ``Daemon.report`` on behalf of this component, so that no other component can clear its problems."""
+        self.daemon.report(report, type(self).__name__)
 
     async def open(self) -> None:
-        """Prepare once, before any worker starts. Only components that every daemon has are opened (see ``Entry``)."""
+        """Prepare once, before any worker starts. Only components that every daemon has are opened (see ``ComponentSpec``)."""
 
-    def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
+    def augment(self, configuration: Configuration, *, dry_run: bool = False) -> Configuration:
         """Return the configuration with this component's additions, such as discovered servers.
 
-        ``rehearsed`` is true in a dry run, during which the component must not change anything.
+        ``dry_run`` is true in a dry run, during which the component must not change anything.
         """
         return configuration
 
-    def match(self, configuration: Configuration) -> Steps:
+    def configure(self, configuration: Configuration) -> StepsFuture:
         """Adopt a configuration at the start or at a reload. Return a future for the steps that the worker takes."""
 
-    def rehearse(self, configuration: Configuration) -> Steps:
+    def dry_run(self, configuration: Configuration) -> StepsFuture:
         """Return a future for the steps that the worker would take for a configuration, without changing anything."""
 
     def start(self) -> None:
@@ -87,16 +87,16 @@ class Part:
     def reloaded(self) -> None:
         """Finish a reload after the workers have reported, for example by replacing a worker."""
 
-    def hear(self, news: object) -> None:
-        """Receive an event from ``Daemon.tell``, at any time. Ignore events that do not concern this component."""
+    def receive(self, event: object) -> None:
+        """Receive an event from ``Daemon.broadcast``, at any time. Ignore events that do not concern this component."""
 
-    async def leave(self) -> None:
+    async def prepare_stop(self) -> None:
         """Prepare for the stop while all components are still running, for example by moving traffic to other nodes."""
 
-    def hurry(self) -> None:
+    def force_stop(self) -> None:
         """Cut a graceful stop short, because a second stop request has arrived."""
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop whatever this component started. If this hook raises, the other components are still stopped."""
 
     async def snapshot(self) -> Mapping[str, Any]:
@@ -104,12 +104,12 @@ class Part:
         return {}
 
 
-class Entry(msgspec.Struct, frozen=True):
+class ComponentSpec(msgspec.Struct, frozen=True):
     """Describes a component before it is created."""
 
     name: str
     """The name of the component in messages."""
-    make: Callable[[Daemon], Part]
+    factory: Callable[[Daemon], Component]
     """Creates the component."""
     needed: Callable[[Configuration, str], bool] | None = None
     """Whether a configuration, on the named data plane, needs the worker. The component is created when this is first true. If
@@ -119,19 +119,19 @@ class Entry(msgspec.Struct, frozen=True):
     """The users and privileges of the component's processes."""
     always: bool = False
     """Create the component at the start even if its worker is not needed yet, so that it can keep state for a later worker."""
-    completes: bool = False
-    """The component overrides ``complete``. A dry run may create and discard an instance, so its constructor must open
+    augments: bool = False
+    """The component overrides ``augment``. A dry run may create and discard an instance, so its constructor must open
     nothing.
     """
 
 
-def later(name: str) -> Callable[[Daemon], Part]:
-    """Return an ``Entry.make`` for ``module:class`` that imports the module only when called, to save memory."""
+def lazy_factory(name: str) -> Callable[[Daemon], Component]:
+    """Return an ``ComponentSpec.make`` for ``module:class`` that imports the module only when called, to save memory."""
 
-    def make(daemon: Daemon) -> Part:
+    def make(daemon: Daemon) -> Component:
         module, _, kind = name.partition(":")
-        part: Part = getattr(import_module(module), kind)(daemon)
-        return part
+        component: Component = getattr(import_module(module), kind)(daemon)
+        return component
 
     return make
 
@@ -139,23 +139,23 @@ def later(name: str) -> Callable[[Daemon], Part]:
 class Daemon:
     """The state that the components share, and their interface to the supervisor.
 
-    There are three ways to report. ``log`` only writes a line. ``tell`` only passes an event to all components. ``say`` is for
-    anything that an operator must know: it tracks problems, logs them, and broadcasts them.
+    There are three ways to report. ``log`` only writes a line. ``broadcast`` only passes an event to all components. ``report``
+    is for anything that an operator must know: it tracks problems, logs them, and broadcasts them.
 
     ``connector`` is a socket to the process connector, for a daemon that has entered another network namespace.
     """
 
     def __init__(self, options: Options, configuration: Configuration, connector: socket.socket | None = None) -> None:
         self.options = options
-        self.configuration = part_of(configuration, options)
+        self.configuration = apply_options(configuration, options)
         self.connector = connector
         self.plane = Choice("", "")
-        self.record = Record()
-        self.ledger = Ledger()
+        self.history_store = HistoryStore()
+        self.problems = ProblemRegistry()
         self.clock = Clock()
         self.starting, self.stopping = True, False
         self.at_stop = options.at_stop
-        self.parts: dict[Entry, Part] = {}
+        self.components: dict[ComponentSpec, Component] = {}
         as_keepalived = self.configuration.global_defs.processes if options.in_place_of_keepalived else None
         self._journal = Journal(
             console=options.console,
@@ -168,44 +168,48 @@ class Daemon:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def log(self, text: str, severity: int = Severity.INFO, process: str = "") -> None:
-        """Write a line to the log, or queue it while the log is blocked. For a warning, use ``say``."""
-        former = self._journal.file_error
+        """Write a line to the log, or queue it while the log is blocked. For a warning, use ``report``."""
+        previous = self._journal.file_error
         if not self._journal.write(text, severity, process) and self._log_timer is None:
-            self._log_later()
-        if self._journal.file_error != former:
-            self.say(hold_if(Kind.NOT_IN_FORCE, f"log file {self.options.log_file}", self._journal.file_error))
+            self._retry_log()
+        if self._journal.file_error != previous:
+            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, f"log file {self.options.log_file}", self._journal.file_error))
 
-    def say(self, report: Said, holder: str = "", process: str = "") -> None:
-        """Record and log a report (``fsm.reporting``) on behalf of ``holder``. Unless it is a plain ``Log``, broadcast it."""
-        lines = [report] if isinstance(report, Log) else self.ledger.receive(holder, report, time.monotonic())
+    def report(self, report: Reportable, owner: str = "", process: str = "") -> None:
+        """Record and log a report (``fsm.reporting``) on behalf of ``owner``. Unless it is a plain ``Log``, broadcast it."""
+        lines = [report] if isinstance(report, Log) else self.problems.receive(owner, report, time.monotonic())
         for line in lines:
             self.log(line.text, line.severity, process)
         if type(report) is not Log:
-            self.tell(report)
+            self.broadcast(report)
 
-    def _log_later(self) -> None:
+    def _retry_log(self) -> None:
         waits = not self._journal.flush()
-        self._log_timer = asyncio.get_running_loop().call_later(LOG_AGAIN_S, self._log_later) if waits else None
-        if self._journal.loses_lines:
-            self.say(Hold(Kind.PIPE_FAILS, "the log", "its reader is blocked, so new lines are dropped", lasts_s=3 * LOG_AGAIN_S))
+        self._log_timer = asyncio.get_running_loop().call_later(LOG_RETRY_S, self._retry_log) if waits else None
+        if self._journal.is_dropping_lines:
+            self.report(
+                RaiseProblem(
+                    Kind.FIFO_FAILS, "the log", "its reader is blocked, so new lines are dropped", expires_after_s=3 * LOG_RETRY_S
+                )
+            )
 
-    def tell(self, news: object) -> None:
-        """Call ``hear`` on every component. An exception in one component does not affect the others."""
-        for entry, part in self.parts.items():
+    def broadcast(self, event: object) -> None:
+        """Call ``receive`` on every component. An exception in one component does not affect the others."""
+        for entry, component in self.components.items():
             try:
-                part.hear(news)
+                component.receive(event)
             except Exception as error:
-                fault = own_fault(f"component {entry.name} failed to process {type(news).__name__}", error)
-                if isinstance(news, Incident):  # broadcasting another incident would fail again
+                fault = internal_error(f"component {entry.name} failed to process {type(event).__name__}", error)
+                if isinstance(event, Incident):  # broadcasting another incident would fail again
                     self.log(fault.text, fault.severity)
                 else:
-                    self.say(fault)
+                    self.report(fault)
 
     def find(self, kind: type[P]) -> P:
         """Return the component of this class, which must be one that every daemon has."""
-        return next(part for part in self.parts.values() if isinstance(part, kind))
+        return next(component for component in self.components.values() if isinstance(component, kind))
 
-    def begin(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    def start_task(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run a coroutine as a background task."""
         task = asyncio.create_task(work, name=name)
         self._tasks.add(task)  # the event loop keeps only a weak reference (see asyncio.create_task)
@@ -216,8 +220,8 @@ class Daemon:
         """Return the daemon's state, at most ``age_s`` old. Concurrent callers get the same snapshot."""
         raise NotImplementedError
 
-    async def reload(self, *, former: bool = False) -> Reloaded | str:
-        """Reload the configuration file, or roll back if ``former`` is set. Return the result, or why it was rejected."""
+    async def reload(self, *, previous: bool = False) -> Reloaded | str:
+        """Reload the configuration file, or roll back if ``previous`` is set. Return the result, or why it was rejected."""
         raise NotImplementedError
 
     async def plan(self, request: Plan) -> ReloadPlan:

@@ -17,7 +17,7 @@ To add a worker, write its package and add a line below. ``discovery`` and ``bgp
 
     __init__.py    ``ROLE``: its user and privileges; ``ENTRY``: when it is needed. Other configurations load only this file
     messages.py    ``FromWorker`` and ``ToWorker``: the messages between the worker and its component
-    component.py   a ``WorkerPart``: supplies the worker's initial state, and handles its messages
+    component.py   a ``WorkerComponent``: supplies the worker's initial state, and handles its messages
     worker.py      ``serve``: the entry point. It opens what it needs, calls ``confine``, and sends ``Ready``
 
 The daemon then starts, monitors and stops the worker, and ``relevo status`` lists it. Outside the daemon, add a keyword that
@@ -31,41 +31,41 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.daemon import balancer, bgp, discovery, mail, proxy, vrrp, web
-from relevo.daemon.component import Entry
+from relevo.daemon.component import ComponentSpec
 from relevo.daemon.config.compiler import COMPILER
 from relevo.daemon.config.scheduled_reload import ScheduledReload
-from relevo.daemon.control.component import ControlPart
-from relevo.daemon.control.dumps import Dumps
-from relevo.daemon.control.event_persistence import KeptEvents
-from relevo.daemon.host_setup import Firewall, LocalReports, PidFiles, Scripts
-from relevo.daemon.mail.component import AlertsPart
-from relevo.daemon.publish_problems import ConditionsPart
-from relevo.daemon.sandbox import Role, kept_by_supervisor
-from relevo.daemon.trackers.component import TrackersPart
+from relevo.daemon.control.component import ControlComponent
+from relevo.daemon.control.dumps import DumpsComponent
+from relevo.daemon.control.event_persistence import EventPersistence
+from relevo.daemon.host_setup import Firewall, LocalIgmpReports, PidFiles, StartupScripts
+from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.publish_problems import ProblemsComponent
+from relevo.daemon.sandbox import Role, supervisor_capabilities
+from relevo.daemon.trackers.component import TrackersComponent
 
-PARTS: Final = (
-    Entry("PID files", PidFiles),
-    Entry("control socket", ControlPart),  # rejects a second daemon early; keeps responding while the others stop
-    Entry("scripts", Scripts),  # startup_script runs before the others start, shutdown_script after they stop
-    Entry("events", KeptEvents),  # the VRRP component needs the events that previous daemons stored
-    Entry("dumps", Dumps),
-    Entry("alerts", AlertsPart, roles=(mail.ROLE,)),  # also sends the alerts that the others raise while stopping
-    Entry("scheduled reload", ScheduledReload),
-    Entry("membership reports", LocalReports),
-    Entry("firewall", Firewall),  # its rules must stay until their VIPs are removed
-    Entry("trackers", TrackersPart),  # the balancer and VRRP processes start with its values
+COMPONENTS: Final = (
+    ComponentSpec("PID files", PidFiles),
+    ComponentSpec("control socket", ControlComponent),  # rejects a second daemon early; keeps responding while the others stop
+    ComponentSpec("scripts", StartupScripts),  # startup_script runs before the others start, shutdown_script after they stop
+    ComponentSpec("events", EventPersistence),  # the VRRP component needs the events that previous daemons stored
+    ComponentSpec("dumps", DumpsComponent),
+    ComponentSpec("alerts", AlertsComponent, roles=(mail.ROLE,)),  # also sends the alerts that the others raise while stopping
+    ComponentSpec("scheduled reload", ScheduledReload),
+    ComponentSpec("membership reports", LocalIgmpReports),
+    ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed
+    ComponentSpec("trackers", TrackersComponent),  # the balancer and VRRP processes start with its values
     web.ENTRY,
     proxy.ENTRY,  # the balancer fills the proxy's table, and empties it at the stop
     balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here
     vrrp.ENTRY,
     discovery.ENTRY,
     bgp.ENTRY,  # routes are withdrawn before their services stop
-    Entry("conditions", ConditionsPart),  # last: its snapshot includes problems that the others raise during theirs
+    ComponentSpec("conditions", ProblemsComponent),  # last: its snapshot includes problems that the others raise during theirs
 )
 
 # The compiler belongs to no component: it runs only while a configuration is read.
 ROLES: Final[tuple[Role, ...]] = tuple(
-    sorted((COMPILER, *(role for part in PARTS for role in part.roles)), key=lambda role: role.number)
+    sorted((COMPILER, *(role for spec in COMPONENTS for role in spec.roles)), key=lambda role: role.fallback_uid)
 )
-SUPERVISOR: Final = kept_by_supervisor(ROLES)
+SUPERVISOR_CAPABILITIES: Final = supervisor_capabilities(ROLES)
 """Capabilities that the supervisor keeps."""

@@ -1,7 +1,7 @@
 """Small components without a worker: PID files, startup and shutdown scripts, IGMP reports, and ``no_accept``.
 
 The classes are independent of each other. A failure is reported as a problem, or as an incident during the stop, and the daemon
-keeps running. Only ``enter``, which sets up the process before any component exists, can abort the start.
+keeps running. Only ``set_up_process``, which sets up the process before any component exists, can abort the start.
 """
 
 from __future__ import annotations
@@ -12,33 +12,33 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from relevo.daemon.component import Daemon, Part
-from relevo.daemon.worker_component import Started
+from relevo.daemon.component import Component, Daemon
+from relevo.daemon.worker_component import ProcessStarted
 from relevo.errors import HostError
-from relevo.fsm.reporting import Hold, Incident, Release, hold_if
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, raise_or_clear
 from relevo.host import libc
 from relevo.host.files.atomic_write import remove_pid_file, write_pid_file
 from relevo.host.network import firewall
 from relevo.host.network.netlink import NETFILTER
-from relevo.host.network.netlink_monitor import Changes
-from relevo.host.network.sysctl import KernelSetting
+from relevo.host.network.netlink_monitor import NetlinkMonitor
+from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import track_processes
-from relevo.host.processes.run_command import failure_of
+from relevo.host.processes.run_command import run_for_error
 from relevo.host.processes.scripts import prepare
 from relevo.model import Configuration, Script
 from relevo.model.configuration import Firewall as FirewallSettings
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.wire import nftables
 
 NETWORK_NAMESPACES: Final = "/run/netns"
 """The directory in which ip-netns(8) keeps named namespaces."""
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
-LOOK_S: Final = 0.5
+VERIFY_DELAY_S: Final = 0.5
 """Delay between an nftables change and the check of Relevo's rules. The check runs ``nft``, and some hosts change often."""
 
 
-def enter(configuration: Configuration, name: str) -> socket.socket | None:
+def set_up_process(configuration: Configuration, name: str) -> socket.socket | None:
     """Enter the network namespace, and set the umask and process name. Raise ``HostError`` if the namespace does not exist.
 
     ``name`` is the default process name. Return the process connector socket of the original namespace, or ``None`` if the daemon
@@ -64,41 +64,41 @@ def enter(configuration: Configuration, name: str) -> socket.socket | None:
     return connector
 
 
-class PidFiles(Part):
+class PidFiles(Component):
     """Writes the PID files that the command line requests."""
 
-    def hear(self, news: object) -> None:
-        if isinstance(news, Started) and (file := self.daemon.options.pid_files.get(news.name)) is not None:
+    def receive(self, event: object) -> None:
+        if isinstance(event, ProcessStarted) and (file := self.daemon.options.pid_files.get(event.name)) is not None:
             try:
-                write_pid_file(file, news.pid)
-                self.say(Release(Kind.NOT_IN_FORCE, f"PID file {file}"))
+                write_pid_file(file, event.pid)
+                self.report(ClearProblem(Kind.NOT_IN_EFFECT, f"PID file {file}"))
             except HostError as error:
-                self.say(Hold(Kind.NOT_IN_FORCE, f"PID file {file}", str(error)))
+                self.report(RaiseProblem(Kind.NOT_IN_EFFECT, f"PID file {file}", str(error)))
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         for file in self.daemon.options.pid_files.values():
             try:
                 remove_pid_file(file)
             except OSError as error:
-                self.say(Incident(f"cannot remove PID file {file}: {error.strerror}", kind=Mishap.AT_STOP))
+                self.report(Incident(f"cannot remove PID file {file}: {error.strerror}", kind=IncidentKind.AT_STOP))
 
 
-class Scripts(Part):
+class StartupScripts(Component):
     """Runs ``startup_script`` before everything else, and ``shutdown_script`` after it."""
 
     async def open(self) -> None:
         processes = self.daemon.configuration.global_defs.processes
         if failure := await self._run(processes.startup_script, processes.startup_script_timeout_s):
-            self.say(Hold(Kind.NOT_IN_FORCE, "startup_script", f"{failure}; it runs again only after a restart"))
+            self.report(RaiseProblem(Kind.NOT_IN_EFFECT, "startup_script", f"{failure}; it runs again only after a restart"))
 
-    def match(self, configuration: Configuration) -> None:
+    def configure(self, configuration: Configuration) -> None:
         if configuration.global_defs.processes.startup_script is None:
-            self.say(Release(Kind.NOT_IN_FORCE))
+            self.report(ClearProblem(Kind.NOT_IN_EFFECT))
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         processes = self.daemon.configuration.global_defs.processes
         if failure := await self._run(processes.shutdown_script, processes.shutdown_script_timeout_s):
-            self.say(Incident(failure, kind=Mishap.AT_STOP))
+            self.report(Incident(failure, kind=IncidentKind.AT_STOP))
 
     async def _run(self, script: Script | None, limit_s: float) -> str:
         """Run a script. Return its error, or an empty string."""
@@ -108,18 +108,18 @@ class Scripts(Part):
             command = prepare(script, self.daemon.configuration.global_defs)
         except HostError as error:
             return f"script {script.argv[0]}: not run: {error}"
-        failure = await failure_of(command, limit_s)
+        failure = await run_for_error(command, limit_s)
         return failure and f"script {script.argv[0]}: {failure}"
 
 
-class LocalReports(Part):
+class LocalIgmpReports(Component):
     """Switches off IGMP reports for 224.0.0.0/24 on request: switches flood these groups anyway (RFC 4541 §2.1.2)."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._setting = KernelSetting(IGMP_REPORTS)
+        self._setting = Sysctl(IGMP_REPORTS)
 
-    def match(self, configuration: Configuration) -> None:
+    def configure(self, configuration: Configuration) -> None:
         """Apply ``disable_local_igmp``."""
         problem = ""
         try:
@@ -129,13 +129,13 @@ class LocalReports(Part):
                 self._setting.restore()
         except OSError as error:
             problem = f"cannot write {IGMP_REPORTS}: {error.strerror}"
-        self.say(hold_if(Kind.NOT_IN_FORCE, "disable_local_igmp", problem))
+        self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "disable_local_igmp", problem))
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         self._setting.restore()
 
 
-class Firewall(Part):
+class Firewall(Component):
     """Drops packets for the addresses of ``no_accept`` instances while they are on this node."""
 
     def __init__(self, daemon: Daemon) -> None:
@@ -145,62 +145,64 @@ class Firewall(Part):
         self._settings = FirewallSettings()  # the settings of the installed rules
         self._failed = False
         self._changing = asyncio.Lock()
-        self._changes = Changes(NETFILTER, nftables.CHANGES, self._verify_soon)
+        self._changes = NetlinkMonitor(NETFILTER, nftables.CHANGES, self._verify_soon)
         self._verify_pending = False
 
     def start(self) -> None:
-        self.daemon.begin(self._match(), "firewall")
+        self.daemon.start_task(self._update_rules(), "firewall")
 
-    def hear(self, news: object) -> None:
-        if isinstance(news, LocalAddresses):
-            self._local = news.addresses
-            self.daemon.begin(self._match(), "firewall")
+    def receive(self, event: object) -> None:
+        if isinstance(event, LocalAddresses):
+            self._local = event.addresses
+            self.daemon.start_task(self._update_rules(), "firewall")
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Remove the rules."""
         self._local = frozenset()
-        await self._match()
+        await self._update_rules()
 
     def _verify_soon(self) -> None:
         if not self._verify_pending:
             self._verify_pending = True
-            self.daemon.begin(self._verify(), "firewall")
+            self.daemon.start_task(self._verify(), "firewall")
 
     async def _verify(self) -> None:
         """Restore the rules if a reload of the host's firewall has removed them."""
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(VERIFY_DELAY_S)
         async with self._changing:
             self._verify_pending = False
-            if not self._dropped or self._failed or await firewall.is_in_force(self._settings):
+            if not self._dropped or self._failed or await firewall.is_installed(self._settings):
                 return
-            self.say(
-                Incident("the no_accept firewall rules were removed by another program: restoring them", kind=Mishap.SET_RIGHT)
+            self.report(
+                Incident(
+                    "the no_accept firewall rules were removed by another program: restoring them", kind=IncidentKind.RESTORED
+                )
             )
             self._failed = True
-        await self._match()
+        await self._update_rules()
 
-    async def _match(self) -> None:
+    async def _update_rules(self) -> None:
         """Update the rules to match the VIPs that are currently on this node."""
         async with self._changing:  # read the addresses under the lock, so that a delayed call applies the latest
             addresses = self._to_drop()
-            settings, former = self.daemon.configuration.global_defs.firewall, self._settings
-            is_unchanged = addresses == self._dropped and (settings == former or not addresses)
+            settings, previous = self.daemon.configuration.global_defs.firewall, self._settings
+            is_unchanged = addresses == self._dropped and (settings == previous or not addresses)
             if is_unchanged and not self._failed:
                 return
             problems = [await firewall.apply(settings, addresses)]
-            if self._dropped and settings.table != former.table:  # remove the old table last, so that no packet slips through
-                problems.append(await firewall.apply(former, frozenset()))
+            if self._dropped and settings.table != previous.table:  # remove the old table last, so that no packet slips through
+                problems.append(await firewall.apply(previous, frozenset()))
             problem = "; ".join(filter(None, problems))
             self._dropped, self._settings = addresses, settings
             self._failed = bool(problem and addresses)  # retried at the next reload
             if addresses:
-                self._changes.follow()
+                self._changes.subscribe()
             else:
                 self._changes.close()
-            self.say(hold_if(Kind.NOT_IN_FORCE, "no_accept", problem if self._failed else ""))
+            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem if self._failed else ""))
             if problem and not addresses:
-                self.say(Incident(f"no_accept: {problem}", kind=Mishap.GONE_ON))
+                self.report(Incident(f"no_accept: {problem}", kind=IncidentKind.CONTINUED))
 
     def _to_drop(self) -> frozenset[str]:
-        refusing = (instance for instance in self.daemon.configuration.vrrp_instances if not instance.accept)
-        return self._local & {virtual.address for instance in refusing for virtual in instance.all_addresses}
+        no_accept = (instance for instance in self.daemon.configuration.vrrp_instances if not instance.accept)
+        return self._local & {virtual.address for instance in no_accept for virtual in instance.all_addresses}

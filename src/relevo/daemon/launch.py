@@ -3,9 +3,9 @@
     relevo run ─┬──────▶ imports the supervisor ──────────┬─▶ runs the daemon, or exits with the child's status
                 └ fork ─▶ command line, file, diagnostics ┘ Start
 
-``split`` forks, and returns only in the child. The child runs the command as usual, but calls ``hand_over`` instead of starting a
-daemon. The daemon thus keeps the PID that the service manager started, and has neither the command-line library nor the compiler
-in memory.
+``fork_parser`` forks, and returns only in the child. The child runs the command as usual, but calls ``hand_over`` instead of
+starting a daemon. The daemon thus keeps the PID that the service manager started, and has neither the command-line library nor
+the compiler in memory.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from relevo.daemon.config.load_protocol import Texts
-from relevo.daemon.config.reader import to_end
-from relevo.daemon.options import EXIT_FAILED, Options, with_own_folders
+from relevo.daemon.config.load_protocol import SourceFiles
+from relevo.daemon.config.reader import read_to_end
+from relevo.daemon.options import EXIT_FAILED, Options, lock_directories
 from relevo.errors import RelevoError
 from relevo.host.processes import pid1
 from relevo.model import Configuration
@@ -37,7 +37,7 @@ class Start(msgspec.Struct, frozen=True):
     configuration: Configuration
     background: bool = False
     core_dumps: bool = False
-    texts: Texts = msgspec.field(default_factory=Texts)
+    texts: SourceFiles = msgspec.field(default_factory=SourceFiles)
 
 
 def _encode_path(value: Any) -> str:  # msgspec does not support paths
@@ -51,16 +51,16 @@ def _decode_path(kind: type, value: Any) -> Any:
 
 
 _daemon: socket.socket | None = None
-"""In the child: the socket to its parent, from ``split`` until ``hand_over``."""
+"""In the child: the socket to its parent, from ``fork_parser`` until ``hand_over``."""
 
 
-def split(program: str) -> None:
+def fork_parser(program: str) -> None:
     """Return in a child that parses the command line. This process becomes the daemon, or exits as the child does.
 
     ``program`` is the prefix of error messages.
     """
     global _daemon  # noqa: PLW0603 - the only place where the two processes diverge
-    pid1.guard(program)
+    pid1.fork_if_pid1(program)
     parent_end, child_end = socket.socketpair()
     pid = os.fork()
     if pid:
@@ -70,7 +70,7 @@ def split(program: str) -> None:
     _daemon = child_end
 
 
-def hand_over(start: Start) -> NoReturn:
+def send_to_daemon(start: Start) -> NoReturn:
     """Send the start message to the parent, and exit this child."""
     assert _daemon is not None, "split() must be called first"
     with contextlib.suppress(BrokenPipeError):  # the parent was killed meanwhile
@@ -84,19 +84,19 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback for Ctrl-C until the supervisor has its handler
     from relevo.daemon.supervisor import run
 
-    data = to_end(sock)
+    data = read_to_end(sock)
     sock.close()
     _, status = os.waitpid(child, 0)
     if not data:
-        _end_like(os.waitstatus_to_exitcode(status))
+        _exit_like(os.waitstatus_to_exitcode(status))
     start = msgspec.msgpack.decode(data, type=Start, dec_hook=_decode_path)
     del data  # free it, because this function runs as long as the daemon
     if start.core_dumps:
         _, hard = resource.getrlimit(resource.RLIMIT_CORE)
         resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
-    report_start = _go_into_background() if start.background else _report_in_foreground  # forks: before the event loop
+    report_start = _daemonise() if start.background else _report_in_foreground  # forks: before the event loop
     try:
-        options = with_own_folders(start.options)
+        options = lock_directories(start.options)
         sys.exit(run(options, start.configuration, start.texts, started=lambda: report_start("", os.EX_OK)))
     except RelevoError as error:
         hint = f"  hint: {error.hint}\n" if error.hint else ""
@@ -104,7 +104,7 @@ def _become_daemon(program: str, child: int, sock: socket.socket) -> NoReturn:
         sys.exit(EXIT_FAILED)
 
 
-def _end_like(status: int) -> NoReturn:
+def _exit_like(status: int) -> NoReturn:
     """Exit with the child's exit status, or by the same signal."""
     if status < 0:
         signal.signal(-status, signal.SIG_DFL)
@@ -116,7 +116,7 @@ def _report_in_foreground(text: str, _status: int) -> None:
     sys.stderr.write(text)
 
 
-def _go_into_background() -> Callable[[str, int], None]:
+def _daemonise() -> Callable[[str, int], None]:
     """Daemonise into a new session, as keepalived does without ``-n``.
 
     The original process waits until the daemon calls the returned function with a text for standard error and an exit status.
@@ -131,10 +131,10 @@ def _go_into_background() -> Callable[[str, int], None]:
     if os.fork():  # a session leader would acquire a terminal by opening one (daemon(3), "BUGS")
         os._exit(0)
     os.chdir("/")
-    stderr, nothing = os.dup(2), os.open(os.devnull, os.O_RDWR)
+    stderr, devnull = os.dup(2), os.open(os.devnull, os.O_RDWR)
     for descriptor in (0, 1, 2):  # otherwise a pipe from this command would stay open as long as the daemon runs
-        os.dup2(nothing, descriptor)
-    os.close(nothing)
+        os.dup2(devnull, descriptor)
+    os.close(devnull)
 
     def report_start(text: str, status: int) -> None:
         with contextlib.suppress(OSError):  # the original process or its reader may be gone

@@ -19,13 +19,13 @@ class Ready(msgspec.Struct, frozen=True, tag=True):
     """The worker is ready."""
 
 
-class Answer(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """Base class of the response to the request with this number."""
 
     number: int
 
 
-class StepsTaken(Answer, frozen=True, tag=True):
+class ReloadSteps(Response, frozen=True, tag=True):
     """The steps that a reload took or would take. ``error`` explains why they are unknown or incomplete."""
 
     steps: tuple[Step, ...] = ()
@@ -48,7 +48,7 @@ class TakeSnapshot(msgspec.Struct, frozen=True, tag=True):
 
 
 class Reload(msgspec.Struct, frozen=True, tag=True):
-    """Use this configuration from now on. The response is ``StepsTaken``.
+    """Use this configuration from now on. The response is ``ReloadSteps``.
 
     ``keys`` holds the contents of the key files, which only the supervisor can read. The balancer process gets the connection
     sync keys, and the VRRP process gets the keys that sign adverts.
@@ -59,8 +59,8 @@ class Reload(msgspec.Struct, frozen=True, tag=True):
     keys: dict[str, Key] = {}
 
 
-class Rehearse(msgspec.Struct, frozen=True, tag=True):
-    """Report the steps that using this configuration would take. The response is ``StepsTaken``."""
+class DryRun(msgspec.Struct, frozen=True, tag=True):
+    """Report the steps that using this configuration would take. The response is ``ReloadSteps``."""
 
     number: int
     configuration: Configuration

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.host.files import state_format
-from relevo.host.files.run_dir import private_directory, take
+from relevo.host.files.run_dir import lock_directory, private_directory
 from relevo.model import Configuration, Trackers
 from relevo.model.configuration import StaticNetwork
 from relevo.model.process import PlaneAtStop
@@ -43,7 +43,7 @@ class Options(msgspec.Struct, frozen=True):
     """Whether lines sent to syslog are copied to standard error."""
     strict: bool = False
     """Whether a file with any diagnostic is rejected."""
-    left_out: str = ""
+    ignored_errors: str = ""
     """The errors that caused parts of the file to be ignored at startup."""
     config_id: str | None = None
     """Selects the lines with ``@id``. ``None`` uses the host name."""
@@ -62,26 +62,26 @@ class Options(msgspec.Struct, frozen=True):
     """The syslog facility; empty for ``daemon``."""
     log_file: str = ""
     """A file that gets a copy of the log."""
-    apart: str = ""
+    directory_suffix: str = ""
     """If another daemon has locked ``runtime`` or ``state``, this daemon uses directories with this suffix."""
     in_place_of_keepalived: bool = False
     notes: tuple[str, ...] = ()
     """Reasons why the daemon cannot use the given state directory."""
 
 
-def with_own_folders(options: Options) -> Options:
+def lock_directories(options: Options) -> Options:
     """Lock the run and state directories, and return the options with the directories that the daemon will use.
 
-    A locked directory is replaced if ``apart`` is set. A state directory written by a later release is replaced too.
+    A locked directory is replaced if ``directory_suffix`` is set. A state directory written by a later release is replaced too.
     """
     runtime, state = options.runtime, options.state
-    if not take(runtime) and options.apart:
-        runtime = private_directory(runtime.with_name(f"{runtime.name}-{options.apart}"))
-        take(runtime)
-    if not take(state) and options.apart:
-        state = private_directory(state / options.apart)
-        take(state)
-    mark = state_format.mark_of(state)
+    if not lock_directory(runtime) and options.directory_suffix:
+        runtime = private_directory(runtime.with_name(f"{runtime.name}-{options.directory_suffix}"))
+        lock_directory(runtime)
+    if not lock_directory(state) and options.directory_suffix:
+        state = private_directory(state / options.directory_suffix)
+        lock_directory(state)
+    mark = state_format.read_marker(state)
     notes = options.notes
     if mark is not None and mark.format > state_format.FORMAT:
         notes += (
@@ -90,11 +90,11 @@ def with_own_folders(options: Options) -> Options:
         state = private_directory(runtime / "state")
     else:
         with contextlib.suppress(OSError):  # every snapshot reports an unwritable directory
-            state_format.mark(state, options.apart)
+            state_format.write_marker(state, options.directory_suffix)
     return replace(options, runtime=runtime, state=state, notes=notes)
 
 
-def part_of(configuration: Configuration, options: Options) -> Configuration:
+def apply_options(configuration: Configuration, options: Options) -> Configuration:
     """Return the configuration with the command line's overrides and scope applied."""
     if options.net_namespace or options.umask is not None:
         processes = configuration.global_defs.processes

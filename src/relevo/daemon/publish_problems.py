@@ -4,8 +4,8 @@
     snapshot ─▶ health ─▶ lasting problems ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
                   └─▶ health summary ─▶ the balancer's hello
 
-No process reports an expiring certificate or a hung worker, so this component also polls the snapshot: every ``SOON_S`` after any
-event and while a problem exists, otherwise every ``RARELY_S``.
+No process reports an expiring certificate or a hung worker, so this component also polls the snapshot: every ``FAST_POLL_S``
+after any event and while a problem exists, otherwise every ``SLOW_POLL_S``.
 """
 
 from __future__ import annotations
@@ -20,62 +20,62 @@ from msgspec.structs import replace
 
 from relevo.alerts.message import condition_alert
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.component import Daemon, Part
-from relevo.daemon.mail.component import AlertsPart
+from relevo.daemon.component import Component, Daemon
+from relevo.daemon.mail.component import AlertsComponent
 from relevo.fsm.base import earliest
 from relevo.fsm.events import ServerChanged
-from relevo.fsm.reporting import Hold, Incident, Release, own_fault
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
 from relevo.model.condition import Condition
-from relevo.model.problems import MAILS, TOLD_AS_CHANGES, WEBHOOK_ALERTS, Kind
+from relevo.model.problems import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
 from relevo.model.reason import Reason, Why
-from relevo.node.alert_debounce import Alarms
-from relevo.node.balancer.hello_exchange import Standing
+from relevo.node.alert_debounce import AlertDebouncer
+from relevo.node.balancer.hello_exchange import NodeHealth
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.observe.event_history import EventKind
-from relevo.observe.health import shown, verdict
-from relevo.observe.problem_grouping import foremost, together
-from relevo.observe.service_names import spelled
+from relevo.observe.health import derived_problems, health_of
+from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
+from relevo.observe.service_names import display_name
 from relevo.observe.snapshot import Snapshot
 
-SOON_S: Final = 3.0
-RARELY_S: Final = 30.0
+FAST_POLL_S: Final = 3.0
+SLOW_POLL_S: Final = 30.0
 """Seconds between two polls of the snapshot."""
-SHARE: Final = 0.003
+POLL_CPU_SHARE: Final = 0.003
 """Fraction of a CPU that polling may use in this process. The workers need twice as much for their part of a snapshot."""
-PASSING_S: Final = 8.0
+MIN_DURATION_S: Final = 8.0
 """Snapshot problems shorter than this are not published, such as a sync in progress or nodes that reload in turn."""
-GATHER_S: Final = 0.2
+BATCH_S: Final = 0.2
 """Seconds for which new problems are batched, so that problems with one cause produce one event and one alert."""
 MAX_PUBLISHED: Final = 20
-"""Rate limit for events per ``GATHER_S``, and for alerts or incidents of one kind per ``WINDOW_S``. The log is not limited."""
+"""Rate limit for events per ``BATCH_S``, and for alerts or incidents of one kind per ``WINDOW_S``. The log is not limited."""
 WINDOW_S: Final = 10.0
 MAX_CHANGES: Final = 8
 """A subject with this many state changes within a window is flapping, whatever its current state."""
-SHOWN: Final = "snapshot"
+SNAPSHOT_OWNER: Final = "snapshot"
 """The owner of the problems that are derived from the snapshot."""
 
 
-class ConditionsPart(Part):
+class ProblemsComponent(Component):
     """Runs the problem registry's timer, and publishes the problems that are raised and cleared."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._alarms = Alarms()
+        self._alarms = AlertDebouncer()
         self._first_seen: dict[Key, float] = {}  # for the problems derived from the snapshot
         self._counts: Counter[str] = Counter()  # in the current window: changes by subject, the rest by kind
         self._window_ends = 0.0
-        self._news = asyncio.Event()
+        self._event_received = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._polling: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._news.set()
+        self._event_received.set()
         if self._polling is None:
-            self._polling = self.daemon.begin(self._keep_polling(), "conditions")
-            self._publish_at(time.monotonic() + GATHER_S)
+            self._polling = self.daemon.start_task(self._poll_loop(), "conditions")
+            self._publish_at(time.monotonic() + BATCH_S)
 
-    async def leave(self) -> None:
+    async def prepare_stop(self) -> None:
         """Stop publishing. A stopping daemon only logs its problems."""
         for waiting in (self._polling, self._timer):
             if waiting is not None:
@@ -85,33 +85,33 @@ class ConditionsPart(Part):
     async def snapshot(self) -> Mapping[str, Any]:
         """Return the raised problems, and the time at which each derived problem was first seen."""
         offset = self.daemon.clock.offset
-        held = self.daemon.ledger.present(but=SHOWN)
+        raised = self.daemon.problems.active(exclude=SNAPSHOT_OWNER)
         return {
-            "conditions": tuple(replace(condition, since_at=(condition.since_at or 0.0) + offset) for condition in held),
+            "conditions": tuple(replace(condition, since_at=(condition.since_at or 0.0) + offset) for condition in raised),
             "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
         }
 
     # -- reported problems -------------------------------------------------------------------------------------
 
-    def hear(self, news: object) -> None:
-        match news:
-            case Standing():
+    def receive(self, event: object) -> None:
+        match event:
+            case NodeHealth():
                 return  # sent by this component itself
-            case Hold() | Release():
-                self._publish_at(time.monotonic() + GATHER_S)
+            case RaiseProblem() | ClearProblem():
+                self._publish_at(time.monotonic() + BATCH_S)
             case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
-                self.daemon.record.add(EventKind.PROBLEM, kind, "PAST", text)
+                self.daemon.history_store.add(EventKind.PROBLEM, kind, "PAST", text)
             case InstanceChanged(name=name):
-                self._note_change(name, name)
+                self._record_change(name, name)
             case ServerChanged(service=service, server=server, transition=True):
                 # Counted per service, so that a server that leaves five hundred services has changed once.
-                self._note_change(f"{service} {server}", spelled(server, server=True))
-        self._news.set()
+                self._record_change(f"{service} {server}", display_name(server, server=True))
+        self._event_received.set()
 
-    def _note_change(self, counted: str, subject: str) -> None:
+    def _record_change(self, counted: str, subject: str) -> None:
         if self._count(counted) >= MAX_CHANGES:
             why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
-            self.say(Hold(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", lasts_s=1.5 * WINDOW_S))
+            self.report(RaiseProblem(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", expires_after_s=1.5 * WINDOW_S))
 
     def _count(self, key: str) -> int:
         """Count an occurrence, and return the total in the current window."""
@@ -123,39 +123,41 @@ class ConditionsPart(Part):
 
     # -- problems derived from the snapshot --------------------------------------------------------------------
 
-    async def _keep_polling(self) -> None:
-        pause_s = SOON_S
+    async def _poll_loop(self) -> None:
+        pause_s = FAST_POLL_S
         while True:
             await asyncio.sleep(pause_s)
             if not self._first_seen and not self.daemon.configuration.directors.addresses:
-                await is_set_within(self._news, RARELY_S)
-            self._news.clear()
+                await is_set_within(self._event_received, SLOW_POLL_S)
+            self._event_received.clear()
             begun = time.process_time()
             try:
-                self._judge(await self.daemon.snapshot())
+                self._evaluate(await self.daemon.snapshot())
             except Exception as error:  # the monitoring task must not die silently
-                self.say(own_fault("cannot evaluate the node's health", error))
+                self.report(internal_error("cannot evaluate the node's health", error))
             # Use CPU time, which grows with the number of servers. Wall-clock time also grows on a busy host.
-            pause_s = min(max(SOON_S, (time.process_time() - begun) / SHARE), RARELY_S)
+            pause_s = min(max(FAST_POLL_S, (time.process_time() - begun) / POLL_CPU_SHARE), SLOW_POLL_S)
 
-    def _judge(self, snapshot: Snapshot) -> None:
+    def _evaluate(self, snapshot: Snapshot) -> None:
         now = time.monotonic()
-        derived = (condition for condition in shown(snapshot) if condition.kind not in TOLD_AS_CHANGES)
+        derived = (condition for condition in derived_problems(snapshot) if condition.kind not in REPORTED_AS_STATE_CHANGES)
         present = {(condition.kind, condition.subject): condition for condition in derived}
         # An unresponsive worker's section is missing from the snapshot, so its problems cannot be cleared.
         complete = all(worker.answered for worker in snapshot.workers)
         for kind, subject in self._first_seen.keys() - present.keys():
-            if complete or kind is Kind.PROCESS_SILENT:
+            if complete or kind is Kind.PROCESS_UNRESPONSIVE:
                 del self._first_seen[kind, subject]
-                self.daemon.say(Release(kind, subject), SHOWN)
+                self.daemon.report(ClearProblem(kind, subject), SNAPSHOT_OWNER)
         self._first_seen = dict.fromkeys(present, now) | self._first_seen
         for key, condition in present.items():
-            if now - self._first_seen[key] >= PASSING_S:
-                self.daemon.say(Hold(*key, condition.why or condition.reason, condition.level, condition.ask), SHOWN)
+            if now - self._first_seen[key] >= MIN_DURATION_S:
+                self.daemon.report(
+                    RaiseProblem(*key, condition.why or condition.reason, condition.level, condition.ask), SNAPSHOT_OWNER
+                )
         if self.daemon.configuration.directors.addresses:
-            health = verdict(snapshot)
+            health = health_of(snapshot)
             worst = health.problems[0].sentence if health.problems else None
-            self.daemon.tell(Standing(health.level, len(health.problems), str(worst or ""), worst))
+            self.daemon.broadcast(NodeHealth(health.level, len(health.problems), str(worst or ""), worst))
 
     # -- events and alerts -------------------------------------------------------------------------------------
 
@@ -167,17 +169,17 @@ class ConditionsPart(Part):
         self._timer = asyncio.get_running_loop().call_at(due, self._publish)
 
     def _publish(self) -> None:
-        self._timer, now, ledger = None, time.monotonic(), self.daemon.ledger
-        for line in ledger.expire(now):
-            self.daemon.say(line)
-        changes = [change for change in ledger.changes() if change.condition.kind not in TOLD_AS_CHANGES]
+        self._timer, now, registry = None, time.monotonic(), self.daemon.problems
+        for line in registry.expire(now):
+            self.daemon.report(line)
+        changes = [change for change in registry.changes() if change.condition.kind not in REPORTED_AS_STATE_CHANGES]
         for condition, begun in _grouped(changes):
             state = condition.level.upper() if begun else "OVER"
-            self.daemon.record.add(EventKind.PROBLEM, condition.subject, state, condition.predicate)
-        for condition, begun in _grouped(self._alarms.follow(changes, now)):
+            self.daemon.history_store.add(EventKind.PROBLEM, condition.subject, state, condition.predicate)
+        for condition, begun in _grouped(self._alarms.process(changes, now)):
             if self._count(condition.kind) <= MAX_PUBLISHED:
                 self._alert(condition, begun=begun)
-        self._publish_at(earliest((ledger.deadline(), self._alarms.deadline())))
+        self._publish_at(earliest((registry.deadline(), self._alarms.deadline())))
 
     def _alert(self, condition: Condition, *, begun: bool) -> None:
         configuration = self.daemon.configuration
@@ -185,7 +187,7 @@ class ConditionsPart(Part):
         blocks = configuration.vrrp_instances + configuration.sync_groups + configuration.virtual_servers
         by_mail = any(block.smtp_alert for block in blocks) and condition.subject != MAILS
         if by_mail or condition.subject != WEBHOOK_ALERTS:
-            self.daemon.find(AlertsPart).mailbox.send(condition_alert(condition, begun=begun), mail=by_mail)
+            self.daemon.find(AlertsComponent).pending_alerts.send(condition_alert(condition, raised=begun), mail=by_mail)
 
 
 def _grouped(changes: list[Change]) -> list[Change]:
@@ -196,5 +198,7 @@ def _grouped(changes: list[Change]) -> list[Change]:
         key = condition.kind, condition.subject
         ended.pop(key, None)
         (begun if has_begun else ended)[key] = condition
-    beginnings = [Change(condition, begun=True) for condition in foremost(together(begun.values()), MAX_PUBLISHED)]
-    return beginnings + [Change(condition, begun=False) for condition in foremost(together(ended.values()), MAX_PUBLISHED)]
+    raised = [Change(condition, raised=True) for condition in truncate_fairly(group_by_cause(begun.values()), MAX_PUBLISHED)]
+    return raised + [
+        Change(condition, raised=False) for condition in truncate_fairly(group_by_cause(ended.values()), MAX_PUBLISHED)
+    ]

@@ -35,7 +35,7 @@ def _words(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-RUN: Final = _words("""
+BASE_CALLS: Final = _words("""
     brk mmap mmap2 mprotect mremap munmap madvise membarrier arch_prctl rseq futex futex_time64 futex_waitv set_robust_list
     get_robust_list sched_yield sched_getaffinity gettid set_tid_address restart_syscall exit exit_group getrandom
     rt_sigaction rt_sigprocmask rt_sigreturn sigreturn sigaltstack rt_sigpending rt_sigtimedwait rt_sigtimedwait_time64
@@ -44,7 +44,7 @@ RUN: Final = _words("""
     getrlimit ugetrlimit prlimit64
 """)
 """Memory, time, and a process's own signals and IDs."""
-DESCRIPTORS: Final = _words("""
+IO_CALLS: Final = _words("""
     read write readv writev pread64 pwrite64 preadv pwritev close close_range lseek _llseek dup dup2 dup3 fcntl fcntl64 fstat
     fstat64 poll ppoll ppoll_time64 select _newselect pselect6 pselect6_time64 epoll_create epoll_create1 epoll_ctl epoll_wait
     epoll_pwait epoll_pwait2 eventfd eventfd2 pipe pipe2 timerfd_create timerfd_settime timerfd_gettime
@@ -52,14 +52,16 @@ DESCRIPTORS: Final = _words("""
     setsockopt
 """)
 """Input and output on files, pipes and sockets that are open."""
-CONNECT: Final = _words("bind connect")
-SERVE: Final = _words("listen accept accept4 splice tee")
-LOOK: Final = _words("""
+CONNECT_CALLS: Final = _words("bind connect")
+SERVER_CALLS: Final = _words("listen accept accept4 splice tee")
+OPEN_CALLS: Final = _words("""
     open openat openat2 access faccessat faccessat2 stat stat64 lstat lstat64 newfstatat fstatat64 statx readlink readlinkat
     getdents getdents64 statfs statfs64 fstatfs fstatfs64 getcwd fadvise64
 """)
 """Opening and inspecting files, within the role's Landlock rules."""
-CHANGE: Final = _words("unlink unlinkat rename renameat renameat2 mkdir mkdirat rmdir fsync fdatasync ftruncate fchmod umask")
+MODIFY_CALLS: Final = _words(
+    "unlink unlinkat rename renameat renameat2 mkdir mkdirat rmdir fsync fdatasync ftruncate fchmod umask"
+)
 """Creating, renaming and removing files in writable locations."""
 IOCTLS: Final = {
     "TCGETS": 0x5401,
@@ -82,15 +84,15 @@ IOCTLS: Final = {
 
 
 class Role(msgspec.Struct, frozen=True):
-    """The privileges that a process keeps. ``why`` describes its purpose in the privileges reference."""
+    """The privileges that a process keeps. ``purpose`` describes its purpose in the privileges reference."""
 
     name: str
     user: str
-    number: int
+    fallback_uid: int
     """The UID and GID to use if the account does not exist."""
-    why: str
+    purpose: str
     capabilities: frozenset[int] = frozenset()
-    calls: frozenset[str] = RUN | DESCRIPTORS
+    calls: frozenset[str] = BASE_CALLS | IO_CALLS
     families: tuple[socket.AddressFamily, ...] = ()
     """The families of the sockets that it may open. asyncio needs AF_UNIX: signals and threads wake its loop by a socket pair."""
     files: tuple[tuple[Path, Access], ...] = ()
@@ -108,7 +110,7 @@ TLS: Final = (*THREADS, "encodings.idna")
 """Modules that a TLS client imports lazily: for threads, and for host names."""
 INET: Final = (socket.AF_INET, socket.AF_INET6)
 
-NAMES: Final = tuple(
+RESOLVER_FILES: Final = tuple(
     (Path(path), READ)
     for path in (
         "/etc",
@@ -127,8 +129,8 @@ NAMES: Final = tuple(
 """Files that a process needs to resolve host names and to verify certificates."""
 
 
-def names_elsewhere() -> list[tuple[Path, Access]]:
-    """Return the paths needed in addition to ``NAMES``: the CAs in OpenSSL's variables, and the target of resolv.conf."""
+def extra_resolver_paths() -> list[tuple[Path, Access]]:
+    """Return the paths needed in addition to ``RESOLVER_FILES``: the CAs in OpenSSL's variables, and resolv.conf's target."""
     paths = [os.environ.get("SSL_CERT_FILE", ""), *os.environ.get("SSL_CERT_DIR", "").split(":")]
     resolv_conf = Path(os.path.realpath("/etc/resolv.conf"))
     # Allow its directory, because network managers replace the file, unless that is a top-level directory such as /run.
@@ -143,7 +145,7 @@ _USERS: Final = frozenset((privileges.CAP_SETUID, privileges.CAP_SETGID, privile
 _LIMITS: Final = frozenset((privileges.CAP_SYS_NICE, privileges.CAP_SYS_RESOURCE, privileges.CAP_IPC_LOCK))
 
 
-def kept_by_supervisor(roles: Iterable[Role]) -> frozenset[int]:
+def supervisor_capabilities(roles: Iterable[Role]) -> frozenset[int]:
     """Return the capabilities of the supervisor after its start.
 
     It opens the files of any user, sets the users and limits of its children, and must have all that a restarted child needs.
@@ -153,7 +155,7 @@ def kept_by_supervisor(roles: Iterable[Role]) -> frozenset[int]:
 
 # -- users -------------------------------------------------------------------------------------------------------------
 
-_TO_CHANGE: Final = {
+_USER_SWITCH_CAPABILITIES: Final = {
     "CAP_CHOWN": privileges.CAP_CHOWN,
     "CAP_DAC_OVERRIDE": privileges.CAP_DAC_OVERRIDE,
     "CAP_KILL": privileges.CAP_KILL,
@@ -169,16 +171,16 @@ def identity(role: Role) -> tuple[int, int]:
 
     Return the IDs of this process if it cannot change users, or if its user namespace does not map the role's number.
     """
-    if os.geteuid() != 0 or _lacking() or not _is_mapped(role):
+    if os.geteuid() != 0 or _missing_capabilities() or not _is_mapped(role):
         return os.geteuid(), os.getegid()
-    return _account(role.user) or (role.number, role.number)
+    return _account(role.user) or (role.fallback_uid, role.fallback_uid)
 
 
 @cache
-def _lacking() -> tuple[str, ...]:
-    """Return the capabilities of ``_TO_CHANGE`` that this process did not have at its start."""
+def _missing_capabilities() -> tuple[str, ...]:
+    """Return the capabilities of ``_USER_SWITCH_CAPABILITIES`` that this process did not have at its start."""
     held = libc.effective_capabilities()
-    return tuple(name for name, number in _TO_CHANGE.items() if not held >> number & 1)
+    return tuple(name for name, number in _USER_SWITCH_CAPABILITIES.items() if not held >> number & 1)
 
 
 @cache
@@ -197,29 +199,31 @@ def _is_mapped(role: Role) -> bool:
         ranges = [tuple(map(int, line.split())) for line in Path("/proc/self/uid_map").read_text(encoding="ascii").splitlines()]
     except (OSError, ValueError):
         return False
-    return any(first <= role.number < first + count for first, _, count in ranges)
+    return any(first <= role.fallback_uid < first + count for first, _, count in ranges)
 
 
-def give(role: Role, *paths: Path) -> None:
+def chown_to_role(role: Role, *paths: Path) -> None:
     """Make a role the owner of these paths, if they exist and this process is root. Symbolic links are not followed."""
     owner = identity(role)
-    if os.geteuid() == 0 and "CAP_CHOWN" not in _lacking():  # also for root: a previous daemon may have changed the owner
+    if (
+        os.geteuid() == 0 and "CAP_CHOWN" not in _missing_capabilities()
+    ):  # also for root: a previous daemon may have changed the owner
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 os.chown(path, *owner, follow_symlinks=False)
 
 
-def shortcomings(roles: Collection[Role]) -> list[str]:
+def unavailable_features(roles: Collection[Role]) -> list[str]:
     """Describe the sandbox features that are unavailable on this system for these roles."""
     lines = []
     if os.geteuid() != 0:
         lines.append("worker processes run as the daemon's user, because it is not root")
-    elif _lacking():
-        lines.append(f"worker processes run as the daemon's user: missing capabilities {', '.join(_lacking())}")
+    elif _missing_capabilities():
+        lines.append(f"worker processes run as the daemon's user: missing capabilities {', '.join(_missing_capabilities())}")
     elif not all(map(_is_mapped, roles)):
         lines.append("worker processes run as the daemon's user: /proc/self/uid_map does not map their UIDs")
     elif missing := sorted({role.user for role in roles if _account(role.user) is None}):
-        numbers = [role.number for role in roles]
+        numbers = [role.fallback_uid for role in roles]
         lines.append(f"missing accounts {', '.join(missing)}: worker processes use UIDs {min(numbers)} to {max(numbers)}")
     if not landlock.version():
         lines.append("the kernel does not support Landlock: files are protected only by their permissions")
@@ -231,7 +235,7 @@ def shortcomings(roles: Collection[Role]) -> list[str]:
 # -- dropping privileges -----------------------------------------------------------------------------------------------
 
 
-def settle(kept: frozenset[int]) -> None:
+def drop_startup_capabilities(kept: frozenset[int]) -> None:
     """Drop the capabilities that the supervisor needs only at startup (mounts, namespaces, modules), or raise ``OSError``.
 
     Its scripts lose nothing, because the kernel gives all capabilities to every program that root executes. A supervisor that is
@@ -246,21 +250,21 @@ def confine(role: Role, files: Iterable[tuple[Path, Access]] = (), *, group: int
 
     ``group`` replaces the role's own group. Without root, the user is unchanged but everything else is still dropped.
     """
-    load(role)
-    refused = []
+    preload_modules(role)
+    errors = []
     # Both need access that is about to be dropped: Landlock opens the paths now, and libseccomp is loaded from a file.
     try:
         ruleset = landlock.prepare((*role.files, *files))
         calls = seccomp.prepare(role.calls, role.families, IOCTLS.values(), threads=role.threads)
     except OSError as error:
         ruleset = calls = None
-        refused.append(f"{role.name}: cannot restrict file access and system calls: {error.strerror}")
+        errors.append(f"{role.name}: cannot restrict file access and system calls: {error.strerror}")
     user, own_group = identity(role)
     if (user, own_group) != (os.geteuid(), os.getegid()):
         try:
             privileges.change_user(user, own_group if group is None else group, role.capabilities)
         except OSError as error:
-            refused.append(f"{role.name}: cannot drop root privileges: {error.strerror}")
+            errors.append(f"{role.name}: cannot drop root privileges: {error.strerror}")
     try:
         if role.ends_with_parent:
             libc.die_with_parent()  # after changing the user, which would clear it
@@ -271,8 +275,8 @@ def confine(role: Role, files: Iterable[tuple[Path, Access]] = (), *, group: int
         if calls is not None:
             calls.load()  # last, because no role allows the system calls of the previous steps
     except OSError as error:
-        refused.append(f"{role.name}: cannot enter the sandbox: {error.strerror}")
-    return refused
+        errors.append(f"{role.name}: cannot enter the sandbox: {error.strerror}")
+    return errors
 
 
 def drop_capabilities(role: Role) -> list[str]:
@@ -285,7 +289,7 @@ def drop_capabilities(role: Role) -> list[str]:
     return []
 
 
-def load(role: Role) -> None:
+def preload_modules(role: Role) -> None:
     """Import the modules that a confined process may need. If this is done before the fork, they share memory."""
     for module in (*CODECS, *role.modules):
         importlib.import_module(module)

@@ -12,26 +12,26 @@ from relevo.daemon import sandbox
 from relevo.daemon.balancer import ROLES
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Incident, Say, hold_if
-from relevo.host.processes.fork import end, fork_connected
+from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
+from relevo.host.processes.fork import fork_connected, kill_and_reap
 from relevo.model import Configuration
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 from relevo.planes import registry
 from relevo.planes.interface import Plane
 from relevo.severity import Severity
 
-TRIAL_S: Final = 30.0
+LOAD_TIMEOUT_S: Final = 30.0
 """Timeout for loading the programs, which usually takes a second."""
 _DONE: Final = "\0"
 """Terminates the test process's reply. If it is missing, the process has died."""
 
 
-class PlaneChooser:
+class PlaneSelector:
     """Selects a data plane. ``refused`` holds those that the system rejected at the last selection, with the reasons."""
 
-    def __init__(self, runtime: Path, say: Say) -> None:
+    def __init__(self, runtime: Path, report: Reporter) -> None:
         self._runtime = runtime
-        self._say = say
+        self._report = report
         self.refused: dict[str, str] = {}
 
     async def choose(self, configuration: Configuration) -> registry.Choice:
@@ -43,21 +43,23 @@ class PlaneChooser:
         if not configuration.virtual_servers:  # the balancer may still have to exchange hellos with peers
             return registry.Choice("memory", "no virtual server is configured") if configuration.directors.addresses else choice
         refused = {}
-        if registry.is_loaded(choice.name):
+        if registry.needs_loading(choice.name):
             plane = registry.make(choice.name, self._runtime, configuration)
-            if reason := await refusal(plane, sandbox.identity(ROLES[choice.name])):
+            if reason := await try_load(plane, sandbox.identity(ROLES[choice.name])):
                 refused = {choice.name: reason}
                 choice = registry.choose(configuration, refused)
         self.refused = refused
-        self._say(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
-        self._say(hold_if(Kind.PLANE_LIMITED, f"data plane {choice.name}", choice.reason if refused else "", ask="relevo doctor"))
+        self._report(Log(f"data plane: {choice.name} ({choice.reason})", Severity.NOTICE))
+        self._report(
+            raise_or_clear(Kind.PLANE_LIMITED, f"data plane {choice.name}", choice.reason if refused else "", ask="relevo doctor")
+        )
         # Unsupported features are not raised as problems: check, doctor and status keep showing them.
-        for message in registry.lacking(choice.name, configuration):
-            self._say(Incident(message, kind=Mishap.ADVICE))
+        for message in registry.limitations(choice.name, configuration):
+            self._report(Incident(message, kind=IncidentKind.ADVICE))
         return choice
 
 
-async def refusal(plane: Plane, owner: tuple[int, int]) -> str:
+async def try_load(plane: Plane, owner: tuple[int, int]) -> str:
     """Prepare a data plane in a child process, for ``owner`` to adopt. Return why the system rejects it, or an empty string."""
     try:
         pid, sock = fork_connected(partial(_prepare, plane, owner), "relevo-trial")
@@ -66,22 +68,22 @@ async def refusal(plane: Plane, owner: tuple[int, int]) -> str:
     sock.setblocking(False)
     reply = bytearray()
     try:
-        async with asyncio.timeout(TRIAL_S):
+        async with asyncio.timeout(LOAD_TIMEOUT_S):
             while chunk := await asyncio.get_running_loop().sock_recv(sock, 1 << 16):
                 reply += chunk
     except TimeoutError:
-        return f"loading it timed out after {TRIAL_S:g} s"
+        return f"loading it timed out after {LOAD_TIMEOUT_S:g} s"
     finally:
-        end(pid, sock)
+        kill_and_reap(pid, sock)
     text = reply.decode(errors="replace")
     return text.removesuffix(_DONE) if text.endswith(_DONE) else "the process that was loading it died"
 
 
-def _prepare(plane: Plane, owner: tuple[int, int], asker: socket.socket) -> None:
+def _prepare(plane: Plane, owner: tuple[int, int], parent: socket.socket) -> None:
     try:
         plane.prepare(owner)
         reason = ""
     except PlaneError as error:
         lines = [line.strip() for line in str(error).splitlines()]
         reason = "; ".join(dict.fromkeys((lines[0], lines[-1])))  # the last line of the verifier's log has the cause
-    asker.sendall((reason + _DONE).encode())
+    parent.sendall((reason + _DONE).encode())

@@ -1,13 +1,13 @@
-"""``WorkerPart``: the base class of components that keep a worker process running while the configuration needs it.
+"""``WorkerComponent``: the base class of components that keep a worker process running while the configuration needs it.
 
     when the worker                         its component
-    dies                                    forks a replacement immediately, which gets its state from ``body``
+    dies                                    forks a replacement immediately, which gets its state from ``entry_point``
     fails to start three times in a row     gives up until the next reload, or for ``SLOW_RESTART_S``
-    has changed ``depends_on`` at a reload  sends ``Stop``, and forks a replacement after it has exited
+    has changed ``fixed_settings`` at a reload  sends ``Stop``, and forks a replacement after it has exited
     is no longer needed                     sends ``Stop``, and clears its problems after it has exited
 
-``_await_end`` handles every exit of a worker and chooses among these. A subclass sets the class attributes and overrides
-``body``; the other hooks are optional.
+``_await_exit`` handles every exit of a worker and chooses among these. A subclass sets the class attributes and overrides
+``entry_point``; the other hooks are optional.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
 
-from relevo.daemon.child import Process, end_of
+from relevo.daemon.child import Process, wait_for_exit
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.component import Daemon, Entry, Part
+from relevo.daemon.component import Component, ComponentSpec, Daemon
 from relevo.daemon.messages import Ready, Stop, TakeSnapshot
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Incident, Release, own_fault
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
 from relevo.host.processes import systemd
-from relevo.host.processes.fork import how_it_ended
-from relevo.model.problems import Kind, Level, Mishap
+from relevo.host.processes.fork import describe_exit
+from relevo.model.problems import IncidentKind, Kind, Level
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import EventKind
@@ -44,7 +44,7 @@ MAX_DEATHS: Final = 3
 FLAPPING_S: Final = 20.0
 SLOW_RESTART_S: Final = 5.0
 """Seconds before a worker that repeatedly failed to start is tried again."""
-SNAPSHOT_S: Final = 4.0
+SNAPSHOT_TIMEOUT_S: Final = 4.0
 """Timeout for a worker's snapshot; 10 000 servers take 1 s on a busy host. It is shorter than a client's timeout."""
 LAST_MESSAGES_S: Final = 1.0
 """Seconds to wait for the messages that an ended worker has left in its channel."""
@@ -53,14 +53,14 @@ To = TypeVar("To")
 """The messages that a worker receives."""
 
 
-class Started(msgspec.Struct, frozen=True):
+class ProcessStarted(msgspec.Struct, frozen=True):
     """A process of the daemon has started: ``main`` or the worker with this name."""
 
     name: str
     pid: int
 
 
-class GivenUp(msgspec.Struct, frozen=True):
+class WorkerGivenUp(msgspec.Struct, frozen=True):
     """The worker with this name will not be restarted for a while, or had to be killed."""
 
     name: str
@@ -71,70 +71,70 @@ def process_label(name: str) -> str:
     return "VRRP process" if name == "director" else f"{name} process"
 
 
-class WorkerPart(Part, Generic[To]):
+class WorkerComponent(Component, Generic[To]):
     """A component with a worker. ``process`` is the running worker, or the dead one until it is replaced."""
 
-    entry: ClassVar[Entry]
-    says: ClassVar[Any] = None
+    entry: ClassVar[ComponentSpec]
+    from_worker: ClassVar[Any] = None
     """The union of the message types that the worker sends; ``None`` if it sends none."""
-    hears: ClassVar[Any] = None
+    to_worker: ClassVar[Any] = None
     """The union of the message types that the worker receives."""
     section: ClassVar[str] = ""
     """The field of ``Snapshot`` that the worker supplies."""
-    missed: ClassVar[Level] = Level.CRITICAL
+    failure_level: ClassVar[Level] = Level.CRITICAL
     """The level of the problem that is raised when the worker cannot be started."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.name = self.entry.name
-        for kind in (self.says, self.hears):
+        for kind in (self.from_worker, self.to_worker):
             decoder(kind)  # cached before the fork, so that all processes share its memory
         self.process: Process | None = None
 
         # State of the current worker, reset by ``_spawn``.
         self._listening: asyncio.Task[None] | None = None
-        self._depends_on: object = None
+        self._fixed_settings: object = None
         self._ready = False
         self._renewing = False  # it was stopped so that a replacement with new settings can start
-        self._given_up = False  # it is dead, and ``_try_again`` is scheduled
+        self._given_up = False  # it is dead, and ``_retry`` is scheduled
 
         # State of previous workers.
         self._restarts = 0
         self._failed_starts = 0  # in a row
         self._deaths: deque[float] = deque(maxlen=MAX_DEATHS)  # the times of the most recent deaths
 
-        self._report: asyncio.Future[Any] | None = None  # the response to the last ``TakeSnapshot``
+        self._pending_snapshot: asyncio.Future[Any] | None = None  # the response to the last ``TakeSnapshot``
 
     # -- hooks that subclasses override ------------------------------------------------------------------------
 
-    def body(self) -> Callable[[socket.socket], None]:
+    def entry_point(self) -> Callable[[socket.socket], None]:
         """Return the function that a new worker runs with its end of the channel, bound to the state that it starts from."""
         raise NotImplementedError
 
-    def title(self) -> str:
+    def process_name(self) -> str:
         """Return the name of the process."""
         if self.daemon.options.in_place_of_keepalived and self.name in ("director", "balancer"):
             return "keepalived"  # the name of keepalived's two children: monitoring systems count these processes
         return f"relevo-{self.name}"
 
-    def inherits(self) -> list[int]:
+    def inherited_fds(self) -> list[int]:
         """Return descriptors that the worker needs besides its channel."""
         return []
 
-    def depends_on(self) -> object:
+    def fixed_settings(self) -> object:
         """Return the settings that a running worker cannot change. If a reload changes them, the worker is replaced."""
         return None
 
-    def take(self, message: Any) -> None:
+    def handle_message(self, message: Any) -> None:
         """Process a message that is specific to this worker. By default it is broadcast to all components."""
-        self.daemon.tell(message)
+        self.daemon.broadcast(message)
 
-    def lost(self) -> None:
+    def on_death(self) -> None:
         """Called when the worker has died, to cancel work that depends on it."""
 
-    def given_up(self) -> None:
+    def on_give_up(self) -> None:
         """Called when the worker will not be restarted for a while, or had to be killed, to clean up after it."""
-        self.daemon.tell(GivenUp(self.name))
+        self.daemon.broadcast(WorkerGivenUp(self.name))
 
     # -- common to all workers ---------------------------------------------------------------------------------
 
@@ -154,34 +154,34 @@ class WorkerPart(Part, Generic[To]):
         if self.process is not None:
             self.process.channel.send(message)
 
-    def ask(self, question: Callable[[int], To | TakeSnapshot]) -> asyncio.Future[Any] | None:
-        """Send the request that ``question`` builds from a new number. Return a future response, or ``None`` without a worker."""
+    def request(self, build: Callable[[int], To | TakeSnapshot]) -> asyncio.Future[Any] | None:
+        """Send the request that ``build`` builds from a new number. Return a future response, or ``None`` without a worker."""
         if self.process is None or self.has_ended:
             return None
-        number, answer = self.process.questions.ask()
-        self.process.channel.send(question(number))
-        return answer
+        number, response = self.process.requests.create()
+        self.process.channel.send(build(number))
+        return response
 
     def start(self) -> None:
         """Start the worker if it is missing, or stop it if it is no longer needed."""
         if not self.needed:
             if self.process is not None:
-                self.daemon.begin(self.stop(Stop(PlaneAtStop.REMOVE)), f"end {self.name}")
+                self.daemon.start_task(self.stop(Stop(PlaneAtStop.REMOVE)), f"end {self.name}")
         elif self.process is None or self._given_up:  # a reload may have fixed the cause of the failed starts
             self._spawn()
 
     def reloaded(self) -> None:
         """Replace the worker if a setting that it cannot change at run time has changed."""
-        if self.process is not None and self.needed and self._depends_on != self.depends_on():
+        if self.process is not None and self.needed and self._fixed_settings != self.fixed_settings():
             self._renewing = True
-            self.daemon.begin(self.stop(Stop()), f"renew {self.name}")
+            self.daemon.start_task(self.stop(Stop()), f"renew {self.name}")
 
-    def hurry(self) -> None:
+    def force_stop(self) -> None:
         """Kill the worker."""
         if self.process is not None:
             self.process.kill()
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop the worker."""
         await self.stop(Stop(self.daemon.at_stop))
 
@@ -192,9 +192,9 @@ class WorkerPart(Part, Generic[To]):
             return
         process.channel.send(message)
         if not await is_set_within(process.ended, self.daemon.configuration.global_defs.processes.child_wait_time_s):
-            self.say(Incident(f"{process_label(self.name)} did not exit in time and was killed", kind=Mishap.GONE_ON))
+            self.report(Incident(f"{process_label(self.name)} did not exit in time and was killed", kind=IncidentKind.CONTINUED))
             process.kill()
-            self.given_up()
+            self.on_give_up()
         if listening is not None:  # its last messages may be for a component that stops after this one
             await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)
 
@@ -204,7 +204,7 @@ class WorkerPart(Part, Generic[To]):
         if self.daemon.stopping:
             return
         try:
-            process = Process(self.body(), self.title(), self.says, self.inherits())
+            process = Process(self.entry_point(), self.process_name(), self.from_worker, self.inherited_fds())
         except OSError as error:
             self._give_up(f"{process_label(self.name)} failed to start ({error.strerror})")
             return
@@ -213,18 +213,18 @@ class WorkerPart(Part, Generic[To]):
         else:
             self._restarts += 1
         self.process = process
-        self._depends_on = self.depends_on()
-        self._ready = Ready not in get_args(self.says)  # a worker without that message is ready at once
+        self._fixed_settings = self.fixed_settings()
+        self._ready = Ready not in get_args(self.from_worker)  # a worker without that message is ready at once
         if self._ready:
-            self._note_ready()
+            self._on_ready()
         self._renewing = self._given_up = False
-        self.daemon.tell(Started(self.name, process.pid))
-        self._listening = self.daemon.begin(process.listen(self._handle, self._complain), f"{self.name} messages")
-        self.daemon.begin(self._await_end(process, self._listening), f"{self.name} process")
+        self.daemon.broadcast(ProcessStarted(self.name, process.pid))
+        self._listening = self.daemon.start_task(process.listen(self._handle, self._report_error), f"{self.name} messages")
+        self.daemon.start_task(self._await_exit(process, self._listening), f"{self.name} process")
 
-    async def _await_end(self, process: Process, listening: asyncio.Task[None]) -> None:
+    async def _await_exit(self, process: Process, listening: asyncio.Task[None]) -> None:
         """Wait for a worker to exit, process its last messages, and then handle the exit."""
-        status = await end_of(process.pid)
+        status = await wait_for_exit(process.pid)
         process.ended.set()
         await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # they update the state that the replacement starts from
         if self.daemon.stopping:
@@ -233,85 +233,97 @@ class WorkerPart(Part, Generic[To]):
             self.process = None
             self._spawn()
             return
-        self.daemon.record.add(EventKind.WORKER, self.name, "ended")
-        self.lost()
+        self.daemon.history_store.add(EventKind.WORKER, self.name, "ended")
+        self.on_death()
         if self.needed:
-            self._replace(process, how_it_ended(status))
+            self._replace(process, describe_exit(status))
         else:
-            self._dismiss()
+            self._forget_worker()
 
-    def _dismiss(self) -> None:
+    def _forget_worker(self) -> None:
         """Forget a worker that is no longer needed, and clear its problems."""
         self.process = None
         for kind in Kind:
-            self.say(Release(kind))
-            self.daemon.say(Release(kind), self.name)
+            self.report(ClearProblem(kind))
+            self.daemon.report(ClearProblem(kind), self.name)
 
-    def _replace(self, process: Process, how: str) -> None:
+    def _replace(self, process: Process, exit_reason: str) -> None:
         """Start another worker in place of one that died."""
         if not self.daemon.options.respawn:
-            text = f"{process_label(self.name)} {how}: stopping the daemon, because respawning is disabled"
-            self.say(Incident(text, severity=Severity.ERROR, kind=Mishap.AT_STOP))
+            text = f"{process_label(self.name)} {exit_reason}: stopping the daemon, because respawning is disabled"
+            self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.AT_STOP))
             self.process = None
             self.daemon.stop()
             return
         failed_to_start = not self._ready or time.monotonic() - process.started < QUICK_DEATH_S
         self._failed_starts = self._failed_starts + 1 if failed_to_start else 0
         if self._failed_starts >= MAX_DEATHS:
-            self._give_up(f"{process_label(self.name)} {how}, {self._failed_starts} times in a row")
+            self._give_up(f"{process_label(self.name)} {exit_reason}, {self._failed_starts} times in a row")
             return
-        self.say(Incident(f"{process_label(self.name)} {how}: restarting it", severity=Severity.ERROR, kind=Mishap.WORKER_DIED))
-        self._note_death()
+        self.report(
+            Incident(
+                f"{process_label(self.name)} {exit_reason}: restarting it", severity=Severity.ERROR, kind=IncidentKind.WORKER_DIED
+            )
+        )
+        self._record_death()
         self._spawn()
         if not self._given_up:  # otherwise the fork failed
-            self.daemon.record.add(EventKind.WORKER, self.name, "restarted")
+            self.daemon.history_store.add(EventKind.WORKER, self.name, "restarted")
 
-    def _note_death(self) -> None:
+    def _record_death(self) -> None:
         """Report a worker that dies repeatedly even though each replacement starts."""
         self._deaths.append(time.monotonic())
         if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
             why = Reason(Why.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
-            self.say(Hold(Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", lasts_s=FLAPPING_S))
+            self.report(
+                RaiseProblem(
+                    Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", expires_after_s=FLAPPING_S
+                )
+            )
 
     def _give_up(self, why: str) -> None:
         """Suspend restarts for ``SLOW_RESTART_S``, or until a reload."""
-        self.say(Hold(Kind.PROCESS_SILENT, f"process {self.name}", f"{why}: retrying in {SLOW_RESTART_S:g} s", self.missed))
+        self.report(
+            RaiseProblem(
+                Kind.PROCESS_UNRESPONSIVE, f"process {self.name}", f"{why}: retrying in {SLOW_RESTART_S:g} s", self.failure_level
+            )
+        )
         self._given_up = True
-        self.given_up()
-        asyncio.get_running_loop().call_later(SLOW_RESTART_S, self._try_again, self.process)
+        self.on_give_up()
+        asyncio.get_running_loop().call_later(SLOW_RESTART_S, self._retry, self.process)
 
-    def _try_again(self, former: Process | None) -> None:
-        if self.process is not former:
+    def _retry(self, previous: Process | None) -> None:
+        if self.process is not previous:
             return  # a reload has started another one
         if self.needed:
             self._spawn()
         else:
-            self._dismiss()
+            self._forget_worker()
 
     # -- messages ----------------------------------------------------------------------------------------------
 
-    def _complain(self, text: str) -> None:
-        self.say(own_fault(process_label(self.name), text))
+    def _report_error(self, text: str) -> None:
+        self.report(internal_error(process_label(self.name), text))
 
-    def _note_ready(self) -> None:
+    def _on_ready(self) -> None:
         """Let the previous worker's problems expire, unless the new worker raises them too."""
-        self.daemon.ledger.orphan(self.name, self.process.started if self.process else 0.0, time.monotonic())
-        self.say(Release(Kind.PROCESS_SILENT))
+        self.daemon.problems.expire_orphans(self.name, self.process.started if self.process else 0.0, time.monotonic())
+        self.report(ClearProblem(Kind.PROCESS_UNRESPONSIVE))
 
     def _handle(self, message: Any) -> None:
         """Process a message. An exception is reported, so that subsequent messages are still processed."""
         try:
             match message:
-                case Log() | Hold() | Release():
-                    self.daemon.say(message, self.name, process=self.name)
+                case Log() | RaiseProblem() | ClearProblem():
+                    self.daemon.report(message, self.name, process=self.name)
                 case Ready():
                     self._ready = True
-                    self._note_ready()
+                    self._on_ready()
                     systemd.notify("READY=1")
                 case _:
-                    self.take(message)
+                    self.handle_message(message)
         except Exception as error:
-            self._complain(f"failed to process its {type(message).__name__} message: {type(error).__name__}: {error}")
+            self._report_error(f"failed to process its {type(message).__name__} message: {type(error).__name__}: {error}")
 
     # -- status ------------------------------------------------------------------------------------------------
 
@@ -320,7 +332,7 @@ class WorkerPart(Part, Generic[To]):
         process = self.process
         if process is None:
             return {}
-        report = await self._ask_for_report() if self.section else None
+        report = await self._request_snapshot() if self.section else None
         worker = WorkerSnapshot(
             role=self.name,
             pid=process.pid,
@@ -330,16 +342,16 @@ class WorkerPart(Part, Generic[To]):
         )
         return {"workers": (worker,)} if report is None else {"workers": (worker,), self.section: report.snapshot}
 
-    async def _ask_for_report(self) -> Any:
+    async def _request_snapshot(self) -> Any:
         """Return the worker's ``Report``, or ``None`` if it is dead or late. A late worker gets no new request until it
         responds.
         """
-        if self._report is None or self._report.done():
-            self._report = self.ask(TakeSnapshot)
-        if self._report is None:
+        if self._pending_snapshot is None or self._pending_snapshot.done():
+            self._pending_snapshot = self.request(TakeSnapshot)
+        if self._pending_snapshot is None:
             return None
         try:
-            async with asyncio.timeout(SNAPSHOT_S):
-                return await asyncio.shield(self._report)  # the timeout must not cancel the pending request
+            async with asyncio.timeout(SNAPSHOT_TIMEOUT_S):
+                return await asyncio.shield(self._pending_snapshot)  # the timeout must not cancel the pending request
         except TimeoutError:
             return None

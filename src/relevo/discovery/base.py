@@ -4,7 +4,7 @@ A source is a module of this package with a function ``watch``. It yields all se
 or an error text. A polled source needs only this::
 
     def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-        return every(source, token, partial(fetch_servers, source))
+        return poll(source, token, partial(fetch_servers, source))
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from relevo.host.sockets.http_client import Response
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 from relevo.model.endpoint import Endpoint
 from relevo.model.secret import MASK
-from relevo.node.discovery.found_servers import MAX_FOUND, normal, too_many
+from relevo.node.discovery.found_servers import MAX_DISCOVERED, normalise, too_many_servers_error
 
-LIMIT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 """Timeout of a request that is not a watch, in seconds."""
-USUAL_S: Final = 10.0
+DEFAULT_INTERVAL_S: Final = 10.0
 """The default polling interval in seconds."""
 RETRY_S: Final = 2.0
 """Seconds before a failed request is retried."""
-REFUSED_S: Final = (5.0, 55.0, 300.0)
+AUTH_BACKOFF_S: Final = (5.0, 55.0, 300.0)
 """Backoff in seconds after an authentication error: four attempts in ten minutes, where fail2ban allows five."""
 MAX_TEXT: Final = 300
 """Maximum length of an error text in characters. A server may send megabytes, which would otherwise all be logged."""
-LONGEST_REFUSAL: Final = 4096
+MAX_ERROR_BODY: Final = 4096
 """Bytes of an error response that are searched for a message."""
-ANONYMOUS: Final = "; no token was sent: write one to a file and configure 'token file:PATH'"
+NO_TOKEN_HINT: Final = "; no token was sent: write one to a file and configure 'token file:PATH'"  # noqa: S105 - not a secret
 """Appended to the error text if a request without credentials is rejected."""
 
 Token = Callable[[], str]
@@ -48,62 +48,62 @@ FAILURES: Final = (OSError, ValueError, KeyError, TypeError, AttributeError, h11
 """The errors of a server that is unreachable or sends malformed data. ``TimeoutError`` is an ``OSError``."""
 
 
-class Refused(ValueError):
+class AuthError(ValueError):
     """The server rejected the credentials, or requires credentials. Retrying the same request will not help."""
 
 
-class Forbidden(Refused):
+class Forbidden(AuthError):
     """The server returned status 403, which Consul also uses for a wrong token. Logging in again does not help."""
 
 
-async def every(source: Source, token: Token, ask: Callable[[], Awaitable[Answer]]) -> AsyncIterator[Answer]:
-    """Poll a source: yield the result of ``ask``, or its error as a text, once in each interval."""
-    patience = Patience(token)
+async def poll(source: Source, token: Token, fetch: Callable[[], Awaitable[Answer]]) -> AsyncIterator[Answer]:
+    """Poll a source: yield the result of ``fetch``, or its error as a text, once in each interval."""
+    backoff = Backoff(token)
     while True:
         try:
-            async with asyncio.timeout(LIMIT_S):
-                answer = await ask()
-            patience.succeed()
-        except Refused as error:
-            yield reason_of(error)
-            await patience.rest(error)
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                answer = await fetch()
+            backoff.reset()
+        except AuthError as error:
+            yield error_text(error)
+            await backoff.wait(error)
             continue
         except FAILURES as error:
-            answer = reason_of(error)
+            answer = error_text(error)
         yield answer
-        await asyncio.sleep(pause_of(source))
+        await asyncio.sleep(poll_interval(source))
 
 
-def pause_of(source: Source) -> float:
+def poll_interval(source: Source) -> float:
     """Return the polling interval of a source in seconds."""
-    return source.every_s or USUAL_S
+    return source.every_s or DEFAULT_INTERVAL_S
 
 
-class Patience:
+class Backoff:
     """The delay after a failed request. It grows while the server keeps rejecting the credentials."""
 
     def __init__(self, token: Token) -> None:
         self._token = token
-        self._refused = 0
+        self._auth_failures = 0
 
-    def succeed(self) -> None:
+    def reset(self) -> None:
         """Reset the backoff after a successful request."""
-        self._refused = 0
+        self._auth_failures = 0
 
-    async def rest(self, error: BaseException) -> None:
+    async def wait(self, error: BaseException) -> None:
         """Wait before the next attempt. A changed credential ends a long delay early."""
         credential, clock = self._token(), asyncio.get_running_loop().time
-        begun = clock()
+        started_at = clock()
         await asyncio.sleep(RETRY_S)
-        if not isinstance(error, Refused):
+        if not isinstance(error, AuthError):
             return
-        limit_s = REFUSED_S[min(self._refused, len(REFUSED_S) - 1)]
-        self._refused += 1
-        while self._token() == credential and clock() < begun + limit_s:
+        delay_s = AUTH_BACKOFF_S[min(self._auth_failures, len(AUTH_BACKOFF_S) - 1)]
+        self._auth_failures += 1
+        while self._token() == credential and clock() < started_at + delay_s:
             await asyncio.sleep(RETRY_S)
 
 
-async def refusal(response: Response, secret: str) -> ValueError:
+async def http_error(response: Response, secret: str) -> ValueError:
     """Return the exception for an HTTP error, with the server's message. The request's ``secret`` is masked in the message."""
     message = _error_message(await response.read())
     if secret:
@@ -114,13 +114,13 @@ async def refusal(response: Response, secret: str) -> ValueError:
     if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
         return ValueError(reason)
     if not secret:
-        reason = reason[: MAX_TEXT - len(ANONYMOUS)] + ANONYMOUS
-    return Forbidden(reason) if response.status == HTTPStatus.FORBIDDEN else Refused(reason)
+        reason = reason[: MAX_TEXT - len(NO_TOKEN_HINT)] + NO_TOKEN_HINT
+    return Forbidden(reason) if response.status == HTTPStatus.FORBIDDEN else AuthError(reason)
 
 
 def _error_message(body: bytes) -> str:
     """Return the message in the body of an HTTP error: etcd and Kubernetes send JSON, Consul a line of text."""
-    text = body[:LONGEST_REFUSAL].decode("utf-8", "replace").strip()
+    text = body[:MAX_ERROR_BODY].decode("utf-8", "replace").strip()
     try:
         document = json.loads(text)
     except (ValueError, RecursionError):
@@ -130,7 +130,7 @@ def _error_message(body: bytes) -> str:
     return str(document.get("message") or document.get("error") or "")
 
 
-def reason_of(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     """Return the error text for one of the ``FAILURES``, for the log and the status."""
     if isinstance(error, TimeoutError):
         return "request timed out"
@@ -143,43 +143,43 @@ def reason_of(error: BaseException) -> str:
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
-def checked(answer: Answer) -> Answer:
+def sanitise_result(answer: Answer) -> Answer:
     """Make an untrusted result safe to send and log: printable, limited in size and without duplicates.
 
     An invalid server stays in the result, with its text in place of its address, so that the log can name it.
     """
     if isinstance(answer, str):
-        return readable(answer)
+        return printable(answer)
     if isinstance(answer, PartialAnswer):
-        servers = checked(answer.servers)
+        servers = sanitise_result(answer.servers)
         return (
-            PartialAnswer(servers, readable(answer.problem), readable(answer.remark)) if isinstance(servers, tuple) else servers
+            PartialAnswer(servers, printable(answer.problem), printable(answer.remark)) if isinstance(servers, tuple) else servers
         )
     by_endpoint: dict[tuple[str, int], FoundServer] = {}
-    for server in map(_checked, answer):
+    for server in map(_sanitise_server, answer):
         by_endpoint[server.address, server.port] = server
-        if len(by_endpoint) > MAX_FOUND:
-            return too_many(len(answer))
+        if len(by_endpoint) > MAX_DISCOVERED:
+            return too_many_servers_error(len(answer))
     return tuple(by_endpoint.values())
 
 
-def _checked(server: FoundServer) -> FoundServer:
-    valid = normal(server)
+def _sanitise_server(server: FoundServer) -> FoundServer:
+    valid = normalise(server)
     if valid is not None:
         return valid
     weight = "" if server.weight is None else f" {server.weight}"
-    return FoundServer(readable(f"{Endpoint(str(server.address), server.port)}{weight}"))
+    return FoundServer(printable(f"{Endpoint(str(server.address), server.port)}{weight}"))
 
 
-def readable(text: str) -> str:
+def printable(text: str) -> str:
     """Return ``text`` truncated to ``MAX_TEXT`` characters, with unprintable characters escaped."""
     return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text[:MAX_TEXT])
 
 
-def weighted(servers: Iterable[FoundServer], usual: int) -> tuple[FoundServer, ...]:
-    """Return the servers with their effective weights. ``usual`` is the source's default weight."""
+def normalise_weights(servers: Iterable[FoundServer], default_weight: int) -> tuple[FoundServer, ...]:
+    """Return the servers with their effective weights. ``default_weight`` is the source's default weight."""
     servers = tuple(servers)
-    if all(server.weight in (None, usual) for server in servers):  # the source sets no weights: use the configured ones
+    if all(server.weight in (None, default_weight) for server in servers):  # the source sets no weights: use the configured ones
         return tuple(FoundServer(server.address, server.port) for server in servers)
     # In a source, weight 0 means "rarely" (RFC 2782, "Weight"). In the data plane it would mean "never".
     return tuple(FoundServer(server.address, server.port, max(server.weight or 0, 1)) for server in servers)

@@ -21,15 +21,25 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.discovery.base import ANONYMOUS, FAILURES, LIMIT_S, Forbidden, Patience, Refused, Token, reason_of, refusal
-from relevo.discovery.server_list import NAMED, Findings, read_listing
-from relevo.discovery.streams import PAUSE_S, changes, gathered
+from relevo.discovery.base import (
+    FAILURES,
+    NO_TOKEN_HINT,
+    REQUEST_TIMEOUT_S,
+    AuthError,
+    Backoff,
+    Forbidden,
+    Token,
+    error_text,
+    http_error,
+)
+from relevo.discovery.server_list import MAX_LISTED, ServerCollector, parse_server_list
+from relevo.discovery.streams import RELIST_DELAY_S, batched, stream_documents
 from relevo.host.sockets.http_client import request
-from relevo.model.discovery import Answer, PartialAnswer, Source, partly, remarked
+from relevo.model.discovery import Answer, PartialAnswer, Source, with_problem, with_remark
 
-TOKEN_S: Final = 100.0
+WATCH_RESTART_S: Final = 100.0
 """Seconds after which a watch restarts. This keeps its token alive: etcd expires one after 300 idle s (``--auth-token-ttl``)."""
-HAS_LEADER: Final = {"Grpc-Metadata-hasleader": "true"}
+REQUIRE_LEADER: Final = {"Grpc-Metadata-hasleader": "true"}
 """Makes a member that has lost its leader fail instead of serving stale data (``WithRequireLeader`` of etcd's client)."""
 
 
@@ -45,33 +55,33 @@ Values = dict[str, Answer | Lock]
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
     """Yield all servers below the prefix, initially and after every change. Errors are yielded too, and retried indefinitely."""
-    account = Account(source, token)
-    patience = Patience(token)
+    auth = Authenticator(source, token)
+    backoff = Backoff(token)
     last_error = ""
     while True:
         answer: Answer = ""
         try:
-            async with asyncio.timeout(LIMIT_S):
-                entries, revision = await _list(source, account)
-            account.accepted = True
-            patience.succeed()
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                entries, revision = await _list(source, auth)
+            auth.accepted = True
+            backoff.reset()
             values = {entry["key"]: _parse_value(entry) for entry in entries}
             answer = _merge(values)
             # Keep the last error until a watch runs again: listing may succeed every time while the watch keeps failing.
-            yield remarked(partly(answer, last_error) if isinstance(answer, tuple) else answer, _locks(values))
+            yield with_remark(with_problem(answer, last_error) if isinstance(answer, tuple) else answer, _lock_remark(values))
 
-            async for events in gathered(_events(source, account, revision + 1)):
+            async for events in batched(_events(source, auth, revision + 1)):
                 last_error = ""
                 _apply(events, values)
                 answer = _merge(values)
-                yield remarked(answer, _locks(values))
-            await asyncio.sleep(PAUSE_S)
+                yield with_remark(answer, _lock_remark(values))
+            await asyncio.sleep(RELIST_DELAY_S)
         except FAILURES as error:
-            if isinstance(error, Refused) and not isinstance(error, Forbidden) and account.drop_token():
+            if isinstance(error, AuthError) and not isinstance(error, Forbidden) and auth.drop_token():
                 continue  # the token has only expired: log in again immediately
-            last_error = reason_of(error)
-            yield partly(answer, last_error) if isinstance(answer, tuple) else last_error
-            await patience.rest(error)
+            last_error = error_text(error)
+            yield with_problem(answer, last_error) if isinstance(answer, tuple) else last_error
+            await backoff.wait(error)
 
 
 # -- from keys to servers ----------------------------------------------------------------------------------------------
@@ -91,59 +101,61 @@ def _apply(events: list[dict[str, Any]], values: Values) -> None:
 def _parse_value(entry: dict[str, Any]) -> Answer | Lock:
     """Return the servers in the value of a key, an error text, or a ``Lock`` if the key is one."""
     value = b64decode(entry.get("value", ""))
-    name, _, last_part = _text(entry["key"]).rpartition("/")
+    name, _, last_part = _decode_key(entry["key"]).rpartition("/")
     if not value and last_part == f"{int(entry.get('lease', 0)):x}" != "0":
         return Lock(name)
     try:
-        return read_listing(value)
+        return parse_server_list(value)
     except ValueError as error:
         return str(error)
 
 
 def _merge(values: Values) -> Answer:
     """Merge the servers of all keys into one result. An invalid value affects only its own key, which the result names."""
-    findings = Findings()
+    collector = ServerCollector()
     for key, value in sorted(values.items()):
-        place = f"key {_text(key)}"
+        position = f"key {_decode_key(key)}"
         match value:
             case str():
-                findings.note(place, value)
+                collector.add_problem(position, value)
             case PartialAnswer(servers=servers, problem=problem):
-                findings.servers += servers
-                findings.note(place, problem)
+                collector.servers += servers
+                collector.add_problem(position, problem)
             case tuple():
-                findings.servers += value
+                collector.servers += value
     try:
-        return findings.answer()
+        return collector.result()
     except ValueError as error:
         return str(error)
 
 
-def _locks(values: Values) -> str:
+def _lock_remark(values: Values) -> str:
     """Return a remark that names the locks among the keys; empty without any."""
     names = sorted({value.name for value in values.values() if isinstance(value, Lock)})
-    return f"ignoring lock keys: {', '.join(names[:NAMED])}" if names else ""
+    return f"ignoring lock keys: {', '.join(names[:MAX_LISTED])}" if names else ""
 
 
-def _text(key: str) -> str:
+def _decode_key(key: str) -> str:
     return b64decode(key).decode("utf-8", "replace")
 
 
 # -- requests ----------------------------------------------------------------------------------------------------------
 
 
-async def _list(source: Source, account: Account) -> tuple[list[dict[str, Any]], int]:
+async def _list(source: Source, auth: Authenticator) -> tuple[list[dict[str, Any]], int]:
     """Return the entries below the prefix, and the revision of the store at which they were read."""
-    headers = await account.headers()
+    headers = await auth.headers()
     document = await _post(source, "kv/range", _key_range(source.name), headers, secret=headers.get("Authorization", ""))
     return document.get("kvs", []), int(document["header"]["revision"])
 
 
-async def _events(source: Source, account: Account, revision: int) -> AsyncIterator[dict[str, Any]]:
+async def _events(source: Source, auth: Authenticator, revision: int) -> AsyncIterator[dict[str, Any]]:
     """Yield an empty event when the watch has started, then each event from ``revision`` on. Return when a re-list is due."""
     body = json.dumps({"create_request": {**_key_range(source.name), "start_revision": str(revision)}}).encode()
-    url, headers = _url(source, "watch"), await account.headers()
-    async for document in changes(url, method="POST", headers=headers, body=body, authority=source.authority, lasts_s=TOKEN_S):
+    url, headers = _url(source, "watch"), await auth.headers()
+    async for document in stream_documents(
+        url, method="POST", headers=headers, body=body, authority=source.authority, duration_s=WATCH_RESTART_S
+    ):
         if "error" in document:
             error = document["error"]
             raise ValueError(error.get("message", "the server ended the watch") if isinstance(error, dict) else str(error))
@@ -153,7 +165,7 @@ async def _events(source: Source, account: Account, revision: int) -> AsyncItera
             if result.get("compact_revision", "0") != "0" or not reason:  # ``etcdctl compact`` has discarded the revision
                 return
             if "token" in reason:
-                raise Refused(reason)
+                raise AuthError(reason)
             raise ValueError(reason)
         if result.get("created"):
             yield {}
@@ -164,13 +176,13 @@ async def _events(source: Source, account: Account, revision: int) -> AsyncItera
 async def _post(source: Source, path: str, fields: dict[str, str], headers: dict[str, str], *, secret: str) -> dict[str, Any]:
     """Make one request and return its JSON response. ``secret`` is masked if an error message repeats it."""
     url, body = _url(source, path), json.dumps(fields).encode()
-    async with request(url, method="POST", headers=headers, body=body, authority=source.authority) as response:
+    async with request(url, method="POST", headers=headers, body=body, ca_file=source.authority) as response:
         if response.status != 200:
-            error = await refusal(response, secret)
+            error = await http_error(response, secret)
             if path.startswith("auth/") and response.status == 400:  # etcd's status for a wrong password
-                raise Refused(str(error))
+                raise AuthError(str(error))
             if not secret and str(error).endswith("user name is empty"):  # status 400 too (``ErrGRPCUserEmpty``)
-                raise Refused(f"{error}{ANONYMOUS}")
+                raise AuthError(f"{error}{NO_TOKEN_HINT}")
             raise error
         document: dict[str, Any] = json.loads(await response.read())
     return document
@@ -187,7 +199,7 @@ def _key_range(prefix: str) -> dict[str, str]:
     return {"key": b64encode(first).decode(), "range_end": b64encode(end).decode()}
 
 
-class Account:
+class Authenticator:
     """Authenticates requests. The configured credential is a token, or ``NAME:PASSWORD``, for which etcd issues a token."""
 
     def __init__(self, source: Source, credential: Token) -> None:
@@ -198,18 +210,18 @@ class Account:
         """Whether a request with the current token has succeeded."""
 
     async def headers(self) -> dict[str, str]:
-        """Return the request headers, after logging in if necessary. Raise ``Refused`` for a wrong user name or password."""
+        """Return the request headers, after logging in if necessary. Raise ``AuthError`` for a wrong user name or password."""
         credential = self._credential()
         if not credential:
-            return HAS_LEADER
+            return REQUIRE_LEADER
         if ":" not in credential:
-            return {**HAS_LEADER, "Authorization": credential}
+            return {**REQUIRE_LEADER, "Authorization": credential}
         if credential not in self._issued:
             name, _, password = credential.partition(":")
             login = {"name": name, "password": password}
-            response = await _post(self._source, "auth/authenticate", login, HAS_LEADER, secret=password)
+            response = await _post(self._source, "auth/authenticate", login, REQUIRE_LEADER, secret=password)
             self._issued = {credential: response["token"]}
-        return {**HAS_LEADER, "Authorization": self._issued[credential]}
+        return {**REQUIRE_LEADER, "Authorization": self._issued[credential]}
 
     def drop_token(self) -> bool:
         """Drop the issued token after it was rejected. Return whether it worked before, which means that it has only expired."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator
 
-from relevo.discovery.base import Token, every, refusal
-from relevo.discovery.server_list import read_listing
+from relevo.discovery.base import Token, http_error, poll
+from relevo.discovery.server_list import parse_server_list
 from relevo.host.sockets.http_client import request
-from relevo.model.discovery import Answer, PartialAnswer, Source, partly
+from relevo.model.discovery import Answer, PartialAnswer, Source, with_problem
 
-_NEXT = re.compile(r"rel=\"?next\b")
+_NEXT_LINK = re.compile(r"rel=\"?next\b")
 """Matches a link to the next page (RFC 8288 §3.3)."""
 
 
@@ -22,14 +22,14 @@ def bearer(token: str) -> dict[str, str]:
 def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
     """Poll the URL every ``every_s`` seconds."""
 
-    async def ask() -> Answer:
-        shown = token()
-        async with request(source.at, headers=bearer(shown), authority=source.authority) as answer:
-            if answer.status != 200:
-                raise await refusal(answer, shown)
-            servers = read_listing(await answer.read())
-        if _NEXT.search(answer.headers.get("link", "")) and not isinstance(servers, str | PartialAnswer):
-            return partly(servers, "the response is paginated, and only the first page is read")
+    async def fetch() -> Answer:
+        credential = token()
+        async with request(source.at, headers=bearer(credential), ca_file=source.authority) as response:
+            if response.status != 200:
+                raise await http_error(response, credential)
+            servers = parse_server_list(await response.read())
+        if _NEXT_LINK.search(response.headers.get("link", "")) and not isinstance(servers, str | PartialAnswer):
+            return with_problem(servers, "the response is paginated, and only the first page is read")
         return servers
 
-    return every(source, token, ask)
+    return poll(source, token, fetch)

@@ -16,11 +16,11 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
 
-from relevo.discovery.base import FAILURES, LIMIT_S, Patience, Token, reason_of, refusal
+from relevo.discovery.base import FAILURES, REQUEST_TIMEOUT_S, Backoff, Token, error_text, http_error
 from relevo.discovery.http import bearer
-from relevo.discovery.streams import PAUSE_S, changes, gathered
+from relevo.discovery.streams import RELIST_DELAY_S, batched, stream_documents
 from relevo.host.sockets.http_client import request
-from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, partly
+from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, with_problem
 from relevo.model.endpoint import Protocol
 
 Slices = dict[str, dict[str, Any]]
@@ -29,35 +29,35 @@ Slices = dict[str, dict[str, Any]]
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
     """Yield the endpoints of all slices, initially and after every change. Errors are yielded too, and retried indefinitely."""
-    patience = Patience(token)
+    backoff = Backoff(token)
     last_error = ""
     while True:
         answer: Answer = ""
         try:
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 slices, version = await _list(source, token)
-            patience.succeed()
+            backoff.reset()
             answer = servers_of(slices, source)
             # Keep the last error until a watch runs again: listing may succeed every time while the watch keeps failing.
-            yield partly(answer, last_error) if isinstance(answer, tuple) else answer
+            yield with_problem(answer, last_error) if isinstance(answer, tuple) else answer
 
-            async for events in gathered(_changes(source, token, version)):
+            async for events in batched(_changes(source, token, version)):
                 last_error = ""
                 _apply(events, slices)
                 answer = servers_of(slices, source)
                 yield answer
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(RELIST_DELAY_S)
         except FAILURES as error:
-            last_error = reason_of(error)
-            yield partly(answer, last_error) if isinstance(answer, tuple) else last_error
-            await patience.rest(error)
+            last_error = error_text(error)
+            yield with_problem(answer, last_error) if isinstance(answer, tuple) else last_error
+            await backoff.wait(error)
 
 
 async def _list(source: Source, token: Token) -> tuple[Slices, str]:
     credential = token()
-    async with request(_url(source), headers=bearer(credential), authority=source.authority) as response:
+    async with request(_url(source), headers=bearer(credential), ca_file=source.authority) as response:
         if response.status != HTTPStatus.OK:
-            raise await refusal(response, credential)
+            raise await http_error(response, credential)
         document = json.loads(await response.read())
     slices = {endpoint_slice["metadata"]["name"]: endpoint_slice for endpoint_slice in document["items"] or ()}
     return slices, document["metadata"]["resourceVersion"]
@@ -66,7 +66,7 @@ async def _list(source: Source, token: Token) -> tuple[Slices, str]:
 async def _changes(source: Source, token: Token, version: str) -> AsyncIterator[dict[str, Any]]:
     """Yield an empty event when the watch has started, then each event after ``version``. Return when a re-list is due."""
     url = _url(source, watch="1", resourceVersion=version, allowWatchBookmarks="true")
-    async for change in changes(url, headers=bearer(token()), authority=source.authority):
+    async for change in stream_documents(url, headers=bearer(token()), authority=source.authority):
         if change.get("type") == "ERROR":
             status = change.get("object") or {}
             if status.get("code") == HTTPStatus.GONE:  # the version is too old
@@ -106,7 +106,7 @@ def servers_of(slices: Slices, source: Source) -> Answer:
         if not addresses or (requested_port and not declared):
             continue
         if declared and not matching:
-            other_ports |= dict.fromkeys(map(_described, declared))
+            other_ports |= dict.fromkeys(map(_format_port, declared))
             continue
         if len(matching) > 1 and not source.port:
             ambiguous = True
@@ -115,11 +115,11 @@ def servers_of(slices: Slices, source: Source) -> Answer:
 
     problem = ""
     if other_ports:
-        lacking = " ".join(filter(None, ("no", source.protocol, f"port {requested_port}".strip())))
-        problem = f"some endpoints have {lacking}, only {', '.join(other_ports)}"
+        missing = " ".join(filter(None, ("no", source.protocol, f"port {requested_port}".strip())))
+        problem = f"some endpoints have {missing}, only {', '.join(other_ports)}"
     elif ambiguous:
         problem = "the endpoints have several ports: use NAMESPACE/SERVICE:PORT, or set the port in 'real_server *'"
-    return partly(tuple(servers), problem)
+    return with_problem(tuple(servers), problem)
 
 
 def _ready_addresses(endpoint_slice: dict[str, Any]) -> list[str]:
@@ -136,6 +136,6 @@ def _matches(port: dict[str, Any], name_or_number: str, protocol: Protocol | Non
     return not name_or_number or name_or_number in (port.get("name"), str(port["port"]))
 
 
-def _described(port: dict[str, Any]) -> str:
+def _format_port(port: dict[str, Any]) -> str:
     """Format a port for messages: "TCP 8080 http"."""
     return " ".join(map(str, filter(None, (port.get("protocol", Protocol.TCP), port["port"], port.get("name")))))

@@ -19,16 +19,16 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Final
 
-from relevo.host.files.text_encoding import read_written
-from relevo.model.discovery import Answer, FoundServer, partly
+from relevo.host.files.text_encoding import decode_text_file
+from relevo.model.discovery import Answer, FoundServer, with_problem
 from relevo.model.endpoint import Endpoint
 
 MAX_WEIGHT: Final = 65_535
-MAX_NAMES: Final = 16_384
-"""The size of the cache of ``is_name``."""
-NAMED: Final = 3
+NAME_CACHE_SIZE: Final = 16_384
+"""The size of the cache of ``is_host_name``."""
+MAX_LISTED: Final = 3
 """Number of invalid entries that a message lists. Further ones are only counted."""
-PORTS: Final = frozenset((21, 22, 25, 53, 80, 88, 110, 143, 389, 443, 465, 587, 636, 853, 993, 995))
+WELL_KNOWN_PORTS: Final = frozenset((21, 22, 25, 53, 80, 88, 110, 143, 389, 443, 465, 587, 636, 853, 993, 995))
 """Weights below 1024 that were probably meant as ports."""
 _NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*\.?", re.IGNORECASE)
 """A host name (RFC 1123 §2.1). Underscores are allowed too, because Docker uses them."""
@@ -38,39 +38,41 @@ _BRACKETS: Final = re.compile(r"\[[0-9a-f.]*:[0-9a-f:.]*\]", re.IGNORECASE)
 _WITH_PORT: Final = re.compile(r"(^[^:]*|\]):\d+$")
 
 
-def read_listing(data: bytes) -> Answer:
+def parse_server_list(data: bytes) -> Answer:
     """Parse a list in any of the formats; ``ValueError`` if all entries are invalid.
 
     An empty text is an error too, not an empty list: the file may be half written.
     """
-    text = read_written(data).text.strip()
+    text = decode_text_file(data).text.strip()
     if not text:
         raise ValueError("the server list is empty")
-    findings = Findings()
+    collector = ServerCollector()
     if text[0] in "[{" and _BRACKETS.match(text) is None:
-        _read_json(text, findings)
+        _read_json(text, collector)
     else:
         for number, line in enumerate(text.splitlines(), 1):
             if words := line.partition("#")[0].split():
-                _read_line(words, f"line {number}", findings)
-    return findings.answer()
+                _read_line(words, f"line {number}", collector)
+    return collector.result()
 
 
-def _read_line(words: list[str], place: str, findings: Findings) -> None:
+def _read_line(words: list[str], position: str, collector: ServerCollector) -> None:
     try:
-        server = server_at(words[0], words[1] if len(words) > 1 else None)
+        server = parse_server(words[0], words[1] if len(words) > 1 else None)
     except ValueError as error:
-        findings.note(place, error)
+        collector.add_problem(position, error)
         return
-    findings.servers.append(server)
+    collector.servers.append(server)
     # Users write "ADDRESS PORT" as in `real_server`. The number stays a weight, because existing lists rely on that, but it
     # causes a warning.
-    if _WITH_PORT.search(words[0]) is None and ((server.weight or 0) >= 1024 or server.weight in PORTS):
+    if _WITH_PORT.search(words[0]) is None and ((server.weight or 0) >= 1024 or server.weight in WELL_KNOWN_PORTS):
         endpoint = Endpoint(server.address, server.weight or 0)
-        findings.note(place, f"{server.weight} is used as the weight of {words[0][:60]}; write {endpoint} if it is a port")
+        collector.add_problem(
+            position, f"{server.weight} is used as the weight of {words[0][:60]}; write {endpoint} if it is a port"
+        )
 
 
-def _read_json(text: str, findings: Findings) -> None:
+def _read_json(text: str, collector: ServerCollector) -> None:
     try:
         entries = json.loads(text)
     except RecursionError:
@@ -79,11 +81,11 @@ def _read_json(text: str, findings: Findings) -> None:
         entries = entries.get("servers", [entries])
     if not isinstance(entries, list):
         raise ValueError("invalid server list: 'servers' must be a JSON array")
-    for place, entry in _numbered_entries(entries):
+    for position, entry in _numbered_entries(entries):
         try:
-            findings.servers.append(_from_json(entry))
+            collector.servers.append(_from_json(entry))
         except ValueError as error:
-            findings.note(place, error)
+            collector.add_problem(position, error)
 
 
 def _numbered_entries(entries: Iterable[Any]) -> Iterator[tuple[str, Any]]:
@@ -98,15 +100,15 @@ def _numbered_entries(entries: Iterable[Any]) -> Iterator[tuple[str, Any]]:
 def _from_json(entry: Any) -> FoundServer:
     match entry:
         case str():
-            return server_at(entry)
+            return parse_server(entry)
         case {"address": str(address)}:
             port = entry.get("port", 0)
-            return server_at(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", entry.get("weight"))
+            return parse_server(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", entry.get("weight"))
         case _:
             raise ValueError(f"invalid server {json.dumps(entry)[:80]}")
 
 
-def server_at(text: str, weight: object = None) -> FoundServer:
+def parse_server(text: str, weight: object = None) -> FoundServer:
     """Parse ``ADDRESS[:PORT]``, where the address may be a name, or IPv6 in brackets; ``ValueError`` if it is invalid."""
     address, port = text, "0"
     if text.startswith("["):
@@ -119,36 +121,36 @@ def server_at(text: str, weight: object = None) -> FoundServer:
         weight_number = None if weight is None else int(str(weight))
         if not 0 <= port_number <= 65_535 or not 0 <= (weight_number or 0) <= MAX_WEIGHT:
             raise ValueError
-        return FoundServer(address if is_name(address) else str(ip_address(address)), port_number, weight_number)
+        return FoundServer(address if is_host_name(address) else str(ip_address(address)), port_number, weight_number)
     except ValueError:
         with_weight = "" if weight is None else f" with weight {str(weight)[:20]}"
         raise ValueError(f"invalid server '{text[:60]}'{with_weight}") from None
 
 
-@lru_cache(MAX_NAMES)  # a busy source lists the same names several times a second
-def is_name(text: str) -> bool:
+@lru_cache(NAME_CACHE_SIZE)  # a busy source lists the same names several times a second
+def is_host_name(text: str) -> bool:
     """Whether a text is a valid host name. A text that ends in a numeric label is treated as a mistyped address."""
     last = text.rstrip(".").rpartition(".")[2]
     return len(text) <= 253 and _NAME.fullmatch(text) is not None and not last.isdecimal()
 
 
-class Findings:
+class ServerCollector:
     """Collects the valid servers of a result, and the problems of its invalid entries."""
 
     def __init__(self) -> None:
         self.servers: list[FoundServer] = []
         self.problems: list[str] = []
 
-    def note(self, place: str, problem: object) -> None:
-        """Record the problem of the entry at ``place``."""
-        self.problems.append(f"{place}: {problem}" if place else str(problem))
+    def add_problem(self, position: str, problem: object) -> None:
+        """Record the problem of the entry at ``position``."""
+        self.problems.append(f"{position}: {problem}" if position else str(problem))
 
-    def answer(self) -> Answer:
+    def result(self) -> Answer:
         """Return the servers with a summary of the problems; ``ValueError`` if there are only problems."""
-        problems = self.problems[:NAMED]
-        if len(self.problems) > NAMED:
-            problems.append(f"and {len(self.problems) - NAMED} more")
+        problems = self.problems[:MAX_LISTED]
+        if len(self.problems) > MAX_LISTED:
+            problems.append(f"and {len(self.problems) - MAX_LISTED} more")
         problem = "; ".join(problems)
         if problem and not self.servers:
             raise ValueError(problem)
-        return partly(tuple(self.servers), problem)
+        return with_problem(tuple(self.servers), problem)

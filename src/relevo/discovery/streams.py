@@ -1,8 +1,8 @@
 """Streaming HTTP responses with one JSON document per line, which etcd and Kubernetes use to report changes.
 
-``changes`` yields the documents one by one, and ``gathered`` batches them::
+``stream_documents`` yields the documents one by one, and ``batched`` batches them::
 
-    async for documents in gathered(changes(url, headers=headers)):
+    async for documents in batched(stream_documents(url, headers=headers)):
         ...
 """
 
@@ -15,53 +15,53 @@ from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
-from relevo.discovery.base import LIMIT_S, refusal
+from relevo.discovery.base import REQUEST_TIMEOUT_S, http_error
 from relevo.host.sockets.http_client import Response, request
 
 MAX_LINE: Final = 4 << 20
-LIST_AGAIN_S: Final = 300.0
+RELIST_INTERVAL_S: Final = 300.0
 """Seconds after which a watch is closed. The caller then lists again, which picks up any change that the watch missed."""
-PAUSE_S: Final = 1.0
+RELIST_DELAY_S: Final = 1.0
 """Seconds between the end of a watch and the next list."""
-TOGETHER_S: Final = 0.2
+BATCH_S: Final = 0.2
 """Seconds for which changes are batched. A busy cluster has hundreds per second, and each result lists all servers."""
 
 T = TypeVar("T")
 
 
-async def changes(
+async def stream_documents(
     url: str,
     *,
     method: str = "GET",
     headers: Mapping[str, str],
     body: bytes = b"",
     authority: str = "",
-    lasts_s: float = LIST_AGAIN_S,
+    duration_s: float = RELIST_INTERVAL_S,
 ) -> AsyncIterator[dict[str, Any]]:
     """Yield an empty document when the response has begun, then each of its documents, for ``lasts_s`` at most.
 
     ``ValueError`` for an error status, or for a line that is not a JSON object.
     """
     async with contextlib.AsyncExitStack() as connection:
-        async with asyncio.timeout(LIMIT_S):
-            connecting = request(url, method=method, headers=headers, body=body, authority=authority)
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            connecting = request(url, method=method, headers=headers, body=body, ca_file=authority)
             response = await connection.enter_async_context(connecting)
         if response.status == HTTPStatus.GONE:  # the server has discarded the changes since the list: list again
             return
         if response.status != HTTPStatus.OK:
-            raise await refusal(response, headers.get("Authorization", "").rpartition(" ")[2])
+            raise await http_error(response, headers.get("Authorization", "").rpartition(" ")[2])
         yield {}
-        until = asyncio.get_running_loop().time() + lasts_s
+        deadline = asyncio.get_running_loop().time() + duration_s
         documents = _documents(response)
         with contextlib.suppress(TimeoutError, StopAsyncIteration):
             while True:
-                async with asyncio.timeout_at(until):  # not around the `yield`, where it would cancel the consumer
+                async with asyncio.timeout_at(deadline):  # not around the `yield`, where it would cancel the consumer
                     document = await anext(documents)
                 yield document
 
 
-async def gathered(events: AsyncIterator[T]) -> AsyncIterator[list[T]]:
-    """Yield events in batches: the first event immediately, then at most one batch every ``TOGETHER_S``."""
+async def batched(events: AsyncIterator[T]) -> AsyncIterator[list[T]]:
+    """Yield events in batches: the first event immediately, then at most one batch every ``BATCH_S``."""
     waiting: list[T] = []
     wake_up = asyncio.Event()
 
@@ -82,7 +82,7 @@ async def gathered(events: AsyncIterator[T]) -> AsyncIterator[list[T]]:
                 batch = waiting.copy()
                 waiting.clear()
                 yield batch
-                await asyncio.sleep(TOGETHER_S)
+                await asyncio.sleep(BATCH_S)
         await reading  # raises the error that ended the stream, if any
     finally:
         reading.cancel()
@@ -91,8 +91,8 @@ async def gathered(events: AsyncIterator[T]) -> AsyncIterator[list[T]]:
 async def _documents(response: Response) -> AsyncIterator[dict[str, Any]]:
     """Yield the JSON object in each complete line of a response."""
     rest = b""
-    async for piece in response.body:
-        *lines, rest = (rest + piece).split(b"\n")
+    async for chunk in response.body:
+        *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > MAX_LINE:
             raise ValueError("invalid watch response: a line is too long")
         for line in lines:

@@ -4,7 +4,7 @@ A table maps (state, symbol) to a rule. A state machine classifies each input in
 action::
 
     class Door:
-        def _shut(self, now): ...
+        def _close_gate(self, now): ...
 
         TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Door, float], list[Effect]]]] = {
             (State.OPEN, Symbol.PUSH): Rule(_shut, (State.SHUT,)),
@@ -53,11 +53,11 @@ def _ignore(*_: object) -> list[Any]:
     return []
 
 
-def find_rule(table: Table[State, Symbol, Action], state: State, symbol: Symbol, who: str) -> Rule[State, Action]:
-    """Look up a (state, symbol) pair; raise ``ImpossibleTransition``, naming ``who``, if it is not in the table."""
+def find_rule(table: Table[State, Symbol, Action], state: State, symbol: Symbol, name: str) -> Rule[State, Action]:
+    """Look up a (state, symbol) pair; raise ``ImpossibleTransition``, naming ``name``, if it is not in the table."""
     rule = table.get((state, symbol))
     if rule is None:
-        raise ImpossibleTransition(f"{who}: no transition from {state} on {symbol}")
+        raise ImpossibleTransition(f"{name}: no transition from {state} on {symbol}")
     return rule
 
 
@@ -76,9 +76,9 @@ class Timers(Generic[T]):
 
     def copy(self) -> Timers[T]:
         """Return a copy with the same deadlines."""
-        twin: Timers[T] = Timers()
-        twin._due = dict(self._due)
-        return twin
+        clone: Timers[T] = Timers()
+        clone._due = dict(self._due)
+        return clone
 
     def set(self, timer: T, at: float) -> None:
         """Set ``timer`` to expire at ``at``."""

@@ -11,7 +11,8 @@ The session goes down when the neighbour reports that it is down, or sends nothi
 the handshake, with one packet a second. An administrative shutdown by the neighbour is not a failure, so the last reported status
 is kept (RFC 5882 §3.2, §4.2).
 
-The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``Verdict`` for the session's trackers.
+The inputs are the neighbour's packets and the timers. The effects are ``Send``, and a ``SessionStatus`` for the session's
+trackers.
 
 ``TRANSITIONS`` defines every state change. A pair of state and input that is not in the table cannot occur, and raises
 ``ImpossibleTransition``. Interval negotiation bypasses the table: ``receive`` handles the Poll and Final bits, restarts the
@@ -31,7 +32,7 @@ from relevo.fsm.base import Rule, Table, Timers, find_rule, ignored
 from relevo.model.bfd import BfdSession
 from relevo.wire.bfd import ControlPacket, Diagnostic, SessionState
 
-FIRST_VERDICT: Final = 3
+STARTUP_INTERVALS: Final = 3
 """Idle intervals after which a new session that has not come up is reported as down; the handshake needs two."""
 
 
@@ -45,7 +46,7 @@ class Symbol(enum.StrEnum):
     STOP = "stop"
     DETECTION_TIMER = "detection_timer"
     TRANSMIT_TIMER = "transmit_timer"
-    VERDICT_TIMER = "startup_timer"
+    STARTUP_TIMER = "startup_timer"
 
 
 _BY_STATE: Final = {
@@ -63,29 +64,31 @@ class Send(msgspec.Struct, frozen=True):
     packet: ControlPacket
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class SessionStatus(msgspec.Struct, frozen=True):
     """The session has gone up or down."""
 
     up: bool
     reason: str
 
 
-Effect = Send | Verdict
+Effect = Send | SessionStatus
 
 
 class BfdMachine:
-    """One end of a session. ``discriminator`` is its id in packets; ``draw`` returns random numbers in [0, 1) for the jitter."""
+    """One end of a session. ``discriminator`` is its id in packets; ``random_fraction`` returns random numbers in [0, 1) for the
+    jitter.
+    """
 
-    def __init__(self, session: BfdSession, discriminator: int, draw: Callable[[], float], now: float) -> None:
+    def __init__(self, session: BfdSession, discriminator: int, random_fraction: Callable[[], float], now: float) -> None:
         self.session = session
         self.discriminator = discriminator
         self.state = DOWN
         self.since = now
         self.reason = "no packet received"
         self.remote_discriminator = 0  # the neighbour's id in packets; 0 while it is unknown
-        self.verdict: bool | None = None  # the last status reported
+        self.reported_up: bool | None = None  # the last status reported
         self.suspended = False  # whether the neighbour has administratively shut the session down since then
-        self._draw = draw
+        self._random = random_fraction
         self._diagnostic = Diagnostic.NONE
         self._remote_min_rx_s = 0.000001  # RFC 5880 §6.8.1: a microsecond at first, because 0 would mean "send no packets"
         self._remote_min_tx_s = 0.0
@@ -95,7 +98,7 @@ class BfdMachine:
         self._rx_s = session.min_rx_s
         self._polling = False  # a Poll Sequence is running: our packets have the P bit until the neighbour sends the F bit
         self._timers: Timers[Symbol] = Timers()
-        self._timers.set(Symbol.VERDICT_TIMER, now + FIRST_VERDICT * session.idle_tx_s)
+        self._timers.set(Symbol.STARTUP_TIMER, now + STARTUP_INTERVALS * session.idle_tx_s)
         if not session.passive:
             self._timers.set(Symbol.TRANSMIT_TIMER, now)
 
@@ -103,7 +106,7 @@ class BfdMachine:
 
     def receive(self, packet: ControlPacket, now: float) -> list[Effect]:
         """Process a packet of this session; return the effects, in order."""
-        self.remote_discriminator = packet.own
+        self.remote_discriminator = packet.my_discriminator
         old_interval_s = max(self._tx_s, self._remote_min_rx_s)
         self._remote_min_rx_s = packet.required_min_rx_s
         self._remote_min_tx_s = packet.desired_min_tx_s
@@ -141,10 +144,10 @@ class BfdMachine:
 
     def reconfigure(self, session: BfdSession, now: float) -> None:
         """Change the intervals. In a running session the neighbour must confirm them (RFC 5880 §6.8.3)."""
-        former, self.session = self.session, session
-        if former.passive and not session.passive and self._timers.get(Symbol.TRANSMIT_TIMER) is None:
+        previous, self.session = self.session, session
+        if previous.passive and not session.passive and self._timers.get(Symbol.TRANSMIT_TIMER) is None:
             self._schedule(now, now)  # start sending: the neighbour may be passive too
-        if (former.min_tx_s, former.min_rx_s) != (session.min_tx_s, session.min_rx_s) and self.state is UP:
+        if (previous.min_tx_s, previous.min_rx_s) != (session.min_tx_s, session.min_rx_s) and self.state is UP:
             self._polling = True
             # Until then, use the safe values: send at least as often as before, and wait at least as long.
             self._tx_s, self._rx_s = min(self._tx_s, self._desired_tx_s), max(self._rx_s, session.min_rx_s)
@@ -175,8 +178,8 @@ class BfdMachine:
             self._timers.cancel(Symbol.TRANSMIT_TIMER)
             return
         longest = 0.9 if self.session.multiplier == 1 else 1.0  # §6.8.7: a single late packet would end the session
-        share = 0.75 + (longest - 0.75) * self._draw()
-        at = now + max(self._tx_s, self._remote_min_rx_s) * share
+        factor = 0.75 + (longest - 0.75) * self._random()
+        at = now + max(self._tx_s, self._remote_min_rx_s) * factor
         self._timers.set(Symbol.TRANSMIT_TIMER, min(at, latest_at))
 
     # -- actions -----------------------------------------------------------------------------------------------
@@ -186,7 +189,7 @@ class BfdMachine:
 
     def _come_up(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.NONE
-        self._timers.cancel(Symbol.VERDICT_TIMER)
+        self._timers.cancel(Symbol.STARTUP_TIMER)
         self._polling = True  # the interval shrinks from the idle one, which the neighbour must confirm
         return [*self._enter(UP, "the neighbour confirmed the session", now), *self._report(up=True)]
 
@@ -198,7 +201,7 @@ class BfdMachine:
         self._diagnostic, self._polling, self.suspended = Diagnostic.NEIGHBOUR_DOWN, False, True
         return self._enter(DOWN, "the neighbour is administratively down", now)
 
-    def _lose_neighbour(self, now: float) -> list[Effect]:
+    def _detection_timeout(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.EXPIRED
         reason = f"no packet from {self.session.neighbour} for {self.detection_s:.3g} s"
         # §6.8.1: the neighbour may come back with a new one, and would drop packets with the old one
@@ -208,7 +211,7 @@ class BfdMachine:
     def _leave(self, reason: str, now: float) -> list[Effect]:
         self._polling = False
         effects = self._enter(DOWN, reason, now)
-        if self.verdict:  # a session that never came up has nothing to report
+        if self.reported_up:  # a session that never came up has nothing to report
             effects += self._report(up=False)
         return effects
 
@@ -216,8 +219,8 @@ class BfdMachine:
         self.remote_discriminator = 0
         return []
 
-    def _count_as_down(self, now: float) -> list[Effect]:
-        return self._report(up=False) if self.verdict is None else []
+    def _report_startup_timeout(self, now: float) -> list[Effect]:
+        return self._report(up=False) if self.reported_up is None else []
 
     def _transmit(self, now: float) -> list[Effect]:
         if self.session.passive and not self.remote_discriminator:
@@ -242,16 +245,16 @@ class BfdMachine:
         return [self._packet()]
 
     def _report(self, *, up: bool) -> list[Effect]:
-        self.verdict, self.suspended = up, False
-        return [Verdict(up, self.reason)]
+        self.reported_up, self.suspended = up, False
+        return [SessionStatus(up, self.reason)]
 
     def _packet(self, *, final: bool = False) -> Send:
         return Send(
             ControlPacket(
                 state=self.state,
                 multiplier=self.session.multiplier,
-                own=self.discriminator,
-                yours=self.remote_discriminator,
+                my_discriminator=self.discriminator,
+                your_discriminator=self.remote_discriminator,
                 desired_min_tx_s=self._desired_tx_s,
                 required_min_rx_s=self.session.min_rx_s,
                 diagnostic=self._diagnostic,
@@ -266,7 +269,7 @@ class BfdMachine:
         (DOWN, Symbol.NEIGHBOUR_INIT): Rule(_come_up, (UP,)),
         (DOWN, Symbol.DETECTION_TIMER): Rule(_forget_neighbour, (DOWN,)),
         (DOWN, Symbol.TRANSMIT_TIMER): Rule(_transmit, (DOWN,)),
-        (DOWN, Symbol.VERDICT_TIMER): Rule(_count_as_down, (DOWN,)),
+        (DOWN, Symbol.STARTUP_TIMER): Rule(_report_startup_timeout, (DOWN,)),
         (DOWN, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(DOWN, Symbol.NEIGHBOUR_UP),  # the neighbour has not noticed yet that the old session is over
         **ignored(DOWN, Symbol.NEIGHBOUR_ADMIN_DOWN),
@@ -274,15 +277,15 @@ class BfdMachine:
         (INIT, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (INIT, Symbol.NEIGHBOUR_INIT): Rule(_come_up, (UP,)),
         (INIT, Symbol.NEIGHBOUR_UP): Rule(_come_up, (UP,)),
-        (INIT, Symbol.DETECTION_TIMER): Rule(_lose_neighbour, (DOWN,)),
+        (INIT, Symbol.DETECTION_TIMER): Rule(_detection_timeout, (DOWN,)),
         (INIT, Symbol.TRANSMIT_TIMER): Rule(_transmit, (INIT,)),
-        (INIT, Symbol.VERDICT_TIMER): Rule(_count_as_down, (INIT,)),
+        (INIT, Symbol.STARTUP_TIMER): Rule(_report_startup_timeout, (INIT,)),
         (INIT, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(INIT, Symbol.NEIGHBOUR_DOWN),  # our reply is in flight or was lost: the next packet repeats it
         # UP: packets pass in both directions. The startup timer is cancelled.
         (UP, Symbol.NEIGHBOUR_ADMIN_DOWN): Rule(_suspend, (DOWN,)),
         (UP, Symbol.NEIGHBOUR_DOWN): Rule(_go_down, (DOWN,)),
-        (UP, Symbol.DETECTION_TIMER): Rule(_lose_neighbour, (DOWN,)),
+        (UP, Symbol.DETECTION_TIMER): Rule(_detection_timeout, (DOWN,)),
         (UP, Symbol.TRANSMIT_TIMER): Rule(_transmit, (UP,)),
         (UP, Symbol.STOP): Rule(_stop, (ADMIN_DOWN,)),
         **ignored(UP, Symbol.NEIGHBOUR_INIT, Symbol.NEIGHBOUR_UP),

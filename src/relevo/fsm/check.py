@@ -24,7 +24,7 @@ from relevo.model.certificate import Certificate
 from relevo.model.checks import CheckTiming
 from relevo.model.reason import Reason, Why
 
-LOCAL_PAUSE_S: Final = 1.0
+LOCAL_RETRY_S: Final = 1.0
 """Seconds between probes that fail because this node has no address or route. Once its network is back, the node may become
 master within seconds, and its servers must be in service by then, regardless of ``delay_loop``.
 """
@@ -46,7 +46,7 @@ class Symbol(enum.StrEnum):
 
     PASSED = "passed"
     FAILED = "failed"
-    NOT_ASKED = "not_run"
+    NOT_RUN = "not_run"
     DUE = "due"
 
 
@@ -78,11 +78,11 @@ class Weight(msgspec.Struct, frozen=True):
     instead: bool = False
     percent: bool = False
 
-    def change(self, declared: int) -> int:
+    def delta(self, declared: int) -> int:
         """Return the difference from the configured weight."""
         if self.percent:
-            least = 1 if declared and self.value else 0  # rounding must not drain a server
-            return max(declared * self.value // 100, least) - declared
+            minimum = 1 if declared and self.value else 0  # rounding must not drain a server
+            return max(declared * self.value // 100, minimum) - declared
         return self.value - declared if self.instead else self.value
 
 
@@ -101,7 +101,7 @@ class Result(msgspec.Struct, frozen=True):
     """False if the probe was not run because of a local error, such as no free port. The server's health is unknown then."""
 
     @classmethod
-    def not_asked(cls, why: str) -> Result:
+    def not_run(cls, why: str) -> Result:
         """Return the result of a probe that this node could not run."""
         return cls(Failure.LOCAL, why, local=True, asked=False)
 
@@ -123,21 +123,21 @@ class Probe(msgspec.Struct, frozen=True):
     """Start a probe; its ``Result`` is the next input."""
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class CheckStatus(msgspec.Struct, frozen=True):
     """The check went up or down."""
 
     up: bool
     reason: Reason | None
 
 
-class FailureNoted(msgspec.Struct, frozen=True):
+class ProbeFailed(msgspec.Struct, frozen=True):
     """A probe failed without changing the check status. ``number`` counts the consecutive failures."""
 
     number: int
     reason: Reason | None
 
 
-Effect = Probe | Verdict | FailureNoted
+Effect = Probe | CheckStatus | ProbeFailed
 _PROBE: Final = Probe()
 
 UNPROVEN_UP, UNPROVEN_DOWN, UP, RETRYING, DOWN = State
@@ -158,7 +158,9 @@ class CheckMachine:
         self.failures = 0
         self.last: Result | None = None
         self.last_at: float | None = None
-        self.hindrance: Result | None = None  # the last result, if that probe was not run; ``last`` is then an earlier result
+        self.not_run_result: Result | None = (
+            None  # the last result, if that probe was not run; ``last`` is then an earlier result
+        )
         self.since = first_at
         self._due: float | None = first_at
 
@@ -183,9 +185,9 @@ class CheckMachine:
 
     def receive(self, result: Result, now: float) -> list[Effect]:
         """Process the result of the last probe."""
-        self.hindrance = None if result.asked else result
+        self.not_run_result = None if result.asked else result
         if not result.asked:
-            return self._step(Symbol.NOT_ASKED, now)
+            return self._step(Symbol.NOT_RUN, now)
         self.last, self.last_at = result, now
         return self._step(Symbol.PASSED if result.passed else Symbol.FAILED, now)
 
@@ -219,8 +221,8 @@ class CheckMachine:
     def _probe(self, now: float) -> list[Effect]:
         return [_PROBE]
 
-    def _ask_again(self, now: float) -> list[Effect]:
-        self._schedule(now, min(self.timing.delay_loop_s, LOCAL_PAUSE_S), self.state)
+    def _reschedule(self, now: float) -> list[Effect]:
+        self._schedule(now, min(self.timing.delay_loop_s, LOCAL_RETRY_S), self.state)
         return []
 
     def _stay_up(self, now: float) -> list[Effect]:
@@ -230,51 +232,51 @@ class CheckMachine:
 
     def _go_up(self, now: float) -> list[Effect]:
         self._stay_up(now)
-        return [Verdict(up=True, reason=None)]
+        return [CheckStatus(up=True, reason=None)]
 
     def _stay_down(self, now: float) -> list[Effect]:
         self.failures += 1
-        self._schedule(now, self._pause_s(), DOWN)
-        return [FailureNoted(self.failures, self._reason())]
+        self._schedule(now, self._down_delay_s(), DOWN)
+        return [ProbeFailed(self.failures, self._reason())]
 
     def _go_down(self, now: float) -> list[Effect]:
         self.failures += 1
-        self._schedule(now, self._pause_s(), DOWN)
-        return [Verdict(up=False, reason=self._reason())]
+        self._schedule(now, self._down_delay_s(), DOWN)
+        return [CheckStatus(up=False, reason=self._reason())]
 
-    def _pause_s(self) -> float:
+    def _down_delay_s(self) -> float:
         """Return the delay before a failed server is probed again; shorter while this node itself has no connectivity."""
         local = self.last is not None and self.last.local
-        return min(self.timing.delay_loop_s, LOCAL_PAUSE_S) if local else self.timing.delay_loop_s
+        return min(self.timing.delay_loop_s, LOCAL_RETRY_S) if local else self.timing.delay_loop_s
 
     def _retry(self, now: float) -> list[Effect]:
         if self.failures >= self.timing.retry:
             return self._go_down(now)
         self.failures += 1
         self._schedule(now, self.timing.delay_before_retry_s, RETRYING)
-        return [FailureNoted(self.failures, self._reason())]
+        return [ProbeFailed(self.failures, self._reason())]
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[CheckMachine, float], list[Effect]]]] = {
         # The first result is not retried.
         (UNPROVEN_UP, Symbol.DUE): Rule(_probe, (UNPROVEN_UP,)),
-        (UNPROVEN_UP, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_UP,)),
+        (UNPROVEN_UP, Symbol.NOT_RUN): Rule(_reschedule, (UNPROVEN_UP,)),
         (UNPROVEN_UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (UNPROVEN_UP, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UNPROVEN_DOWN, Symbol.DUE): Rule(_probe, (UNPROVEN_DOWN,)),
-        (UNPROVEN_DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (UNPROVEN_DOWN,)),
+        (UNPROVEN_DOWN, Symbol.NOT_RUN): Rule(_reschedule, (UNPROVEN_DOWN,)),
         (UNPROVEN_DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
         # Reported although the status is unchanged, to trigger the alert.
         (UNPROVEN_DOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UP, Symbol.DUE): Rule(_probe, (UP,)),
-        (UP, Symbol.NOT_ASKED): Rule(_ask_again, (UP,)),
+        (UP, Symbol.NOT_RUN): Rule(_reschedule, (UP,)),
         (UP, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (UP, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
         (RETRYING, Symbol.DUE): Rule(_probe, (RETRYING,)),
-        (RETRYING, Symbol.NOT_ASKED): Rule(_ask_again, (RETRYING,)),
+        (RETRYING, Symbol.NOT_RUN): Rule(_reschedule, (RETRYING,)),
         (RETRYING, Symbol.PASSED): Rule(_stay_up, (UP,)),
         (RETRYING, Symbol.FAILED): Rule(_retry, (RETRYING, DOWN)),
         (DOWN, Symbol.DUE): Rule(_probe, (DOWN,)),
-        (DOWN, Symbol.NOT_ASKED): Rule(_ask_again, (DOWN,)),
+        (DOWN, Symbol.NOT_RUN): Rule(_reschedule, (DOWN,)),
         (DOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
         (DOWN, Symbol.FAILED): Rule(_stay_down, (DOWN,)),
     }

@@ -41,7 +41,7 @@ class FaultKind(enum.StrEnum):
     """The sockets for adverts cannot be opened."""
     SENDING = "sending"
     """Adverts cannot be sent to any destination."""
-    NO_PROOF = "no_proof"
+    NO_QUORUM = "no_proof"
     """With ``no_quorum_policy yield``: this node has no quorum, so it may be the isolated side of a network partition."""
     SYNC_GROUP = "sync_group"
     """Another member of the sync group has a fault."""

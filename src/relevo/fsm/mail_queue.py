@@ -26,17 +26,17 @@ import msgspec
 from relevo.fsm.base import Rule, Table, Timers, find_rule, ignored
 
 FIRST_RETRY_S: Final = 2.0
-LONGEST_RETRY_S: Final = 60.0
+MAX_RETRY_S: Final = 60.0
 """The maximum backoff, and so the longest delay after the mail server comes back."""
 MAX_QUEUED: Final = 25_000
 """Maximum number of queued alerts: enough for ten thousand servers that go down and come back, with their services. Further
 alerts are dropped and counted, so that a flapping cluster cannot fill the disk.
 """
-MANY: Final = 10
+BATCH_THRESHOLD: Final = 10
 """If more alerts than this are queued, they are batched."""
-MOST_TOGETHER: Final = 1000
+MAX_BATCH_SIZE: Final = 1000
 """Maximum number of alerts in one batch: about a hundred kilobytes, which every mail server accepts."""
-GATHER_S: Final = 0.5
+BATCH_PAUSE_S: Final = 0.5
 """The pause after a batch, in which further alerts accumulate for the next batch."""
 
 
@@ -85,7 +85,7 @@ class Deliver(msgspec.Struct, frozen=True):
     numbers: tuple[int, ...]
 
 
-class Forget(msgspec.Struct, frozen=True):
+class Dequeue(msgspec.Struct, frozen=True):
     """Remove these alerts: they were ``delivered``, or dropped for ``reason``."""
 
     numbers: tuple[int, ...]
@@ -101,14 +101,14 @@ class Postponed(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Gathering(msgspec.Struct, frozen=True):
+class BatchPause(msgspec.Struct, frozen=True):
     """The queue pauses for ``delay_s`` after a batch."""
 
     delay_s: float
 
 
 Input = Queued | Sent | Failed
-Effect = Deliver | Forget | Postponed | Gathering
+Effect = Deliver | Dequeue | Postponed | BatchPause
 
 IDLE, SENDING, WAITING = State
 
@@ -117,14 +117,14 @@ class MailQueueMachine:
     """The queue for one destination."""
 
     def __init__(self) -> None:
-        self.hurried = False  # set by the caller to skip the pause after a batch
+        self.flushing = False  # set by the caller to skip the pause after a batch
         self.state = IDLE
         self.attempts = 0
         self.last_error = ""
         self.refused = 0  # alerts dropped because the queue was full
         # Includes the alerts being sent. Not a plain dict, which would scan all its deleted entries to find the first key.
         self._waiting: OrderedDict[int, None] = OrderedDict()
-        self._under_way: tuple[int, ...] = ()
+        self._in_flight: tuple[int, ...] = ()
         self._singles = 0  # how many of the next alerts are sent one by one, because their batch was rejected
         self._wait_s = 0.0  # ``Failed.wait_s`` of the last failure
         self._timers: Timers[Symbol] = Timers()
@@ -138,7 +138,7 @@ class MailQueueMachine:
             case Queued(number=number):
                 if len(self._waiting) >= MAX_QUEUED:
                     self.refused += 1
-                    return [Forget((number,), delivered=False, reason=f"the queue is full ({MAX_QUEUED} alerts)")]
+                    return [Dequeue((number,), delivered=False, reason=f"the queue is full ({MAX_QUEUED} alerts)")]
                 self._waiting[number] = None
                 return self._step(Symbol.QUEUED, now)
             case Sent():
@@ -167,23 +167,23 @@ class MailQueueMachine:
             self.state = IDLE
             return []
         self.state = SENDING
-        as_batch = len(self._waiting) > MANY and not self._singles
-        self._under_way = tuple(islice(self._waiting, MOST_TOGETHER if as_batch else 1))
-        return [Deliver(self._under_way)]
+        as_batch = len(self._waiting) > BATCH_THRESHOLD and not self._singles
+        self._in_flight = tuple(islice(self._waiting, MAX_BATCH_SIZE if as_batch else 1))
+        return [Deliver(self._in_flight)]
 
     def _finish(self, now: float, *, delivered: bool) -> list[Effect]:
-        for number in self._under_way:
+        for number in self._in_flight:
             del self._waiting[number]
-        self._singles = max(0, self._singles - len(self._under_way))
+        self._singles = max(0, self._singles - len(self._in_flight))
         reason = "" if delivered else self.last_error
         self.attempts = 0
-        forget = Forget(self._under_way, delivered, reason)
-        if len(self._under_way) == 1 or self.hurried:
-            return [forget, *self._send_next(now)]
+        dequeue = Dequeue(self._in_flight, delivered, reason)
+        if len(self._in_flight) == 1 or self.flushing:
+            return [dequeue, *self._send_next(now)]
         # After a burst of alerts, more are likely. Without a pause, the first of them would be sent alone.
         self.state = WAITING
-        self._timers.set(Symbol.RETRY, now + GATHER_S)
-        return [forget, Gathering(GATHER_S)]
+        self._timers.set(Symbol.RETRY, now + BATCH_PAUSE_S)
+        return [dequeue, BatchPause(BATCH_PAUSE_S)]
 
     def _delivered(self, now: float) -> list[Effect]:
         self.last_error = ""
@@ -191,14 +191,14 @@ class MailQueueMachine:
 
     def _drop(self, now: float) -> list[Effect]:
         # A batch may be rejected for its size, or for one of its alerts: try each alone before dropping any.
-        if len(self._under_way) > 1:
-            self._singles = len(self._under_way)
+        if len(self._in_flight) > 1:
+            self._singles = len(self._in_flight)
             return self._send_next(now)
         return self._finish(now, delivered=False)
 
     def _back_off(self, now: float) -> list[Effect]:
         doubled = 2 ** min(self.attempts, 16)  # capped: after days of retries the product would overflow a float
-        delay = max(self._wait_s, min(LONGEST_RETRY_S, FIRST_RETRY_S * doubled))
+        delay = max(self._wait_s, min(MAX_RETRY_S, FIRST_RETRY_S * doubled))
         self.attempts += 1
         self.state = WAITING
         self._timers.set(Symbol.RETRY, now + delay)

@@ -1,6 +1,6 @@
 """The pool of one virtual server: which real servers are in service, and whether they reach the quorum.
 
-    effects = pool.receive(CheckVerdict(server, check, up=False, reason=reason), now)  # log lines and events
+    effects = pool.receive(CheckUpdate(server, check, up=False, reason=reason), now)  # log lines and events
     table = pool.desired()                                                             # the entries for the data plane
 
 The live weight is the sum of the weights of the servers in service. The pool goes up when it reaches quorum + hysteresis, and
@@ -25,12 +25,12 @@ from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
 from relevo.fsm.check import Weight
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.fsm.pool_entries import desired
-from relevo.fsm.reporting import Symptom
+from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.server_health import ServerHealth
-from relevo.model import Endpoint, RealServer, ServerMode, ServerOrder, VirtualServer
+from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, VirtualServer
 from relevo.model.diff import CheckName
 from relevo.model.problems import Kind
-from relevo.model.reason import Reason, Why, in_words
+from relevo.model.reason import Reason, Why, text_reason
 from relevo.model.service_table import Desired
 
 
@@ -44,23 +44,23 @@ class State(enum.StrEnum):
 class Symbol(enum.StrEnum):
     """The live weight compared with quorum and hysteresis."""
 
-    ENOUGH = "quorum_reached"
-    BETWEEN = "within_hysteresis"
-    TOO_LITTLE = "below_quorum"
+    QUORUM_REACHED = "quorum_reached"
+    WITHIN_HYSTERESIS = "within_hysteresis"
+    BELOW_QUORUM = "below_quorum"
 
 
-BY_ORDER: Final = CheckName("relevo server", 0)
+BY_OVERRIDE: Final = CheckName("relevo server", 0)
 BY_RELOAD: Final = CheckName("reload", 0)
 """These two replace the check's name in an event that an administrator caused."""
 NO_WEIGHTS: Final[Mapping[Endpoint, Mapping[CheckName, Weight]]] = {}
-GROW_S: Final = 1.0
+SLOW_START_TICK_S: Final = 1.0
 """Seconds between weight updates in the data plane during slow starts, however many servers are starting."""
 
 
 # -- inputs and effects -----------------------------------------------------------------------------------------------
 
 
-class CheckVerdict(msgspec.Struct, frozen=True):
+class CheckUpdate(msgspec.Struct, frozen=True):
     """A health check of a server has gone up or down."""
 
     server: Endpoint
@@ -77,11 +77,11 @@ class CheckWeight(msgspec.Struct, frozen=True):
     weight: Weight | None
 
 
-class Grown(msgspec.Struct, frozen=True):
+class WeightsRaised(msgspec.Struct, frozen=True):
     """A slow start has raised weights, so the data plane must be updated."""
 
 
-Effect = Log | ServerChanged | QuorumChanged | Grown
+Effect = Log | ServerChanged | QuorumChanged | WeightsRaised
 
 
 class PoolMachine:
@@ -107,30 +107,30 @@ class PoolMachine:
         for endpoint, check, reason in down:
             if endpoint in self.servers:
                 self.servers[endpoint].failing[check] = reason
-                self.servers[endpoint].is_awaited = True
+                self.servers[endpoint].awaits_first_result = True
         # Updated incrementally, not summed each time: ten thousand servers may fail one after the other.
         self._live_weight = sum(health.live_weight for health in self.servers.values())
         self.state = State.DOWN
         # The hysteresis also applies at startup, as in keepalived.
-        if self._symbol() is Symbol.ENOUGH or (had_quorum and self._symbol() is Symbol.BETWEEN):
+        if self._symbol() is Symbol.QUORUM_REACHED or (had_quorum and self._symbol() is Symbol.WITHIN_HYSTERESIS):
             self.state = State.UP
         self.since = now
-        self._growing: dict[Endpoint, ServerHealth] = {}
-        self._grown_at = now
+        self._slow_starting: dict[Endpoint, ServerHealth] = {}
+        self._last_step_at = now
         self._may_have_kept = False  # false only if ``max_unavailable`` keeps no server; this saves a scan of all servers
         self._desired: list[Desired] | None = None  # the cache of ``desired``; every change must clear it
 
     # -- health checks and overrides ---------------------------------------------------------------------------
 
-    def receive(self, result: CheckVerdict | CheckWeight, now: float) -> list[Effect]:
+    def receive(self, result: CheckUpdate | CheckWeight, now: float) -> list[Effect]:
         """Process the result of a health check; return the effects, in order."""
         self._desired = None
-        return self._take_weight(result, now) if isinstance(result, CheckWeight) else self._take_verdict(result, now)
+        return self._apply_weight(result, now) if isinstance(result, CheckWeight) else self._apply_status(result, now)
 
-    def _take_verdict(self, verdict: CheckVerdict, now: float) -> list[Effect]:
-        health, check, reason = self.servers[verdict.server], verdict.check, verdict.reason
+    def _apply_status(self, update: CheckUpdate, now: float) -> list[Effect]:
+        health, check, reason = self.servers[update.server], update.check, update.reason
         was_up, old_live_weight = health.up, health.live_weight
-        if verdict.up:
+        if update.up:
             health.failing.pop(check, None)
             if not health.failing:
                 health.kept_since = None
@@ -142,19 +142,19 @@ class PoolMachine:
             health.failing[check] = reason or Reason(Why.NOT_CHECKED)
         self._live_weight += health.live_weight - old_live_weight
         if health.up is not was_up:
-            return self._server_turned(health, check, reason, now)
-        if was_up and not verdict.up:
+            return self._on_server_transition(health, check, reason, now)
+        if was_up and not update.up:
             return self._report_kept(health.server, check, reason)
         # The server's state is unchanged. But the first failure of a server that started as down (``alpha``) is reported as a
         # transition, so that the administrator gets an alert.
-        first_failure = health.is_awaited and not verdict.up
+        first_failure = health.awaits_first_result and not update.up
         if first_failure:
-            health.is_awaited = False
-        changed = self._event(health.server, verdict.up, check, reason, transition=first_failure)
-        in_maintenance = health.order is not None and health.order.mode is ServerMode.MAINT
+            health.awaits_first_result = False
+        changed = self._event(health.server, update.up, check, reason, transition=first_failure)
+        in_maintenance = health.override is not None and health.override.mode is ServerMode.MAINT
         return [msgspec.structs.replace(changed, in_maintenance=in_maintenance)]
 
-    def _take_weight(self, result: CheckWeight, now: float) -> list[Effect]:
+    def _apply_weight(self, result: CheckWeight, now: float) -> list[Effect]:
         health = self.servers[result.server]
         if health.weights.get(result.check) == result.weight:
             return []
@@ -168,27 +168,27 @@ class PoolMachine:
             return []
         return [self._weight_line(health, old_weight), *self._update_quorum(now)]
 
-    def set_order(self, server: Endpoint, order: ServerOrder | None, now: float) -> list[Effect]:
+    def set_override(self, server: Endpoint, override: ServerOverride | None, now: float) -> list[Effect]:
         """Apply an override from ``relevo server``; ``None`` returns the server to its configuration and its checks."""
         health = self.servers[server]
-        if health.order == order:
+        if health.override == override:
             return []
         self._desired = None
         was_up, old_weight, old_live_weight = health.up, health.weight, health.live_weight
-        health.order = order
+        health.override = override
         self._live_weight += health.live_weight - old_live_weight
-        reason = in_words(order.told() if order is not None else ServerMode.READY.value)
+        reason = text_reason(override.describe() if override is not None else ServerMode.READY.value)
         if health.up is not was_up:
-            return self._server_turned(health, BY_ORDER, reason, now)
+            return self._on_server_transition(health, BY_OVERRIDE, reason, now)
         if health.up and health.weight != old_weight:
             return [self._weight_line(health, old_weight), *self._update_quorum(now)]
         return []
 
-    def _server_turned(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
+    def _on_server_transition(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
         """Handle a server that entered or left service: begin its slow start, report it, and re-evaluate the quorum."""
-        health.turn(now)
-        if health.grows_at() is not None:
-            self._growing[health.server.endpoint] = health
+        health.record_transition(now)
+        if health.next_step_at() is not None:
+            self._slow_starting[health.server.endpoint] = health
         return [*self._report_change(health.server, health.up, by, reason), *self._remove_kept(now), *self._update_quorum(now)]
 
     # -- max_unavailable: failing servers that are kept in service ---------------------------------------------
@@ -211,14 +211,14 @@ class PoolMachine:
         for health in kept[: max(0, self._removable())]:
             self._live_weight -= health.live_weight
             health.kept_since = None
-            health.turn(now)
+            health.record_transition(now)
             check, reason = next(iter(health.failing.items()))
             effects += self._report_change(health.server, False, check, reason)
         return effects
 
     # -- reloads -----------------------------------------------------------------------------------------------
 
-    def begin(self) -> list[Effect]:
+    def report_initial_state(self) -> list[Effect]:
         """Report the initial state. Like keepalived, report nothing for a pool that starts down and has no sorry server."""
         if self.state is State.DOWN and not self.uses_sorry:
             return []
@@ -241,7 +241,7 @@ class PoolMachine:
             old = old_servers.get(server.endpoint)
             health = ServerHealth(server, dict(failing.get(server.endpoint, {})), now, dict(weights.get(server.endpoint, {})))
             if old is not None:
-                health.order = old.order
+                health.override = old.override
                 if health.failing:
                     keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_kept`` below applies the limit
                     health.kept_since = old.kept_since or (now if keep else None)
@@ -252,7 +252,7 @@ class PoolMachine:
                 effects += self._report_change(old.server, False, BY_RELOAD, Reason(Why.REMOVED))
 
         self._live_weight = sum(health.live_weight for health in self.servers.values())
-        self._growing = {endpoint: health for endpoint, health in self.servers.items() if health.grows_at() is not None}
+        self._slow_starting = {endpoint: health for endpoint, health in self.servers.items() if health.next_step_at() is not None}
         self._may_have_kept = True
         effects += self._remove_kept(now)
         effects += self._update_quorum(now, log_sorry=False)  # logged below: the reload may have replaced the sorry server
@@ -262,11 +262,11 @@ class PoolMachine:
         """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
         server = health.server
         if before is None:
-            health.turn(now)
-            health.is_awaited = not health.up
+            health.record_transition(now)
+            health.awaits_first_result = not health.up
             return self._report_change(server, True, BY_RELOAD, Reason(Why.ADDED)) if health.up else []
         if before.up is not health.up:
-            health.turn(now)
+            health.record_transition(now)
             reason = Reason(Why.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
             return self._report_change(server, health.up, BY_RELOAD, reason)
         health.continue_from(before)
@@ -285,7 +285,7 @@ class PoolMachine:
     def _sorry_in_use(self) -> Endpoint | None:
         return self.service.sorry_server if self.uses_sorry else None
 
-    def end(self) -> list[Effect]:
+    def report_removal(self) -> list[Effect]:
         """Report that a reload has removed the virtual server, and with it its servers."""
         name = self.service.name
         quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
@@ -296,9 +296,11 @@ class PoolMachine:
     # -- slow starts -------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when the next step of a ``slow_start`` is due. The steps of all servers are batched, once in ``GROW_S``."""
-        due = earliest(health.grows_at() for health in self._growing.values())
-        return None if due is None else max(due, self._grown_at + GROW_S)
+        """Return when the next step of a ``slow_start`` is due. The steps of all servers are batched, once in
+        ``SLOW_START_TICK_S``.
+        """
+        due = earliest(health.next_step_at() for health in self._slow_starting.values())
+        return None if due is None else max(due, self._last_step_at + SLOW_START_TICK_S)
 
     def expire(self, now: float) -> list[Effect]:
         """Apply the slow start steps that are due."""
@@ -306,11 +308,13 @@ class PoolMachine:
         if due is None or due > now:
             return []
         self._desired = None
-        self._grown_at = now
-        for health in self._growing.values():
-            health.grow(now)
-        self._growing = {endpoint: health for endpoint, health in self._growing.items() if health.grows_at() is not None}
-        return [Grown()]
+        self._last_step_at = now
+        for health in self._slow_starting.values():
+            health.advance_slow_start(now)
+        self._slow_starting = {
+            endpoint: health for endpoint, health in self._slow_starting.items() if health.next_step_at() is not None
+        }
+        return [WeightsRaised()]
 
     # -- queries -----------------------------------------------------------------------------------------------
 
@@ -347,17 +351,17 @@ class PoolMachine:
     def _report_change(self, server: RealServer, up: bool, by: CheckName, reason: Reason | None) -> list[Effect]:
         """Report that a server enters or leaves service. A check's reason is omitted, because the check has logged it."""
         verb, preposition = ("Adding", "to") if up else ("Removing", "from")
-        because = f" ({reason})" if by in (BY_ORDER, BY_RELOAD) else ""
+        detail = f" ({reason})" if by in (BY_OVERRIDE, BY_RELOAD) else ""
         if up and server.slow_start_s:
-            because += f", slow start over {server.slow_start_s:g} s"
+            detail += f", slow start over {server.slow_start_s:g} s"
         event = self._event(server, up, by, reason, transition=True)
-        return [Log(f"{verb} service {event.server} {preposition} VS {event.service}{because}"), event]
+        return [Log(f"{verb} service {event.server} {preposition} VS {event.service}{detail}"), event]
 
     def _report_kept(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
         event = self._event(server, False, check, reason, transition=False)
         limit = f"max_unavailable {self.service.max_unavailable}%"
         text = f"Keeping service {event.server} of VS {event.service} despite a failed check ({reason}): {limit} reached"
-        return [Symptom(text, kind=Kind.SERVERS_DOWN), event]
+        return [ProblemLog(text, kind=Kind.SERVERS_DOWN), event]
 
     def _weight_line(self, health: ServerHealth, before: int) -> Log:
         server = health.server.endpoint.formatted(self.service.protocol)
@@ -374,7 +378,7 @@ class PoolMachine:
             line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {name}")
         else:
             text = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {name}"
-            line = Symptom(text, kind=Kind.SERVICE_DOWN)
+            line = ProblemLog(text, kind=Kind.SERVICE_DOWN)
         return [line, QuorumChanged(name, up, weight)]
 
     # -- the quorum --------------------------------------------------------------------------------------------
@@ -391,22 +395,22 @@ class PoolMachine:
     def _symbol(self) -> Symbol:
         weight, quorum, hysteresis = self._live_weight, self.service.quorum, self.service.hysteresis
         if weight >= quorum + hysteresis and weight > 0:
-            return Symbol.ENOUGH
+            return Symbol.QUORUM_REACHED
         if weight == 0 or weight < quorum - hysteresis:
-            return Symbol.TOO_LITTLE
-        return Symbol.BETWEEN
+            return Symbol.BELOW_QUORUM
+        return Symbol.WITHIN_HYSTERESIS
 
-    def _lose(self, now: float) -> list[Effect]:
+    def _lose_quorum(self, now: float) -> list[Effect]:
         self.state, self.since = State.DOWN, now
         return self._quorum_changed()
 
-    def _gain(self, now: float) -> list[Effect]:
+    def _gain_quorum(self, now: float) -> list[Effect]:
         self.state, self.since = State.UP, now
         return self._quorum_changed()
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[PoolMachine, float], list[Effect]]]] = {
-        (State.UP, Symbol.TOO_LITTLE): Rule(_lose, (State.DOWN,)),
-        **ignored(State.UP, Symbol.ENOUGH, Symbol.BETWEEN),
-        (State.DOWN, Symbol.ENOUGH): Rule(_gain, (State.UP,)),
-        **ignored(State.DOWN, Symbol.BETWEEN, Symbol.TOO_LITTLE),
+        (State.UP, Symbol.BELOW_QUORUM): Rule(_lose_quorum, (State.DOWN,)),
+        **ignored(State.UP, Symbol.QUORUM_REACHED, Symbol.WITHIN_HYSTERESIS),
+        (State.DOWN, Symbol.QUORUM_REACHED): Rule(_gain_quorum, (State.UP,)),
+        **ignored(State.DOWN, Symbol.WITHIN_HYSTERESIS, Symbol.BELOW_QUORUM),
     }

@@ -26,7 +26,7 @@ def desired(service: VirtualServer, servers: Iterable[ServerHealth], *, uses_sor
     entries = [entry for health in servers if (entry := _entry(service, health, uses_sorry)) is not None]
     if service.sorry_server is not None and (uses_sorry or service.sorry_server_inhibit):
         entries = _with_sorry(service, service.sorry_server, entries, uses_sorry)
-    return [_of_key(service, key, entries) for key in service.keys]
+    return [_desired_for_key(service, key, entries) for key in service.keys]
 
 
 def _entry(service: VirtualServer, health: ServerHealth, uses_sorry: bool) -> ServerEntry | None:
@@ -34,11 +34,11 @@ def _entry(service: VirtualServer, health: ServerHealth, uses_sorry: bool) -> Se
     server = health.server
     if not health.up and not server.inhibit_on_failure:
         return None
-    if uses_sorry and not (health.drains or server.inhibit_on_failure):
+    if uses_sorry and not (health.is_draining or server.inhibit_on_failure):
         return None
     return ServerEntry(
         endpoint=server.endpoint,
-        weight=health.present_weight if health.up and not uses_sorry else 0,  # weight 0: only existing connections
+        weight=health.current_weight if health.up and not uses_sorry else 0,  # weight 0: only existing connections
         forwarding=server.forwarding,
         tunnel=server.tunnel,
         local_addresses=_local_addresses(service, server.endpoint, server.forwarding),
@@ -55,14 +55,14 @@ def _with_sorry(service: VirtualServer, sorry: Endpoint, entries: list[ServerEnt
     elif any(entry.endpoint == sorry for entry in entries):
         return entries
     forwarding = service.sorry_forwarding or service.forwarding
-    stand_in = ServerEntry(
+    sorry_entry = ServerEntry(
         endpoint=sorry,
         weight=1 if uses_sorry else 0,
         forwarding=forwarding,
         tunnel=service.tunnel if service.sorry_forwarding is None else service.sorry_tunnel,
         local_addresses=_local_addresses(service, sorry, forwarding),
     )
-    return [*entries, stand_in]
+    return [*entries, sorry_entry]
 
 
 def _local_addresses(service: VirtualServer, server: Endpoint, forwarding: Forwarding) -> tuple[str, ...]:
@@ -72,7 +72,7 @@ def _local_addresses(service: VirtualServer, server: Endpoint, forwarding: Forwa
     return tuple(address for address in service.local_addresses if (":" in address) == (":" in server.address))
 
 
-def _of_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEntry]) -> Desired:
+def _desired_for_key(service: VirtualServer, key: ServiceKey, servers: Sequence[ServerEntry]) -> Desired:
     entry = ServiceEntry(
         key=key,
         scheduler=service.scheduler,

@@ -22,7 +22,7 @@ from relevo.model import VrrpInstance
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
 
 
-class Waiting(enum.StrEnum):
+class PreemptionWait(enum.StrEnum):
     """Why a backup does not preempt. The values appear in status and metrics, and must not change."""
 
     NOPREEMPT = "nopreempt"
@@ -32,10 +32,10 @@ class Waiting(enum.StrEnum):
     DELAY = "preempt_delay"
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class PreemptionDecision(msgspec.Struct, frozen=True):
     """``waiting`` is ``None`` if the backup may preempt; ``message`` is a log line, empty if nothing changed."""
 
-    waiting: Waiting | None
+    waiting: PreemptionWait | None
     message: str = ""
 
 
@@ -47,7 +47,7 @@ class Preemption:
         self.suppressed = False
         self.synced = False
         self.plane_ready = True
-        self.waiting: Waiting | None = None
+        self.waiting: PreemptionWait | None = None
         self.lower_since: float | None = None  # when ``preempt_delay`` began
         self._sync_since: float | None = None  # when the wait for connection sync began
 
@@ -55,34 +55,34 @@ class Preemption:
         """Restart the delays, because there is no lower-priority master any more."""
         self.waiting, self.lower_since, self._sync_since = None, None, None
 
-    def end_delay(self) -> None:
+    def cancel_delay(self) -> None:
         """Cancel a running ``preempt_delay``, because something else now blocks preemption. It restarts later."""
-        if self.waiting is Waiting.DELAY:
+        if self.waiting is PreemptionWait.DELAY:
             self.reset()
 
-    def consider(self, master: str, priority: int, now: float) -> Verdict:
+    def evaluate(self, master: str, priority: int, now: float) -> PreemptionDecision:
         """Decide how to react to an advert of lower ``priority`` from ``master``."""
         before = self.waiting
-        self.waiting = self._judge(priority, now)
+        self.waiting = self._wait_reason(priority, now)
         if self.waiting is None or self.waiting is before:
-            return Verdict(self.waiting)
-        return Verdict(self.waiting, self._message(self.waiting, master))
+            return PreemptionDecision(self.waiting)
+        return PreemptionDecision(self.waiting, self._message(self.waiting, master))
 
-    def _judge(self, priority: int, now: float) -> Waiting | None:
+    def _wait_reason(self, priority: int, now: float) -> PreemptionWait | None:
         if not (self.instance.preempt or (self.instance.preempt_failing_master and priority == PRIORITY_LAST_RESORT)):
             self.reset()  # short failures do not add up to a delay
-            return Waiting.NOPREEMPT
+            return PreemptionWait.NOPREEMPT
         if self.suppressed:
-            return Waiting.HANDED_OVER
+            return PreemptionWait.HANDED_OVER
         if not self.plane_ready:
-            return Waiting.PLANE
-        if self._waits_for_connections(now):
-            return Waiting.SYNC
+            return PreemptionWait.PLANE
+        if self._waits_for_sync(now):
+            return PreemptionWait.SYNC
         if self.lower_since is None:  # the delay begins when nothing else blocks preemption
             self.lower_since = now
-        return Waiting.DELAY if now < self.lower_since + self.instance.preempt_delay_s else None
+        return PreemptionWait.DELAY if now < self.lower_since + self.instance.preempt_delay_s else None
 
-    def _waits_for_connections(self, now: float) -> bool:
+    def _waits_for_sync(self, now: float) -> bool:
         limit_s = self.instance.preempt_when_synced_s
         if not limit_s or self.synced:
             return False
@@ -90,17 +90,17 @@ class Preemption:
             self._sync_since = now
         return now < self._sync_since + limit_s  # a master that cannot sync its connections must not block preemption forever
 
-    def _message(self, waiting: Waiting, master: str) -> str:
+    def _message(self, waiting: PreemptionWait, master: str) -> str:
         name, instance = self.instance.name, self.instance
         match waiting:
-            case Waiting.PLANE:
+            case PreemptionWait.PLANE:
                 return f"({name}) Waiting for the data plane before preempting {master}"
-            case Waiting.SYNC:
+            case PreemptionWait.SYNC:
                 return (
                     f"({name}) Waiting up to {instance.preempt_when_synced_s:g} secs for connection sync from {master} "
                     "before preempting"
                 )
-            case Waiting.DELAY:
+            case PreemptionWait.DELAY:
                 return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
             case _:
                 return ""

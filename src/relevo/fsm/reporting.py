@@ -1,7 +1,7 @@
 """The types with which any part of the daemon reports a fault. They are the only way to log a warning.
 
-    a lasting problem, such as a FIFO that cannot be opened      ``Hold``, and later ``Release``
-    a problem that the snapshot shows, such as a lost quorum     ``Symptom``
+    a lasting problem, such as a FIFO that cannot be opened      ``RaiseProblem``, and later ``ClearProblem``
+    a problem that the snapshot shows, such as a lost quorum     ``ProblemLog``
     a one-off error, such as a VIP that had to be restored       ``Incident``
     normal operation, such as "Entering MASTER STATE"            ``Log``
 
@@ -15,13 +15,13 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from relevo.fsm.events import Log
-from relevo.model.problems import Kind, Level, Mishap
+from relevo.model.problems import IncidentKind, Kind, Level
 from relevo.model.reason import Reason
 from relevo.severity import Severity
 
 
-class Symptom(Log, frozen=True, tag=True, kw_only=True):
-    """A logged warning about a problem that needs no ``Hold``: it is derived from the snapshot, or raised elsewhere."""
+class ProblemLog(Log, frozen=True, tag=True, kw_only=True):
+    """A logged warning about a problem that needs no ``RaiseProblem``: it is derived from the snapshot, or raised elsewhere."""
 
     severity: Severity = Severity.WARNING
     kind: Kind
@@ -31,14 +31,15 @@ class Incident(Log, frozen=True, tag=True, kw_only=True):
     """A log line about a one-off error. It is also stored as an event."""
 
     severity: Severity = Severity.WARNING
-    kind: Mishap
+    kind: IncidentKind
 
 
-class Hold(msgspec.Struct, frozen=True, tag=True):
-    """Raise or renew a problem. It lasts until its ``Release``, or until its worker dies and the replacement does not raise it.
+class RaiseProblem(msgspec.Struct, frozen=True, tag=True):
+    """Raise or renew a problem. It lasts until its ``ClearProblem``, or until its worker dies and the replacement does not raise
+    it.
 
-    Some problems have no observable end: their symptoms just stop. These expire ``lasts_s`` seconds after the last ``Hold``.
-    ``ask`` is a command that gives the administrator more details.
+    Some problems have no observable end: their symptoms just stop. These expire ``lasts_s`` seconds after the last
+    ``RaiseProblem``. ``ask`` is a command that gives the administrator more details.
     """
 
     kind: Kind
@@ -46,37 +47,42 @@ class Hold(msgspec.Struct, frozen=True, tag=True):
     why: Reason | str
     level: Level = Level.WARNING
     ask: str = ""
-    lasts_s: float | None = None
+    expires_after_s: float | None = None
 
 
-class Release(msgspec.Struct, frozen=True, tag=True):
-    """Clear a problem that the sender raised. Without a ``subject``, clear all of this kind except the subjects in ``but``."""
+class ClearProblem(msgspec.Struct, frozen=True, tag=True):
+    """Clear a problem that the sender raised. Without a ``subject``, clear all of this kind except the subjects in ``keep``."""
 
     kind: Kind
     subject: str = ""
-    but: frozenset[str] = frozenset()
+    keep: frozenset[str] = frozenset()
 
 
-Said = Log | Symptom | Incident | Hold | Release
-Say = Callable[[Said], None]
+Reportable = Log | ProblemLog | Incident | RaiseProblem | ClearProblem
+Reporter = Callable[[Reportable], None]
 
 
-def hold_if(kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = "") -> Hold | Release:
+def raise_or_clear(
+    kind: Kind, subject: str, why: Reason | str | None, level: Level = Level.WARNING, ask: str = ""
+) -> RaiseProblem | ClearProblem:
     """Return the report for an attempt: raise the problem if ``why`` is set, and clear it otherwise."""
-    return Hold(kind, subject, why, level, ask) if why else Release(kind, subject)
+    return RaiseProblem(kind, subject, why, level, ask) if why else ClearProblem(kind, subject)
 
 
-def hold_these(kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "") -> list[Hold | Release]:
+def set_problems(kind: Kind, reasons: Mapping[str, Reason | str], ask: str = "") -> list[RaiseProblem | ClearProblem]:
     """Raise a problem for each subject in ``reasons``, and clear it for every other subject."""
-    return [*(Hold(kind, subject, why, ask=ask) for subject, why in reasons.items()), Release(kind, but=frozenset(reasons))]
+    return [
+        *(RaiseProblem(kind, subject, why, ask=ask) for subject, why in reasons.items()),
+        ClearProblem(kind, keep=frozenset(reasons)),
+    ]
 
 
-def limited(worker: str, lacking: Sequence[str]) -> Hold | Release:
-    """Raise a problem if the system denied a new worker a priority or a sandbox setting (``lacking``); otherwise clear it."""
-    return hold_if(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(lacking), ask="relevo doctor")
+def process_limits_report(worker: str, denied: Sequence[str]) -> RaiseProblem | ClearProblem:
+    """Raise a problem if the system denied a new worker a priority or a sandbox setting (``denied``); otherwise clear it."""
+    return raise_or_clear(Kind.PROCESS_LIMITED, f"process {worker}", "; ".join(denied), ask="relevo doctor")
 
 
-def own_fault(what: str, error: BaseException | str) -> Incident:
-    """Return the incident for a bug in Relevo that the daemon survived; ``what`` names the operation that failed."""
+def internal_error(operation: str, error: BaseException | str) -> Incident:
+    """Return the incident for a bug in Relevo that the daemon survived; ``operation`` names the operation that failed."""
     cause = error if isinstance(error, str) else f"{type(error).__name__}: {error}"
-    return Incident(f"{what}: {cause}", severity=Severity.ERROR, kind=Mishap.OWN_FAULT)
+    return Incident(f"{operation}: {cause}", severity=Severity.ERROR, kind=IncidentKind.INTERNAL_ERROR)

@@ -11,13 +11,13 @@ from typing import Final
 import msgspec
 
 from relevo.fsm.check import Weight
-from relevo.model import RealServer, ServerMode, ServerOrder
+from relevo.model import RealServer, ServerMode, ServerOverride
 from relevo.model.diff import CheckName
 from relevo.model.reason import Reason
 
 MAX_WEIGHT: Final = 65_535
 """The maximum weight of a server, as in IPVS."""
-STEPS: Final = 20
+SLOW_START_STEPS: Final = 20
 """The number of steps in which a weight grows during a slow start, as in HAProxy."""
 
 
@@ -31,14 +31,14 @@ class ServerHealth(msgspec.Struct):
     """When the server last entered or left service."""
     weights: dict[CheckName, Weight] = {}
     """The weights that checks have reported."""
-    order: ServerOrder | None = None
+    override: ServerOverride | None = None
     """The override set with ``relevo server``, if there is one."""
     kept_since: float | None = None
     """When ``max_unavailable`` began to keep the server in service despite a failed check."""
-    is_awaited: bool = False
+    awaits_first_result: bool = False
     """Whether the server started as down (``alpha``), and no check has reported a result yet."""
-    step: int = STEPS
-    """The progress of the slow start; ``STEPS`` when it is over."""
+    step: int = SLOW_START_STEPS
+    """The progress of the slow start; ``SLOW_START_STEPS`` when it is over."""
 
     @property
     def passes(self) -> bool:
@@ -49,23 +49,23 @@ class ServerHealth(msgspec.Struct):
     def up(self) -> bool:
         """Whether the server is in service."""
         passes = not self.failing or self.kept_since is not None  # ``max_unavailable`` keeps a server that fails
-        return passes and (self.order is None or self.order.mode is not ServerMode.MAINT)
+        return passes and (self.override is None or self.override.mode is not ServerMode.MAINT)
 
     @property
     def weight(self) -> int:
         """The override's weight, or else the configured weight plus the adjustments of all checks (keepalived.conf(5))."""
-        if self.order is not None:
-            return self.order.weight if self.order.mode is ServerMode.WEIGHT else 0
+        if self.override is not None:
+            return self.override.weight if self.override.mode is ServerMode.WEIGHT else 0
         declared = self.server.weight
         if not self.weights:
             return declared
-        return min(max(declared + sum(weight.change(declared) for weight in self.weights.values()), 0), MAX_WEIGHT)
+        return min(max(declared + sum(weight.delta(declared) for weight in self.weights.values()), 0), MAX_WEIGHT)
 
     @property
-    def drains(self) -> bool:
+    def is_draining(self) -> bool:
         """Whether the server keeps its connections but gets no new ones, due to an override or an agent that reports 0 %."""
-        if self.order is not None:
-            return self.order.mode is ServerMode.DRAIN
+        if self.override is not None:
+            return self.override.mode is ServerMode.DRAIN
         return any(weight.percent and weight.value == 0 for weight in self.weights.values())
 
     @property
@@ -74,30 +74,30 @@ class ServerHealth(msgspec.Struct):
         return self.weight if self.up else 0
 
     @property
-    def present_weight(self) -> int:
+    def current_weight(self) -> int:
         """The weight for the data plane: a fraction during a slow start, but never rounded down to 0."""
         weight = self.weight
-        return weight if self.step == STEPS or not weight else max(1, weight * self.step // STEPS)
+        return weight if self.step == SLOW_START_STEPS or not weight else max(1, weight * self.step // SLOW_START_STEPS)
 
-    def turn(self, now: float) -> None:
+    def record_transition(self, now: float) -> None:
         """Record that the server has just entered or left service."""
-        self.since, self.is_awaited = now, False
-        self.step = 1 if self.server.slow_start_s else STEPS
+        self.since, self.awaits_first_result = now, False
+        self.step = 1 if self.server.slow_start_s else SLOW_START_STEPS
 
-    def continue_from(self, former: ServerHealth) -> None:
+    def continue_from(self, previous: ServerHealth) -> None:
         """Copy the timestamps and the slow start progress from the same server before a reload."""
-        self.since, self.is_awaited = former.since, former.is_awaited
-        self.step = former.step if self.server.slow_start_s else STEPS
+        self.since, self.awaits_first_result = previous.since, previous.awaits_first_result
+        self.step = previous.step if self.server.slow_start_s else SLOW_START_STEPS
 
-    def grows_at(self) -> float | None:
+    def next_step_at(self) -> float | None:
         """Return when the next step of a slow start is due."""
-        if self.step == STEPS or not self.up:
+        if self.step == SLOW_START_STEPS or not self.up:
             return None
-        return self.since + self.server.slow_start_s * self.step / STEPS
+        return self.since + self.server.slow_start_s * self.step / SLOW_START_STEPS
 
-    def grow(self, now: float) -> bool:
+    def advance_slow_start(self, now: float) -> bool:
         """Apply the slow start steps that are due; return whether there were any."""
-        former = self.step
-        while (due := self.grows_at()) is not None and due <= now:
+        previous = self.step
+        while (due := self.next_step_at()) is not None and due <= now:
             self.step += 1
-        return self.step != former
+        return self.step != previous

@@ -16,13 +16,13 @@ from typing import Final
 
 from relevo.wire.sync_messages import MAX_MISSING
 
-KEPT: Final = 4096
+MAX_UNACKED: Final = 4096
 """Maximum number of unacknowledged batches that a sender keeps: 6 MB on Ethernet, or 2.5 s of a resync."""
-ASK_AGAIN_S: Final = 0.2
+REQUEST_RETRY_S: Final = 0.2
 """Seconds after which an unanswered request is repeated."""
 
 
-class Batches:
+class BatchTracker:
     """The receiver's record of one sender's batches. ``sent`` is the highest number that the sender is known to have used."""
 
     def __init__(self, sent: int = 0) -> None:
@@ -33,8 +33,8 @@ class Batches:
         # Number → when the gap was noticed, in rising order. A plain dict would scan its deleted entries to find the first key.
         self._missing: OrderedDict[int, float] = OrderedDict()
         self._ahead: dict[int, bytes] = {}  # batches that arrived while an earlier batch was missing
-        self._last_asked = 0  # the highest number in the latest request
-        self._ask_again_at = 0.0
+        self._last_requested = 0  # the highest number in the latest request
+        self._retry_at = 0.0
 
     @property
     def received_up_to(self) -> int:
@@ -58,7 +58,7 @@ class Batches:
         """Record that the batches up to ``sent`` have been sent."""
         if sent <= self.sent:
             return
-        discarded = sent - KEPT  # the sender cannot resend batches up to this number
+        discarded = sent - MAX_UNACKED  # the sender cannot resend batches up to this number
         self._missing |= dict.fromkeys(range(max(self.sent, discarded) + 1, sent + 1), now)
         last_lost = discarded if discarded > self.sent else 0
         self.sent = sent
@@ -84,13 +84,13 @@ class Batches:
             self.has_table = True
             self._drop_up_to(first - 1)
 
-    def to_ask(self, now: float) -> tuple[int, ...]:
+    def to_request(self, now: float) -> tuple[int, ...]:
         """Return the numbers to request now. Only one request is outstanding, so batches arrive no faster than they are read."""
-        request_is_open = self._last_asked in self._missing and now < self._ask_again_at
+        request_is_open = self._last_requested in self._missing and now < self._retry_at
         if not self._missing or request_is_open:
             return ()
         numbers = tuple(islice(self._missing, MAX_MISSING))
-        self._last_asked, self._ask_again_at = numbers[-1], now + ASK_AGAIN_S
+        self._last_requested, self._retry_at = numbers[-1], now + REQUEST_RETRY_S
         return numbers
 
     def _drop_up_to(self, number: int) -> int:

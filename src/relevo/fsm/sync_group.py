@@ -31,20 +31,20 @@ class Symbol(enum.StrEnum):
     STOP = "stop"
     FAIL = "fail"
     RECOVER = "recover"
-    ASK = "request"
+    REQUEST = "request"
     WITHDRAW = "withdraw"
     BACKUP = "backup"
     MASTER = "master"
 
 
-class Report(msgspec.Struct, frozen=True):
+class MemberReport(msgspec.Struct, frozen=True):
     """Member ``name`` requests the MASTER state, or has entered a state; ``name`` is empty for events of the whole group."""
 
     symbol: Symbol
     name: str = ""
 
 
-class OrderMember(msgspec.Struct, frozen=True):
+class SetMemberState(msgspec.Struct, frozen=True):
     """Command a member to become MASTER or BACKUP."""
 
     name: str
@@ -58,7 +58,7 @@ class GroupTransition(msgspec.Struct, frozen=True):
     after: State
 
 
-Effect = OrderMember | GroupTransition
+Effect = SetMemberState | GroupTransition
 
 INIT, BACKUP, MASTER, FAULT = State.INIT, State.BACKUP, State.MASTER, State.FAULT
 
@@ -70,25 +70,25 @@ class SyncGroupMachine:
         self.name = name
         self.members = members
         self.state = INIT
-        self.asking: set[str] = set()  # members whose master has timed out; a member withdraws when adverts resume
+        self.requesting: set[str] = set()  # members whose master has timed out; a member withdraws when adverts resume
 
-    def receive(self, report: Report, now: float) -> list[Effect]:
+    def receive(self, report: MemberReport, now: float) -> list[Effect]:
         """Process a report; return the effects."""
-        if report.symbol is Symbol.ASK:
-            self.asking.add(report.name)
+        if report.symbol is Symbol.REQUEST:
+            self.requesting.add(report.name)
         elif report.symbol in (Symbol.BACKUP, Symbol.WITHDRAW):
-            self.asking.discard(report.name)
+            self.requesting.discard(report.name)
         rule = find_rule(self.TRANSITIONS, self.state, report.symbol, self.name)
         effects = rule.action(self, report.name)
         assert self.state in rule.targets
         return effects
 
     def set_members(self, members: tuple[str, ...]) -> None:
-        """Set the members after a reload. The caller calls ``unite`` once they are reconfigured."""
+        """Set the members after a reload. The caller calls ``align_members`` once they are reconfigured."""
         self.members = members
-        self.asking &= set(members)
+        self.requesting &= set(members)
 
-    def unite(self, masters: Iterable[str]) -> list[Effect]:
+    def align_members(self, masters: Iterable[str]) -> list[Effect]:
         """Bring the members into one state after a reload; ``masters`` are the instances that are master now.
 
         The group is MASTER if any member is, so that adding a member does not make a master step down.
@@ -96,7 +96,7 @@ class SyncGroupMachine:
         if self.state not in (BACKUP, MASTER):
             return []
         if set(masters).intersection(self.members):
-            return self._order_all()
+            return self._promote_all()
         return self._enter(BACKUP)
 
     def deadline(self) -> float | None:
@@ -109,18 +109,18 @@ class SyncGroupMachine:
 
     # Every action takes the reporting member, because the table calls them all with the same signature.
 
-    def _ask(self, reporter: str) -> list[Effect]:
-        return self._order_all() if self.asking.issuperset(self.members) else []
+    def _on_request(self, reporter: str) -> list[Effect]:
+        return self._promote_all() if self.requesting.issuperset(self.members) else []
 
-    def _order_all(self, reporter: str = "") -> list[Effect]:
-        orders: list[Effect] = [OrderMember(name, MASTER) for name in self.members]
-        return [*orders, *self._enter(MASTER)]
+    def _promote_all(self, reporter: str = "") -> list[Effect]:
+        commands: list[Effect] = [SetMemberState(name, MASTER) for name in self.members]
+        return [*commands, *self._enter(MASTER)]
 
-    def _yield(self, reporter: str) -> list[Effect]:
+    def _demote_others(self, reporter: str) -> list[Effect]:
         others = (name for name in self.members if name != reporter)
-        return [*(OrderMember(name, BACKUP) for name in others), *self._enter(BACKUP)]
+        return [*(SetMemberState(name, BACKUP) for name in others), *self._enter(BACKUP)]
 
-    def _begin(self, reporter: str) -> list[Effect]:
+    def _enter_backup(self, reporter: str) -> list[Effect]:
         return self._enter(BACKUP)
 
     def _fail(self, reporter: str) -> list[Effect]:
@@ -131,27 +131,27 @@ class SyncGroupMachine:
 
     def _enter(self, state: State) -> list[Effect]:
         before, self.state = self.state, state
-        self.asking.clear()
+        self.requesting.clear()
         return [GroupTransition(before, state)] if before is not state else []
 
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[SyncGroupMachine, str], list[Effect]]]] = {
         # INIT: before the start, and after the stop.
-        (INIT, Symbol.START): Rule(_begin, (BACKUP,)),
+        (INIT, Symbol.START): Rule(_enter_backup, (BACKUP,)),
         **ignored(INIT, *(symbol for symbol in Symbol if symbol is not Symbol.START)),
         # BACKUP: waits until all members request MASTER.
         (BACKUP, Symbol.STOP): Rule(_stop, (INIT,)),
         (BACKUP, Symbol.FAIL): Rule(_fail, (FAULT,)),
-        (BACKUP, Symbol.ASK): Rule(_ask, (MASTER, BACKUP)),
-        (BACKUP, Symbol.MASTER): Rule(_order_all, (MASTER,)),  # it owns the address, or was master before its worker died
+        (BACKUP, Symbol.REQUEST): Rule(_on_request, (MASTER, BACKUP)),
+        (BACKUP, Symbol.MASTER): Rule(_promote_all, (MASTER,)),  # it owns the address, or was master before its worker died
         **ignored(BACKUP, Symbol.RECOVER, Symbol.WITHDRAW, Symbol.BACKUP),
         # MASTER: when one member becomes backup, the others follow.
         (MASTER, Symbol.STOP): Rule(_stop, (INIT,)),
         (MASTER, Symbol.FAIL): Rule(_fail, (FAULT,)),
-        (MASTER, Symbol.ASK): Rule(_order_all, (MASTER,)),  # a member that is still backup catches up
-        (MASTER, Symbol.BACKUP): Rule(_yield, (BACKUP,)),
+        (MASTER, Symbol.REQUEST): Rule(_promote_all, (MASTER,)),  # a member that is still backup catches up
+        (MASTER, Symbol.BACKUP): Rule(_demote_others, (BACKUP,)),
         **ignored(MASTER, Symbol.RECOVER, Symbol.WITHDRAW, Symbol.MASTER),
         # FAULT: at least one member has a fault of its own. The others get the group fault, and need no commands.
         (FAULT, Symbol.STOP): Rule(_stop, (INIT,)),
-        (FAULT, Symbol.RECOVER): Rule(_begin, (BACKUP,)),
-        **ignored(FAULT, Symbol.FAIL, Symbol.ASK, Symbol.WITHDRAW, Symbol.MASTER, Symbol.BACKUP),
+        (FAULT, Symbol.RECOVER): Rule(_enter_backup, (BACKUP,)),
+        **ignored(FAULT, Symbol.FAIL, Symbol.REQUEST, Symbol.WITHDRAW, Symbol.MASTER, Symbol.BACKUP),
     }

@@ -18,7 +18,7 @@ The backup then stays in sync until a batch remains missing. Every hello carries
 batch is detected too. A batch that cannot be resent causes another resync.
 
 ``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` lists for the sender's state.
-``Batches`` tracks the batches of one sender. The caller authenticates and sends messages, and reads the connection table.
+``BatchTracker`` tracks the batches of one sender. The caller authenticates and sends messages, and reads the connection table.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from relevo.fsm.base import Rule, Table, find_rule, ignored
-from relevo.fsm.sync_batches import KEPT, Batches
+from relevo.fsm.sync_batches import MAX_UNACKED, BatchTracker
 from relevo.fsm.sync_states import (
     Effect,
     Import,
@@ -38,7 +38,7 @@ from relevo.fsm.sync_states import (
     InSync,
     MessageReceived,
     PeerRefusal,
-    PrepareHandover,
+    PrepareFailover,
     Refused,
     Send,
     SendEntries,
@@ -48,18 +48,18 @@ from relevo.fsm.sync_states import (
     Symbol,
     SyncComplete,
 )
-from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
+from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 
 HELLO_S: Final = 1.0
 PEER_TIMEOUT_S: Final = 3.5
 """A peer that sends nothing for this long is removed: three hellos were lost, or it is down."""
 RESYNC_RETRY_S: Final = 3.0
 """If the master runs no sync for this long, the request or the end of the resync is considered lost."""
-MAX_RESYNC_PAUSE_S: Final = 15.0
+MAX_RESYNC_BACKOFF_S: Final = 15.0
 """The maximum backoff between failed resyncs. The delay doubles up to this, to avoid adding load to a congested link."""
-ANSWER_S: Final = 0.5
+RESEND_GRACE_S: Final = 0.5
 """A backup stays in sync while a batch request is pending for up to this long. Otherwise each loss would be reported twice."""
-GIVE_UP_S: Final = 5.0
+RESEND_TIMEOUT_S: Final = 5.0
 """A batch that was requested for this long without success is assumed to be discarded by its sender."""
 MAX_PEERS: Final = MAX_SEEN
 """A hello must list every peer, because a peer that is not listed is never verified."""
@@ -82,7 +82,7 @@ class SyncPeers:
         self.master = self.backup = False
         self.in_sync = False
         self.sent = 0  # batches
-        self._kept: deque[bytes] = deque(maxlen=KEPT)  # the last batches, which a peer may request again
+        self._unacked: deque[bytes] = deque(maxlen=MAX_UNACKED)  # the last batches, which a peer may request again
         self._sequence = 0
         self._hello_at = now
         self._past_sessions: dict[bytes, int] = {}  # the highest sequence number of each removed session
@@ -99,11 +99,11 @@ class SyncPeers:
                 return self._receive_message(event, now)
             case SendEntries(ipvs_message=ipvs_message):
                 self.sent += 1
-                self._kept.append(ipvs_message)
+                self._unacked.append(ipvs_message)
                 return [self._send(Entries(self.sent, ipvs_message))]
             case SetRoles(master=master, backup=backup):
                 return self._set_roles(master, backup, now)
-            case PrepareHandover():
+            case PrepareFailover():
                 # With no batch sent, "all acknowledged" is trivially true: the peers may be missing the whole table.
                 up_to_date = self.sent > 0 and self.all_acked
                 return self._queue_sync(StartSync(full=not up_to_date, half_open=True))
@@ -132,11 +132,11 @@ class SyncPeers:
             return []
         self._hello_at = now + HELLO_S
         for peer in list(self.peers.values()):
-            if now - peer.heard_at > PEER_TIMEOUT_S:
-                self._forget(peer)
+            if now - peer.received_at > PEER_TIMEOUT_S:
+                self._remove_peer(peer)
         acked = self._acked
-        while self._kept and len(self._kept) > self.sent - acked:
-            self._kept.popleft()
+        while self._unacked and len(self._unacked) > self.sent - acked:
+            self._unacked.popleft()
         return [self._hello(), *self._update_in_sync()]
 
     @property
@@ -149,7 +149,7 @@ class SyncPeers:
         return min((peer.acked for peer in self.peers.values() if peer.state is not UNVERIFIED), default=self.sent)
 
     @property
-    def _all_resend(self) -> bool:
+    def _all_support_resend(self) -> bool:
         """Whether all peers support retransmission. It is multicast, and older releases miscount a repeated batch."""
         return all(peer.resends for peer in self.peers.values() if peer.state is not UNVERIFIED)
 
@@ -172,9 +172,9 @@ class SyncPeers:
             peer.replay_bits = _ALL_RECEIVED  # reject every message from before the session was removed
         if not peer.is_new(message.sequence):
             return [Refused(PeerRefusal.REPLAYED)]
-        peer.heard_at, peer.source = now, received.source
+        peer.received_at, peer.source = now, received.source
         effects = self._step(peer, self._classify(peer, message.body, now), message.body, now)
-        return effects + self._ask_for_missing(peer, now) + self._update_in_sync()
+        return effects + self._request_missing(peer, now) + self._update_in_sync()
 
     def _classify(self, peer: Peer, body: Body, now: float) -> Symbol:
         """Update the peer's counters from a message, and return the message's symbol."""
@@ -188,10 +188,10 @@ class SyncPeers:
                 peer.acked = acked[self.session]
                 if not master:
                     return Symbol.HELLO_PEER
-                return Symbol.HELLO_LAG if self._lags(peer, ANSWER_S, now) else Symbol.HELLO_CURRENT
+                return Symbol.HELLO_LAG if self._lags(peer, RESEND_GRACE_S, now) else Symbol.HELLO_CURRENT
             case Entries():
                 return Symbol.ENTRIES
-            case Missing():
+            case RetransmitRequest():
                 return Symbol.MISSING
             case ResyncRequest():
                 return Symbol.RESYNC_REQUEST
@@ -205,15 +205,15 @@ class SyncPeers:
                         peer.batches.end_resync(first)
                 return Symbol.RESYNC_COMPLETE if peer.batches.received_up_to >= last else Symbol.RESYNC_GAP
 
-    def _lags(self, peer: Peer, patience_s: float, now: float) -> bool:
-        """Return whether batches are missing, apart from those first requested less than ``patience_s`` ago."""
-        return peer.batches.lag > 0 and not (self._all_resend and peer.batches.missing_s(now) < patience_s)
+    def _lags(self, peer: Peer, grace_s: float, now: float) -> bool:
+        """Return whether batches are missing, apart from those first requested less than ``grace_s`` ago."""
+        return peer.batches.lag > 0 and not (self._all_support_resend and peer.batches.missing_s(now) < grace_s)
 
-    def _ask_for_missing(self, peer: Peer, now: float) -> list[Effect]:
-        if not self.backup or peer.state not in (SYNCING, SYNCED) or not self._all_resend:
+    def _request_missing(self, peer: Peer, now: float) -> list[Effect]:
+        if not self.backup or peer.state not in (SYNCING, SYNCED) or not self._all_support_resend:
             return []
-        numbers = peer.batches.to_ask(now)
-        return [self._send(Missing(peer.session, numbers))] if numbers else []
+        numbers = peer.batches.to_request(now)
+        return [self._send(RetransmitRequest(peer.session, numbers))] if numbers else []
 
     def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
         """Run the action of ``TRANSITIONS`` for the peer's state and the symbol."""
@@ -232,7 +232,7 @@ class SyncPeers:
 
     # -- actions of the transition table -----------------------------------------------------------------------
 
-    def _refuse(self, peer: Peer, _: object, now: float) -> list[Effect]:
+    def _reject(self, peer: Peer, _: object, now: float) -> list[Effect]:
         return [Refused(PeerRefusal.UNVERIFIED)]
 
     def _reply_hello(self, peer: Peer, _: object, now: float) -> list[Effect]:
@@ -265,10 +265,10 @@ class SyncPeers:
     def _wait_or_request(self, peer: Peer, hello: Hello, now: float) -> list[Effect]:
         """Handle a hello from a master that this node is not in sync with: request a resync, unless waiting is enough."""
         if self.backup and peer.batches.has_table:
-            if peer.requested_at is None and not self._lags(peer, ANSWER_S, now):  # the missing batch has arrived after all
+            if peer.requested_at is None and not self._lags(peer, RESEND_GRACE_S, now):  # the missing batch has arrived after all
                 peer.state = SYNCED
                 return []
-            if not self._lags(peer, GIVE_UP_S, now):
+            if not self._lags(peer, RESEND_TIMEOUT_S, now):
                 return []
         if peer.requested_at is None:
             return self._request_resync(peer, now)
@@ -277,7 +277,7 @@ class SyncPeers:
         if hello.sync_running:
             peer.requested_at = now
             return []
-        pause_s = min(2 ** (peer.requests - 1) - 1, MAX_RESYNC_PAUSE_S)
+        pause_s = min(2 ** (peer.requests - 1) - 1, MAX_RESYNC_BACKOFF_S)
         if peer.resync_last is None:  # it may not have begun yet
             pause_s = max(pause_s, RESYNC_RETRY_S)
         return self._request_resync(peer, now) if now - peer.requested_at >= pause_s else []
@@ -313,12 +313,14 @@ class SyncPeers:
             return []
         return self._queue_sync(StartSync(full=True, half_open=False))
 
-    def _resend(self, peer: Peer, missing: Missing, now: float) -> list[Effect]:
-        if missing.session != self.session or not self._all_resend:
+    def _resend(self, peer: Peer, missing: RetransmitRequest, now: float) -> list[Effect]:
+        if missing.session != self.session or not self._all_support_resend:
             return []
-        first = self.sent - len(self._kept) + 1
+        first = self.sent - len(self._unacked) + 1
         return [
-            self._send(Entries(number, self._kept[number - first])) for number in missing.numbers if first <= number <= self.sent
+            self._send(Entries(number, self._unacked[number - first]))
+            for number in missing.numbers
+            if first <= number <= self.sent
         ]
 
     # -- syncs that this node sends ----------------------------------------------------------------------------
@@ -355,10 +357,10 @@ class SyncPeers:
         """Remove the unverified peer that has been idle longest, so that replayed sessions cannot lock out a new node."""
         unverified = [peer for peer in self.peers.values() if peer.state is UNVERIFIED]
         if unverified:
-            self._forget(min(unverified, key=lambda peer: peer.heard_at))
+            self._remove_peer(min(unverified, key=lambda peer: peer.received_at))
         return bool(unverified)
 
-    def _forget(self, peer: Peer) -> None:
+    def _remove_peer(self, peer: Peer) -> None:
         del self.peers[peer.session]
         if len(self._past_sessions) >= MAX_PAST_SESSIONS:
             del self._past_sessions[next(iter(self._past_sessions))]
@@ -370,11 +372,11 @@ class SyncPeers:
         (UNVERIFIED, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
         (UNVERIFIED, Symbol.HELLO_CURRENT): Rule(_accept_master, (SYNCING,)),
         (UNVERIFIED, Symbol.HELLO_LAG): Rule(_accept_master, (SYNCING,)),
-        (UNVERIFIED, Symbol.ENTRIES): Rule(_refuse, (UNVERIFIED,)),
-        (UNVERIFIED, Symbol.MISSING): Rule(_refuse, (UNVERIFIED,)),
-        (UNVERIFIED, Symbol.RESYNC_REQUEST): Rule(_refuse, (UNVERIFIED,)),
-        (UNVERIFIED, Symbol.RESYNC_COMPLETE): Rule(_refuse, (UNVERIFIED,)),
-        (UNVERIFIED, Symbol.RESYNC_GAP): Rule(_refuse, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.ENTRIES): Rule(_reject, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.MISSING): Rule(_reject, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.RESYNC_REQUEST): Rule(_reject, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.RESYNC_COMPLETE): Rule(_reject, (UNVERIFIED,)),
+        (UNVERIFIED, Symbol.RESYNC_GAP): Rule(_reject, (UNVERIFIED,)),
         **ignored(UNVERIFIED, Symbol.BECAME_BACKUP),
         # PEER: not a master, so it has no connections to sync.
         # It has dropped our session, and must verify it again.
@@ -420,11 +422,11 @@ class Peer(msgspec.Struct):
     session: bytes
     source: str
     """The source address of its last message."""
-    heard_at: float
+    received_at: float
     state: State = UNVERIFIED
     resends: bool = False
-    """Whether its hellos announce support for ``Missing``."""
-    batches: Batches = msgspec.field(default_factory=Batches)
+    """Whether its hellos announce support for ``RetransmitRequest``."""
+    batches: BatchTracker = msgspec.field(default_factory=BatchTracker)
     acked: int = 0
     """How many of this node's batches the peer has received without a gap."""
     requests: int = 0
@@ -457,7 +459,7 @@ class Peer(msgspec.Struct):
 
     def reset(self) -> None:
         """Forget which batches were received."""
-        self.batches = Batches(self.batches.sent)
+        self.batches = BatchTracker(self.batches.sent)
         self.resync_last = self.requested_at = None
 
     @property

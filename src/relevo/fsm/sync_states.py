@@ -74,7 +74,7 @@ class SendEntries(msgspec.Struct, frozen=True):
     ipvs_message: bytes
 
 
-class PrepareHandover(msgspec.Struct, frozen=True):
+class PrepareFailover(msgspec.Struct, frozen=True):
     """A peer is about to take over: send it every connection that it may be missing."""
 
 
@@ -84,7 +84,7 @@ class SyncComplete(msgspec.Struct, frozen=True):
     done: bool = True
 
 
-Input = MessageReceived | SetRoles | SendEntries | PrepareHandover | SyncComplete
+Input = MessageReceived | SetRoles | SendEntries | PrepareFailover | SyncComplete
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------

@@ -26,8 +26,8 @@ class ProcessMachine:
 
     def reconfigure(self, process: TrackProcess) -> None:
         """Apply new settings. If they match different processes, the next count applies immediately."""
-        former, self.process = self.process, process
-        if (former.process, former.parameters, former.match) != (process.process, process.parameters, process.match):
+        previous, self.process = self.process, process
+        if (previous.process, previous.parameters, previous.match) != (process.process, process.parameters, process.match):
             self.up = None
         self._due = None
 

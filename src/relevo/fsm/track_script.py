@@ -36,7 +36,7 @@ class Symbol(enum.StrEnum):
     FAILED = "failed"
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class ScriptStatus(msgspec.Struct, frozen=True):
     """The script went up or down; ``reason`` is empty after a success."""
 
     up: bool
@@ -56,7 +56,7 @@ class ScriptMachine:
         self.running = False
         self.reason = ""
         self.last_at: float | None = None
-        self._proven = script.init_fail  # whether ``rise`` and ``fall`` apply to the next result
+        self._use_thresholds = script.init_fail  # whether ``rise`` and ``fall`` apply to the next result
         self._streak = 0  # consecutive results that contradict the status
 
     @property
@@ -70,9 +70,9 @@ class ScriptMachine:
 
         The status is kept until the next result. If the command has changed, that result applies without ``rise`` or ``fall``.
         """
-        former, self.script, self.due = self.script, script, now
-        if former.script != script.script:  # the caller terminates the previous command
-            self.running, self._proven = False, False
+        previous, self.script, self.due = self.script, script, now
+        if previous.script != script.script:  # the caller terminates the previous command
+            self.running, self._use_thresholds = False, False
 
     def deadline(self) -> float | None:
         """Return when the next run starts; ``None`` while one is in progress."""
@@ -83,37 +83,37 @@ class ScriptMachine:
         self.running = True
         self.due = now + self.script.interval_s
 
-    def receive(self, reason: str, now: float) -> Verdict | None:
+    def receive(self, reason: str, now: float) -> ScriptStatus | None:
         """Process the result of a run; ``reason`` is the failure, or empty on success. Return the new status if it changed."""
         self.running = False
         self.last_at = now
         self.reason = reason
         symbol = Symbol.FAILED if reason else Symbol.PASSED
         rule = find_rule(self.TRANSITIONS, self.state, symbol, self.script.name)
-        verdict = rule.action(self, symbol)
+        status = rule.action(self, symbol)
         assert self.state in rule.targets
-        self._proven = True
-        return verdict
+        self._use_thresholds = True
+        return status
 
     def _stay(self, symbol: Symbol) -> None:
         self._streak = 0
 
-    def _count(self, symbol: Symbol) -> Verdict | None:
+    def _count(self, symbol: Symbol) -> ScriptStatus | None:
         self._streak += 1
         needed = self.script.fall if symbol is Symbol.FAILED else self.script.rise
-        if self._proven and self._streak < needed:
+        if self._use_thresholds and self._streak < needed:
             return None
         return self._go_down(symbol) if symbol is Symbol.FAILED else self._go_up(symbol)
 
-    def _go_up(self, symbol: Symbol) -> Verdict:
+    def _go_up(self, symbol: Symbol) -> ScriptStatus:
         self.state, self._streak = UP, 0
-        return Verdict(up=True, reason="")
+        return ScriptStatus(up=True, reason="")
 
-    def _go_down(self, symbol: Symbol) -> Verdict:
+    def _go_down(self, symbol: Symbol) -> ScriptStatus:
         self.state, self._streak = DOWN, 0
-        return Verdict(up=False, reason=self.reason)
+        return ScriptStatus(up=False, reason=self.reason)
 
-    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[ScriptMachine, Symbol], Verdict | None]]] = {
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[ScriptMachine, Symbol], ScriptStatus | None]]] = {
         (UNKNOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
         (UNKNOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),
         (UP, Symbol.PASSED): Rule(_stay, (UP,)),

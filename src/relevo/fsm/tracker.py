@@ -29,12 +29,12 @@ from relevo.fsm.faults import Fault, FaultKind
 from relevo.model import Tracked, TrackerKind
 from relevo.model.vrrp import PRIORITY_OWNER
 
-FAULT_SUM: Final = -254
+FILE_FAULT_THRESHOLD: Final = -254
 """A file's number times its weight causes FAULT at or below this value."""
-MAX_SUM: Final = 253
+MAX_FILE_WEIGHT: Final = 253
 """The maximum priority adjustment of a file."""
 
-Observed = Callable[[Tracked], int | None]
+TrackerReader = Callable[[Tracked], int | None]
 """Returns a tracker's current value: 0 for down, 1 for up, or the number in a file; ``None`` if it is unknown."""
 
 _FAULTS: Final = {
@@ -47,8 +47,8 @@ _FAULTS: Final = {
 """The faults of a tracker that is down, and of a reversed tracker that is up."""
 
 
-class Share(msgspec.Struct, frozen=True):
-    """The current effect of one tracker on an instance: a priority adjustment or a fault. ``value`` is as in ``Observed``."""
+class TrackerEffect(msgspec.Struct, frozen=True):
+    """The effect of one tracker on an instance: a priority adjustment or a fault. ``value`` is as in ``TrackerReader``."""
 
     tracked: Tracked
     value: int | None
@@ -64,7 +64,7 @@ class Share(msgspec.Struct, frozen=True):
         return self.value is not None and self.weight < best
 
 
-class Standing(msgspec.Struct, frozen=True):
+class TrackingResult(msgspec.Struct, frozen=True):
     """The faults and effective priority of an instance, and whether a weighted tracker is ``failing``."""
 
     faults: tuple[Fault, ...]
@@ -72,41 +72,41 @@ class Standing(msgspec.Struct, frozen=True):
     failing: bool = False
 
 
-def share_of(tracked: Tracked, value: int | None) -> Share:
+def tracker_effect(tracked: Tracked, value: int | None) -> TrackerEffect:
     """Return the effect of a tracker with this value."""
     if value is None:  # an unknown value does not affect the priority
-        return Share(tracked, value)
+        return TrackerEffect(tracked, value)
     if tracked.kind is TrackerKind.FILE:
-        return _share_of_file(tracked, value)
+        return _file_effect(tracked, value)
     up = bool(value)
     if tracked.weight == 0:
         if_down, if_up = _FAULTS[tracked.kind]
         is_fault = up if tracked.reverse else not up
-        return Share(tracked, value, fault=Fault(if_up if up else if_down, tracked.name) if is_fault else None)
-    counts = up if tracked.weight > 0 else not up  # the configured sign selects the state; `reverse` only negates the amount
-    return Share(tracked, value, _signed(tracked) if counts else 0)
+        return TrackerEffect(tracked, value, fault=Fault(if_up if up else if_down, tracked.name) if is_fault else None)
+    applies = up if tracked.weight > 0 else not up  # the configured sign selects the state; `reverse` only negates the amount
+    return TrackerEffect(tracked, value, _signed(tracked) if applies else 0)
 
 
-def _share_of_file(tracked: Tracked, value: int) -> Share:
+def _file_effect(tracked: Tracked, value: int) -> TrackerEffect:
     if tracked.weight == 0:
         is_fault = value == 0 if tracked.reverse else value != 0
-        product = FAULT_SUM if is_fault else 0
+        product = FILE_FAULT_THRESHOLD if is_fault else 0
     else:
         product = value * _signed(tracked)
-    if product <= FAULT_SUM:
-        return Share(tracked, value, fault=Fault(FaultKind.FILE, tracked.name))
-    return Share(tracked, value, min(MAX_SUM, product))
+    if product <= FILE_FAULT_THRESHOLD:
+        return TrackerEffect(tracked, value, fault=Fault(FaultKind.FILE, tracked.name))
+    return TrackerEffect(tracked, value, min(MAX_FILE_WEIGHT, product))
 
 
 def _signed(tracked: Tracked) -> int:
     return -tracked.weight if tracked.reverse else tracked.weight
 
 
-def evaluate(base: int, tracked: Iterable[Tracked], observed: Observed) -> Standing:
+def evaluate(base: int, tracked: Iterable[Tracked], observed: TrackerReader) -> TrackingResult:
     """Return the faults and the effective priority; ``base`` is the configured priority."""
-    shares = [share_of(source, observed(source)) for source in tracked]
-    priority = base + sum(share.weight for share in shares)
+    effects = [tracker_effect(source, observed(source)) for source in tracked]
+    priority = base + sum(effect.weight for effect in effects)
     # Priority 0 means that the router is stopping, and 255 that it owns the address (RFC 9568 §5.2.4).
     bounded = base if base == PRIORITY_OWNER else max(1, min(PRIORITY_OWNER - 1, priority))
-    faults = tuple(dict.fromkeys(share.fault for share in shares if share.fault is not None))
-    return Standing(faults, bounded, any(share.fails for share in shares))
+    faults = tuple(dict.fromkeys(effect.fault for effect in effects if effect.fault is not None))
+    return TrackingResult(faults, bounded, any(effect.fails for effect in effects))

@@ -99,7 +99,7 @@ def set_process_name(name: str) -> None:
     _libc.prctl(_PR_SET_NAME, ctypes.c_char_p(name.encode()[:15]), 0, 0, 0)
 
 
-def set_first_argument(name: str) -> None:
+def set_argv0(name: str) -> None:
     """Replace argv[0], which pidof(8) matches, with a name that is not longer."""
     try:
         fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()  # the process name may contain spaces and ")"
@@ -183,7 +183,7 @@ def lock_memory() -> None:
     _check(_libc.mlockall(flags), "mlockall")
 
 
-def settle_memory() -> None:
+def freeze_and_trim_memory() -> None:
     """Freeze existing objects for the garbage collector, and return free memory to the system.
 
     Call this at the end of startup. Later collections then skip these objects, which would otherwise copy the pages that the
@@ -207,7 +207,7 @@ def fill_heap_gaps() -> None:
         _libc.malloc(1)  # the smallest chunk fits every gap, and comes from the smallest one
 
 
-def empty_method_cache() -> None:
+def clear_method_cache() -> None:
     """Clear Python's attribute lookup cache. Call this before forking long-lived children.
 
     The cache holds the names of 4096 lookups, most of them made once by an import. Evicting a name changes its reference count,

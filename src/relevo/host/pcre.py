@@ -18,7 +18,7 @@ MATCH_LIMIT: Final = 200_000
 HEAP_LIMIT_KB: Final = 4096
 LIBRARY: Final = "libpcre2-8.so.0"
 _NO_MATCH: Final = -1
-_PATTERNS: Final = 1024
+_CACHE_SIZE: Final = 1024
 """Size of the cache of compiled patterns."""
 
 
@@ -88,7 +88,7 @@ class Pattern:
         return int(library.pcre2_get_ovector_pointer_8(self._data)[0])
 
 
-@lru_cache(maxsize=_PATTERNS)
+@lru_cache(maxsize=_CACHE_SIZE)
 def pattern(text: str, options: tuple[str, ...]) -> Pattern:
     """Return the pattern, compiled once."""
     return Pattern(text, options)

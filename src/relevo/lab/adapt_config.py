@@ -13,26 +13,26 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from relevo.config.services.persistence import USUAL_PERSISTENCE_S
-from relevo.config.text.diagnostics import Findings
+from relevo.config.services.persistence import DEFAULT_PERSISTENCE_S
+from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.tree import Statement, parse
 from relevo.config.tools.text_edits import Edits
 
 ADDRESS = re.compile(r"(\d+\.){3}[\d-]+")
 """An IPv4 address, or a range such as 10.0.0.1-9."""
-HEADS = ("virtual_server", "real_server", "sorry_server", "smtp_server")
+ENDPOINT_KEYWORDS = ("virtual_server", "real_server", "sorry_server", "smtp_server")
 """Keywords followed by an address and a port."""
-TIMES = ("delay_loop", "warmup", "persistence_timeout")
-USUAL_DELAY_LOOP_S = 60.0
+TIME_KEYWORDS = ("delay_loop", "warmup", "persistence_timeout")
+DEFAULT_DELAY_LOOP_S = 60.0
 """Default ``delay_loop`` of a virtual server."""
 SHORTEST_DELAY_S = 0.01
 """Lower limit for an interval that is shortened."""
-ON_INTERFACE = (
+INTERFACE_KEYWORDS = (
     *("interface", "track_interface", "default_interface", "bind_if"),
     *("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"),
 )
 """Keywords followed by an interface, or by a block of them."""
-FORWARDING = ("lb_kind", "lvs_method", "sorry_server_lvs_method")
+FORWARDING_KEYWORDS = ("lb_kind", "lvs_method", "sorry_server_lvs_method")
 _PROXY_PLANE = "\nglobal_defs {\n    data_plane proxy\n}\n"
 """``data_plane auto`` selects the proxy if every service has a loopback address, but a firewall mark has no address."""
 
@@ -46,18 +46,18 @@ class Changes(msgspec.Struct, frozen=True):
     speed_up: float = 1.0  # divides check intervals and persistence timeouts
     mail_server: str = ""  # address and port for ``smtp_server``
     interface: str = ""  # replaces every interface name
-    switches: str = ""
-    """A directory. Each ``vrrp_script`` is replaced by a test for the file ``switch_name`` in it, as its target is not in the
-    lab.
+    script_flag_directory: str = ""
+    """A directory. Each ``vrrp_script`` is replaced by a test for the file ``script_flag_name`` in it, as its target is not in
+    the lab.
     """
     routing: Mapping[str, str] = {}  # keywords of ``bgp`` for the lab's routing daemon
     proxied: bool = False
     """Use the proxy data plane, which has no connection sync: DR and TUN become NAT, and ``preempt_when_synced`` is removed."""
 
 
-def rewrite(text: str, changes: Changes) -> str:
+def adapt_config(text: str, changes: Changes) -> str:
     """Return ``text`` with ``changes`` applied. Included files are not followed."""
-    tree = parse(text, "", lambda pattern, including: [], Findings())
+    tree = parse(text, "", lambda pattern, including: [], Diagnostics())
     edits = Edits(tree.sources[""])
     for statement in tree.statements:
         _visit(statement, changes, edits)
@@ -70,7 +70,7 @@ def shortened_timeout(timeout_s: float, speed_up: float) -> int:
     return round(timeout_s) if speed_up == 1.0 or not timeout_s else max(2, round(timeout_s / speed_up))
 
 
-def switch_name(script: str) -> str:
+def script_flag_name(script: str) -> str:
     """Return the name of the file that controls a script's result. It is hex-encoded, as script names may contain any
     character.
     """
@@ -80,21 +80,21 @@ def switch_name(script: str) -> str:
 def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
     _move_addresses(statement, changes, edits)
     if changes.proxied:
-        _proxy(statement, edits)
+        _adapt_to_proxy(statement, edits)
     if changes.speed_up != 1.0:
         _speed_up(statement, changes.speed_up, edits)
     if statement.keyword == "smtp_server" and changes.mail_server:
         _move_mail_server(statement, changes.mail_server, edits)
-    elif statement.keyword in HEADS and not _declares_mark(statement):
+    elif statement.keyword in ENDPOINT_KEYWORDS and not _declares_mark(statement):
         _move_port(statement, 2, changes, edits)
     elif statement.keyword == "connect_port" or ADDRESS.fullmatch(statement.keyword):  # the latter is a member of a group
         _move_port(statement, 1, changes, edits)
-    elif statement.keyword in ON_INTERFACE and changes.interface:
+    elif statement.keyword in INTERFACE_KEYWORDS and changes.interface:
         _move_interface(statement, changes.interface, edits)
-    elif statement.keyword == "vrrp_script" and statement.args and changes.switches:
-        _switch(statement, f"{changes.switches}/{switch_name(statement.args[0])}", edits)
+    elif statement.keyword == "vrrp_script" and statement.args and changes.script_flag_directory:
+        _replace_script(statement, f"{changes.script_flag_directory}/{script_flag_name(statement.args[0])}", edits)
     elif statement.keyword == "bgp" and changes.routing:
-        _route(statement, dict(changes.routing), edits)
+        _set_bgp_keywords(statement, dict(changes.routing), edits)
     elif statement.keyword == "vrrp_instance" and changes.instance:
         edits.insert(statement, changes.instance)
     for inner in statement.block or ():
@@ -105,15 +105,15 @@ def _move_addresses(statement: Statement, changes: Changes, edits: Edits) -> Non
     for number, word in enumerate((statement.keyword, *statement.args)):  # in an address list, the keyword is an address too
         address, slash, length = word.partition("/")
         if ADDRESS.fullmatch(address) and changes.address(address) != address:
-            edits.word(statement, number, changes.address(address) + slash + length)
+            edits.replace_word(statement, number, changes.address(address) + slash + length)
         elif word == "dev" and 0 < number < len(statement.args) and changes.interface:
-            edits.word(statement, number + 1, changes.interface)
+            edits.replace_word(statement, number + 1, changes.interface)
 
 
-def _proxy(statement: Statement, edits: Edits) -> None:
+def _adapt_to_proxy(statement: Statement, edits: Edits) -> None:
     if statement.keyword == "data_plane" and statement.args:
-        edits.word(statement, 1, "proxy")
-    elif statement.keyword in FORWARDING and statement.args[:1] in (["DR"], ["TUN"]):
+        edits.replace_word(statement, 1, "proxy")
+    elif statement.keyword in FORWARDING_KEYWORDS and statement.args[:1] in (["DR"], ["TUN"]):
         _replace_from(statement, 1, "NAT", edits)  # TUN may be followed by tunnel options
     elif statement.keyword == "preempt_when_synced":
         _replace_from(statement, 0, "", edits)
@@ -133,52 +133,56 @@ def _speed_up(statement: Statement, speed_up: float, edits: Edits) -> None:
             return str(shortened_timeout(seconds, speed_up))
         return f"{max(SHORTEST_DELAY_S, seconds / speed_up):.2f}"
 
-    if _states_time(statement):
-        edits.word(statement, 1, shortened(statement.keyword, float(statement.args[0])))
+    if _has_time_value(statement):
+        edits.replace_word(statement, 1, shortened(statement.keyword, float(statement.args[0])))
     elif statement.keyword == "persistence_timeout" and not statement.args:
-        edits.append(statement, shortened(statement.keyword, USUAL_PERSISTENCE_S))
+        edits.append(statement, shortened(statement.keyword, DEFAULT_PERSISTENCE_S))
     elif statement.keyword == "virtual_server" and statement.block:
-        defaults = {"delay_loop": USUAL_DELAY_LOOP_S}
+        defaults = {"delay_loop": DEFAULT_DELAY_LOOP_S}
         if any(inner.keyword == "persistence_granularity" for inner in statement.block):  # implies persistence
-            defaults["persistence_timeout"] = USUAL_PERSISTENCE_S
-        stated = {inner.keyword for inner in statement.block if _states_time(inner)}
-        if missing := [keyword for keyword in defaults if keyword not in stated]:
+            defaults["persistence_timeout"] = DEFAULT_PERSISTENCE_S
+        configured = {inner.keyword for inner in statement.block if _has_time_value(inner)}
+        if missing := [keyword for keyword in defaults if keyword not in configured]:
             edits.insert(statement, tuple(f"{keyword} {shortened(keyword, defaults[keyword])}" for keyword in missing))
 
 
-def _states_time(statement: Statement) -> bool:
-    return statement.keyword in TIMES and bool(statement.args) and re.fullmatch(r"[0-9]*\.?[0-9]+", statement.args[0]) is not None
+def _has_time_value(statement: Statement) -> bool:
+    return (
+        statement.keyword in TIME_KEYWORDS
+        and bool(statement.args)
+        and re.fullmatch(r"[0-9]*\.?[0-9]+", statement.args[0]) is not None
+    )
 
 
 def _move_port(statement: Statement, number: int, changes: Changes, edits: Edits) -> None:
     if len(statement.args) >= number and statement.args[number - 1].isdecimal():
-        edits.word(statement, number, str(changes.port(int(statement.args[number - 1]))))
+        edits.replace_word(statement, number, str(changes.port(int(statement.args[number - 1]))))
 
 
 def _move_interface(statement: Statement, name: str, edits: Edits) -> None:
     if statement.args:
-        edits.word(statement, 1, name)
+        edits.replace_word(statement, 1, name)
     for entry in statement.block or ():
-        edits.word(entry, 0, name)
+        edits.replace_word(entry, 0, name)
 
 
-def _switch(statement: Statement, file: str, edits: Edits) -> None:
+def _replace_script(statement: Statement, file: str, edits: Edits) -> None:
     for inner in statement.block or ():
         if inner.keyword == "script" and inner.args:
             _replace_from(inner, 1, f'"/usr/bin/test -e {file}"', edits)  # an unquoted command has several words
 
 
-def _route(statement: Statement, missing: dict[str, str], edits: Edits) -> None:
+def _set_bgp_keywords(statement: Statement, missing: dict[str, str], edits: Edits) -> None:
     for inner in statement.block or ():
         if inner.keyword in missing and inner.args:
-            edits.word(inner, 1, missing.pop(inner.keyword))
+            edits.replace_word(inner, 1, missing.pop(inner.keyword))
     edits.insert(statement, tuple(" ".join(words) for words in missing.items()))
 
 
 def _move_mail_server(statement: Statement, server: str, edits: Edits) -> None:
     for number, part in enumerate(server.split(), 1):
         if number <= len(statement.args):
-            edits.word(statement, number, part)
+            edits.replace_word(statement, number, part)
         else:
             edits.append(statement, part)
 
@@ -186,4 +190,4 @@ def _move_mail_server(statement: Statement, server: str, edits: Edits) -> None:
 def _replace_from(statement: Statement, first: int, text: str, edits: Edits) -> None:
     """Replace the words of a statement, starting at index ``first``; the keyword has index 0."""
     for number in range(first, len(statement.args) + 1):
-        edits.word(statement, number, text if number == first else "")
+        edits.replace_word(statement, number, text if number == first else "")

@@ -1,6 +1,6 @@
 """Lab backends: the lab's hosts are either network namespaces or loopback addresses of the local host.
 
-``choose_stage`` prefers namespaces if the system allows them. They are anonymous and belong to processes that exit with the
+``choose_backend`` prefers namespaces if the system allows them. They are anonymous and belong to processes that exit with the
 lab, so a crash leaves nothing behind.
 """
 
@@ -17,14 +17,14 @@ from relevo.lab.adapt_config import Changes
 from relevo.lab.namespaces import (
     NetworkNamespaces,
     await_carrier,
-    become_root_of_a_user_namespace,
     bring_up,
+    enter_user_namespace,
     index_of,
+    mount_private_bpffs,
     netlink,
-    own_bpf_file_system,
     unavailable_reason,
 )
-from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Service, Topology, prepare_for_packets
+from relevo.lab.topology import CLIENTS, PORT_SHIFT, Host, Service, Topology, prepare_packet_forwarding
 from relevo.model import Endpoint
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.planes import registry
@@ -37,7 +37,7 @@ UNUSED_PEER = "127.0.6.255"
 """Unicast peer of a single director, because ``unicast_peer`` requires an address. No host has this one."""
 
 
-class Stage(ABC):
+class Backend(ABC):
     """Provides the hosts for a topology."""
 
     name: str
@@ -72,7 +72,7 @@ class Stage(ABC):
         """Remove the hosts."""
 
 
-class Loopback(Stage):
+class LoopbackBackend(Backend):
     """All hosts are addresses in 127.0.6.0/24, and adverts are sent over UDP. This works in any container."""
 
     name = "loopback"
@@ -149,29 +149,29 @@ class Loopback(Stage):
         """Do nothing: no hosts were created."""
 
 
-class Namespaces(Stage):
+class NamespaceBackend(Backend):
     """One network namespace for each host, connected by a bridge."""
 
     name = "namespaces"
 
-    def __init__(self, how: str = "as root") -> None:
-        self.description = f"network namespaces {how}, connected by a bridge; standard VRRP"
-        own_bpf_file_system()
+    def __init__(self, privileges: str = "as root") -> None:
+        self.description = f"network namespaces {privileges}, connected by a bridge; standard VRRP"
+        mount_private_bpffs()
         self._namespaces = NetworkNamespaces()
         self._topology: Topology | None = None
 
     def build(self, topology: Topology) -> Topology:
         """Create a namespace for each host, with a veth pair to the bridge."""
         self._topology = topology
-        self._namespaces.make("lan")
+        self._namespaces.create("lan")
         with self._namespaces.inside("lan"), netlink() as ip:
             bring_up(ip, "lo")
             ip.link("add", ifname="br0", kind="bridge", br_mcast_snooping=0)
             bring_up(ip, "br0")
         for number, host in enumerate(topology.hosts()):
-            self._namespaces.make(host.name)
+            self._namespaces.create(host.name)
             self._connect(host, number, topology)
-        self._client_network(topology)
+        self._set_up_client_network(topology)
         for host in topology.hosts():
             self._await_carrier(host)
         return topology
@@ -190,7 +190,7 @@ class Namespaces(Stage):
             ip.addr("add", index=index, address=host.address, prefixlen=topology.lan.prefixlen)
             bring_up(ip, host.interface)
 
-    def _client_network(self, topology: Topology) -> None:
+    def _set_up_client_network(self, topology: Topology) -> None:
         """Give the client a whole subnet of addresses, and add a route to it on every host.
 
         With NAT, a server sees the client's address and its replies must return through the director. Its gateway to the
@@ -198,7 +198,7 @@ class Namespaces(Stage):
         """
         configurations = [director.configuration for director in topology.directors if director.configuration is not None]
         if not all(registry.needs_process(registry.choose(configuration).name) for configuration in configurations):
-            prepare_for_packets(topology)  # a proxy opens its own connections, so the servers need no setup
+            prepare_packet_forwarding(topology)  # a proxy opens its own connections, so the servers need no setup
         for host in topology.hosts():
             with self._namespaces.inside(host.name), netlink() as ip:
                 if host is topology.client:  # like "ip route add local": every address in the subnet is local
@@ -212,18 +212,18 @@ class Namespaces(Stage):
                 for prefix in topology.announced():
                     ip.route("add", dst=prefix, gateway=topology.router.address)
         for host in topology.servers:
-            if host.virtual:
-                self._own_virtual_addresses(host)
+            if host.vips:
+                self._add_vips_to_loopback(host)
         gateways = sorted({host.return_gateway for host in topology.servers if host.return_gateway})
         if gateways:
             self.description += f"; servers route to clients through {' and '.join(gateways)}, as NAT requires"
 
-    def _own_virtual_addresses(self, host: Host) -> None:
+    def _add_vips_to_loopback(self, host: Host) -> None:
         """Add the VIPs to a server's loopback interface and suppress ARP replies for them, as DR requires."""
         with self._namespaces.inside(host.name), netlink() as ip:
             for name, value in (("arp_ignore", "1"), ("arp_announce", "2")):
                 Path(f"/proc/sys/net/ipv4/conf/all/{name}").write_text(value, encoding="ascii")
-            for address in host.virtual:
+            for address in host.vips:
                 ip.addr("add", index=index_of(ip, "lo"), address=address, prefixlen=32)
 
     def changes(self, topology: Topology, director: Host) -> Changes:
@@ -267,16 +267,16 @@ class Namespaces(Stage):
         self._namespaces.close()
 
 
-def choose_stage(name: str) -> Stage:
+def choose_backend(name: str) -> Backend:
     """Return the named backend, or raise ``LabError``. ``auto`` selects namespaces if they are available, else loopback."""
     if name == "loopback":
-        return Loopback("as requested")
+        return LoopbackBackend("as requested")
     reason = unavailable_reason()
     if reason and name == "namespaces":
-        raise LabError(f"network namespaces are not available: {reason}", hint="use --stage loopback, which works everywhere")
+        raise LabError(f"network namespaces are not available: {reason}", hint="use --backend loopback, which works everywhere")
     if reason:
-        return Loopback(f"network namespaces are not available: {reason}")
+        return LoopbackBackend(f"network namespaces are not available: {reason}")
     if os.geteuid() == 0:
-        return Namespaces()
-    become_root_of_a_user_namespace()
-    return Namespaces("in an unprivileged user namespace")
+        return NamespaceBackend()
+    enter_user_namespace()
+    return NamespaceBackend("in an unprivileged user namespace")

@@ -1,6 +1,6 @@
 """Runs a topology on a lab backend. Servers and directors are processes, which are all removed on exit:
 
-    with Cluster(plan(files), choose_stage("auto")) as cluster:
+    with Cluster(plan(files), choose_backend("auto")) as cluster:
         cluster.start_servers()
         cluster.start_director(cluster.topology.directors[0])
 
@@ -25,25 +25,25 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.daemon.config.configuration import flat_text
 from relevo.errors import ControlError, LabError
 from relevo.host import libc
 from relevo.lab import servers
-from relevo.lab.adapt_config import Changes, rewrite, switch_name
-from relevo.lab.backends import LOCALHOST, Stage
-from relevo.lab.dashboards import block
+from relevo.lab.adapt_config import Changes, adapt_config, script_flag_name
+from relevo.lab.backends import LOCALHOST, Backend
+from relevo.lab.dashboards import web_block
 from relevo.lab.namespaces import netlink
 from relevo.lab.processes import Processes, log_to
 from relevo.lab.topology import Host, Service, Topology
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 from relevo.observe.snapshot import Snapshot
 from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
 
-START_S = 120.0
+START_TIMEOUT_S = 120.0
 """Start timeout of a server or daemon. On a loaded, emulated host a start has taken 30 s."""
-ANSWER_S = 10.0
+REPLY_TIMEOUT_S = 10.0
 """Timeout for a daemon's reply on its control socket; the host may be slow."""
 
 
@@ -53,12 +53,12 @@ class Cluster(Processes):
     Health checks run ``speed_up`` times as often as configured. With ``web``, the directors serve their dashboards.
     """
 
-    def __init__(self, topology: Topology, stage: Stage, *, speed_up: float = 1.0, web: bool = False) -> None:
-        super().__init__(stage)
+    def __init__(self, topology: Topology, backend: Backend, *, speed_up: float = 1.0, web: bool = False) -> None:
+        super().__init__(backend)
         self.web = web
         self.speed_up = speed_up
-        self.topology = stage.build(topology)  # first: a failure must not leave the directories behind
-        self.folder = Path(tempfile.mkdtemp(prefix="relevo-lab-"))
+        self.topology = backend.build(topology)  # first: a failure must not leave the directories behind
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-lab-"))
         self.shared = Path(tempfile.mkdtemp(prefix="relevo-lab-shared-"))
         self.shared.chmod(0o755)  # scripts and BIRD run as other users
         self._owner = os.getpid()
@@ -72,11 +72,11 @@ class Cluster(Processes):
 
     def close(self) -> None:
         """Kill every process, and remove the hosts and the files."""
-        self.end_all()
+        self.kill_all()
         for director in self.topology.directors:  # an eBPF data plane stays loaded after its daemon exits
-            remove_pins(registry.pin_folder(self.run_dir(director)))
-        self.stage.close()
-        shutil.rmtree(self.folder, ignore_errors=True)
+            remove_pins(registry.pin_directory(self.run_dir(director)))
+        self.backend.close()
+        shutil.rmtree(self.directory, ignore_errors=True)
         shutil.rmtree(self.shared, ignore_errors=True)
 
     # -- servers -----------------------------------------------------------------------------------------------
@@ -91,33 +91,33 @@ class Cluster(Processes):
 
     def start_service(self, host: Host, service: Service) -> None:
         """Start one server and wait until it listens."""
-        folder = self._folder(host, service)
-        folder.mkdir(parents=True, exist_ok=True)
+        directory = self._directory(host, service)
+        directory.mkdir(parents=True, exist_ok=True)
         address = self._listening_address(host, service)
-        self._start(_key(host, service), host, lambda: servers.serve(service.kind, host.name, address, service.port, folder))
+        self._start(_key(host, service), host, lambda: servers.serve(service.kind, host.name, address, service.port, directory))
         if service.kind != "udp":
             self._wait_for_port(host, address, service)
 
     def _listening_address(self, host: Host, service: Service) -> str:
-        if host.virtual:
+        if host.vips:
             return "0.0.0.0"  # noqa: S104 - the namespace has only this host's addresses, including the VIPs
-        return LOCALHOST if service.kind == "inbox" and self.stage.name != "loopback" else host.address
+        return LOCALHOST if service.kind == "inbox" and self.backend.name != "loopback" else host.address
 
     def stop_service(self, host: Host, service: Service) -> None:
         """Kill one server, as a crash would."""
-        self.end(_key(host, service), signal.SIGKILL)
+        self.terminate(_key(host, service), signal.SIGKILL)
 
     def inbox(self, director: Host) -> list[dict[str, Any]]:
         """Return the emails that ``director`` has sent."""
-        return servers.inbox_records(self._folder(director, director.inbox)) if director.inbox else []
+        return servers.inbox_records(self._directory(director, director.inbox)) if director.inbox else []
 
-    def _folder(self, host: Host, service: Service) -> Path:
-        return self.folder / f"{host.name}-{service.port}"
+    def _directory(self, host: Host, service: Service) -> Path:
+        return self.directory / f"{host.name}-{service.port}"
 
     def _wait_for_port(self, host: Host, address: str, service: Service) -> None:
-        until = time.monotonic() + START_S
+        until = time.monotonic() + START_TIMEOUT_S
         while True:
-            with self.stage.inside(host):
+            with self.backend.inside(host):
                 probe = socket.socket()  # a socket stays in the namespace in which it was created
             with probe:
                 probe.settimeout(1.0)
@@ -132,9 +132,9 @@ class Cluster(Processes):
     def start_director(self, director: Host) -> None:
         """Start a director's daemon with its configuration file, adapted to the backend."""
         file, log = self._adapted_file(director), self.log_file(director)
-        run_dir, state_dir = self.run_dir(director), self.folder / f"{director.name}-state"
+        run_dir, state_dir = self.run_dir(director), self.directory / f"{director.name}-state"
 
-        def become_daemon() -> NoReturn:
+        def exec_daemon() -> NoReturn:
             libc.die_with_parent(signal.SIGTERM)  # not SIGKILL: the daemon must stop its workers and its data plane
             log_to(log)
             options = ["-f", file, "--run-dir", str(run_dir), "--state-dir", str(state_dir), "--log-console"]
@@ -142,7 +142,7 @@ class Cluster(Processes):
                 options += ["-i", director.config_id]
             os.execv(sys.executable, [sys.executable, "-m", "relevo", "run", *options])
 
-        self._start(director.name, director, become_daemon)
+        self._start(director.name, director, exec_daemon)
         self._wait_for_daemon(director)
 
     def _adapted_file(self, director: Host) -> str:
@@ -150,24 +150,24 @@ class Cluster(Processes):
 
         This also starts the director's BIRD, and creates the files that control whether its scripts succeed.
         """
-        changes = self.stage.changes(self.topology, director)
+        changes = self.backend.changes(self.topology, director)
         if self.speed_up != 1.0:
             changes = replace(changes, speed_up=self.speed_up)
         if self.topology.router is not None:
             changes = replace(changes, routing=self.start_routing(director))
         if director.configuration is not None and (scripts := director.configuration.trackers.scripts):
-            changes = replace(changes, switches=str(self._shared_folder(director)))
+            changes = replace(changes, script_flag_directory=str(self._shared_directory(director)))
             for script in scripts:
                 self.set_script(director, script.name, passes=True)
         if changes == Changes() and not self.web and not director.text:
             return director.file
-        copy = self.folder / f"{director.name}.conf"
-        text = rewrite(director.text or flat_text(director.file, director.config_id), changes)
-        copy.write_bytes(bytes_of(text + (block(self.stage, director) if self.web else "")))
+        copy = self.directory / f"{director.name}.conf"
+        text = adapt_config(director.text or flat_text(director.file, director.config_id), changes)
+        copy.write_bytes(encode_lossless(text + (web_block(self.backend, director) if self.web else "")))
         return str(copy)
 
     def _wait_for_daemon(self, director: Host) -> None:
-        until = time.monotonic() + START_S
+        until = time.monotonic() + START_TIMEOUT_S
         while time.monotonic() < until:
             with contextlib.suppress(ControlError, msgspec.MsgspecError):
                 self.snapshot(director)  # the balancer process replies once the data plane is loaded
@@ -179,7 +179,7 @@ class Cluster(Processes):
 
     def stop_director(self, director: Host) -> None:
         """Stop a daemon gracefully (SIGTERM) and wait until it exits."""
-        self.end(director.name, signal.SIGTERM)
+        self.terminate(director.name, signal.SIGTERM)
 
     def crash_director(self, director: Host) -> None:
         """Simulate the crash of a director's host: freeze its daemon, disconnect its link and kill its processes.
@@ -189,17 +189,17 @@ class Cluster(Processes):
         """
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._processes[director.name], signal.SIGSTOP)
-        self.stage.set_link(director, connected=False)
-        self.end(director.name, signal.SIGKILL)
-        self.end(f"{director.name}-bird", signal.SIGKILL)
-        self.stage.drop_virtual_addresses(director)
+        self.backend.set_link(director, connected=False)
+        self.terminate(director.name, signal.SIGKILL)
+        self.terminate(f"{director.name}-bird", signal.SIGKILL)
+        self.backend.drop_virtual_addresses(director)
         for service in director.services:
             if service.kind != "inbox":
                 self.stop_service(director, service)
 
     def revive_director(self, director: Host) -> None:
         """Reconnect a crashed host, and start its servers and its daemon."""
-        self.stage.set_link(director, connected=True)
+        self.backend.set_link(director, connected=True)
         for service in director.services:
             if not self.running(_key(director, service)):
                 self.start_service(director, service)
@@ -207,7 +207,7 @@ class Cluster(Processes):
 
     def set_script(self, director: Host, name: str, *, passes: bool) -> None:
         """Make a director's ``vrrp_script`` succeed or fail from now on."""
-        file = self._shared_folder(director) / switch_name(name)
+        file = self._shared_directory(director) / script_flag_name(name)
         if passes:
             file.touch()
         else:
@@ -215,7 +215,7 @@ class Cluster(Processes):
 
     def snapshot(self, director: Host) -> Snapshot:
         """Return a director's snapshot; raise ``ControlError`` if it does not reply."""
-        return ask(self.run_dir(director), schema.Status(), ANSWER_S)
+        return send_request(self.run_dir(director), schema.Status(), REPLY_TIMEOUT_S)
 
     def worker_pid(self, director: Host, role: str) -> int:
         """Process id of the worker ``role``: director, balancer or proxy."""
@@ -223,10 +223,10 @@ class Cluster(Processes):
 
     def run_dir(self, director: Host) -> Path:
         """Return a director's run directory, which contains its sockets."""
-        return self.folder / f"{director.name}-run"
+        return self.directory / f"{director.name}-run"
 
     def log_file(self, director: Host) -> Path:
-        return self.folder / f"{director.name}.log"
+        return self.directory / f"{director.name}.log"
 
     def log_text(self, director: Host) -> str:
         """Return a director's log so far."""
@@ -235,44 +235,44 @@ class Cluster(Processes):
         except FileNotFoundError:
             return ""
 
-    def _shared_folder(self, director: Host) -> Path:
-        folder = self.shared / director.name
-        folder.mkdir(mode=0o755, exist_ok=True)
-        return folder
+    def _shared_directory(self, director: Host) -> Path:
+        directory = self.shared / director.name
+        directory.mkdir(mode=0o755, exist_ok=True)
+        return directory
 
     # -- routing -----------------------------------------------------------------------------------------------
 
     def _start_router(self, router: Host) -> None:
-        with self.stage.inside(router):
+        with self.backend.inside(router):
             for name, value in ROUTER_SYSCTLS.items():
                 Path(f"/proc/sys/net/ipv4/{name}").write_text(str(value), encoding="ascii")
         self.run_router(router)
 
     def run_router(self, router: Host) -> None:
         """Start the BGP daemon on the router."""
-        self._run_bird(router, of_router(self.topology))
+        self._run_bird(router, router_bird_config(self.topology))
 
     def start_routing(self, director: Host) -> dict[str, str]:
         """Start BIRD on a director unless it is running; return the ``bgp`` keywords that connect Relevo to it."""
-        file = self._shared_folder(director) / "routes" / "relevo.conf"
+        file = self._shared_directory(director) / "routes" / "relevo.conf"
         if not self.running(f"{director.name}-bird"):
-            self._run_bird(director, of_director(self.topology, director, file))
-        return {"daemon": "bird", "control": str(self.control(director)), "file": str(file)}
+            self._run_bird(director, director_bird_config(self.topology, director, file))
+        return {"daemon": "bird", "control": str(self.bird_control_socket(director)), "file": str(file)}
 
     def _run_bird(self, host: Host, text: str) -> None:
-        folder = self._shared_folder(host)
-        (folder / "bird.conf").write_text(text, encoding="ascii")
-        argv = [*HIGH_PRIORITY, bird(), "-f", "-c", str(folder / "bird.conf"), "-s", str(self.control(host))]
-        self.run_in(host, f"{host.name}-bird", argv, self.folder / f"{host.name}-bird.log")
+        directory = self._shared_directory(host)
+        (directory / "bird.conf").write_text(text, encoding="ascii")
+        argv = [*HIGH_PRIORITY, bird_path(), "-f", "-c", str(directory / "bird.conf"), "-s", str(self.bird_control_socket(host))]
+        self.run_in(host, f"{host.name}-bird", argv, self.directory / f"{host.name}-bird.log")
 
-    def control(self, host: Host) -> Path:
+    def bird_control_socket(self, host: Host) -> Path:
         """Return the path of BIRD's control socket on a host."""
-        return self._shared_folder(host) / "bird.ctl"
+        return self._shared_directory(host) / "bird.ctl"
 
     def next_hops(self, prefix: str) -> list[Host]:
         """Return the directors that are the router's next hops for a prefix."""
         assert self.topology.router is not None
-        with self.stage.inside(self.topology.router), netlink() as ip:
+        with self.backend.inside(self.topology.router), netlink() as ip:
             listed = ip.get_routes(family=socket.AF_INET6 if ":" in prefix else socket.AF_INET)
             routes = [route for route in listed if f"{route.get_attr('RTA_DST')}/{route['dst_len']}" == prefix]
         gateways = set()
@@ -294,7 +294,7 @@ def _key(host: Host, service: Service) -> str:
 # The BIRD on each director exports the routes that Relevo writes to a file.
 
 
-OWN_AS, ROUTER_AS = 64500, 64501
+DIRECTOR_AS, ROUTER_AS = 64500, 64501
 ROUTER_SYSCTLS: Final = {
     "ip_forward": 1,
     "fib_multipath_hash_policy": 1,  # include the ports in the ECMP hash
@@ -309,7 +309,7 @@ _BFD: Final = 'protocol bfd { interface "*" { min rx interval 20 ms; min tx inte
 _QUICK_SESSION: Final = "connect retry time 1; connect delay time 1; error wait time 1, 2; graceful restart off; bfd on;"
 
 
-def bird() -> str:
+def bird_path() -> str:
     """Return the path of BIRD; raise ``LabError`` if it is not installed."""
     path = shutil.which("bird", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
     if path is None:
@@ -317,7 +317,7 @@ def bird() -> str:
     return path
 
 
-def of_router(topology: Topology) -> str:
+def router_bird_config(topology: Topology) -> str:
     """Return BIRD's configuration for the router, with a session to every director."""
     assert topology.router is not None
     text = f"""
@@ -327,14 +327,14 @@ def of_router(topology: Topology) -> str:
         {_BFD}"""
     for director in topology.directors:
         text += f"""
-        protocol bgp {name_of(director)} {{
-            local {topology.router.address} as {ROUTER_AS}; neighbor {director.address} as {OWN_AS}; {_QUICK_SESSION}
+        protocol bgp {bgp_session_name(director)} {{
+            local {topology.router.address} as {ROUTER_AS}; neighbor {director.address} as {DIRECTOR_AS}; {_QUICK_SESSION}
             ipv4 {{ import all; export none; }};
         }}"""
     return text
 
 
-def of_director(topology: Topology, director: Host, file: Path) -> str:
+def director_bird_config(topology: Topology, director: Host, file: Path) -> str:
     """Return BIRD's configuration for a director; ``file`` contains the routes that Relevo writes."""
     assert topology.router is not None
     # BIRD starts before Relevo writes the file. It rejects a missing include file, but accepts a pattern without matches.
@@ -345,11 +345,11 @@ def of_director(topology: Topology, director: Host, file: Path) -> str:
         include "{pattern}";
         {_BFD}
         protocol bgp router_of_the_lab {{
-            local {director.address} as {OWN_AS}; neighbor {topology.router.address} as {ROUTER_AS}; {_QUICK_SESSION}
+            local {director.address} as {DIRECTOR_AS}; neighbor {topology.router.address} as {ROUTER_AS}; {_QUICK_SESSION}
             ipv4 {{ import none; export filter {{ {EXPORT_FILTER} }}; }};
         }}"""
 
 
-def name_of(director: Host) -> str:
+def bgp_session_name(director: Host) -> str:
     """Return the name of a director's session on the router. BIRD does not allow hyphens in names."""
     return director.name.replace("-", "_")

@@ -9,29 +9,29 @@ import time
 from functools import partial
 from typing import Final
 
-from relevo.lab.backends import LOCALHOST, Stage
+from relevo.lab.backends import LOCALHOST, Backend
 from relevo.lab.topology import Host
 from relevo.model.web import DEFAULT_PORT
 
 READ_SIZE: Final = 1 << 16
-START_S: Final = 10.0
+START_TIMEOUT_S: Final = 10.0
 """Seconds for which a browser's connection waits for a director that is still starting."""
 
 
-def block(stage: Stage, director: Host) -> str:
+def web_block(backend: Backend, director: Host) -> str:
     """Return the ``web`` block for a director. It listens on an address that only the director's own host can reach."""
-    return f"\nweb {{\n    listen {_address(stage, director)}\n}}\n"
+    return f"\nweb {{\n    listen {_address(backend, director)}\n}}\n"
 
 
-def _address(stage: Stage, director: Host) -> str:
-    return director.address if stage.name == "loopback" else LOCALHOST
+def _address(backend: Backend, director: Host) -> str:
+    return director.address if backend.name == "loopback" else LOCALHOST
 
 
 class Dashboards:
     """Relays connections from local ports to the directors. ``addresses`` maps each director's name to its dashboard URL."""
 
-    def __init__(self, stage: Stage, directors: list[Host]) -> None:
-        self._stage = stage
+    def __init__(self, backend: Backend, directors: list[Host]) -> None:
+        self._backend = backend
         self.addresses: dict[str, str] = {}
         self._listeners: list[tuple[socket.socket, Host]] = []
         for director in directors:
@@ -66,17 +66,17 @@ class Dashboards:
 
     async def _connect(self, director: Host) -> socket.socket:
         """Connect to a director's dashboard, which may still be starting; raise ``OSError`` on timeout."""
-        ends = time.monotonic() + START_S
+        deadline = time.monotonic() + START_TIMEOUT_S
         while True:
-            with self._stage.inside(director):  # the socket stays in the namespace after this thread leaves it
+            with self._backend.inside(director):  # the socket stays in the namespace after this thread leaves it
                 sock = socket.socket()
             sock.setblocking(False)
             try:
-                await asyncio.get_running_loop().sock_connect(sock, (_address(self._stage, director), DEFAULT_PORT))
+                await asyncio.get_running_loop().sock_connect(sock, (_address(self._backend, director), DEFAULT_PORT))
                 return sock
             except OSError:
                 sock.close()
-                if time.monotonic() > ends:
+                if time.monotonic() > deadline:
                     raise
             await asyncio.sleep(0.1)
 

@@ -17,15 +17,15 @@ import msgspec
 from relevo.errors import ControlError
 from relevo.lab.cluster import Cluster
 from relevo.lab.steps.balance import BalanceSteps
-from relevo.lab.steps.context import Context, Detailed, Step, StepFailed
-from relevo.lab.steps.ecmp import SpreadSteps
+from relevo.lab.steps.context import Context, DetailedResult, Step, StepFailed
+from relevo.lab.steps.ecmp import EcmpSteps
 from relevo.lab.steps.failover import FailoverSteps
-from relevo.lab.steps.server_failures import OutageSteps
+from relevo.lab.steps.server_failures import ServerFailureSteps
 from relevo.lab.steps.start import StartSteps
-from relevo.lab.steps.verify_mail_and_logs import RecordSteps
+from relevo.lab.steps.verify_mail_and_logs import MailAndLogSteps
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class StepResult(msgspec.Struct, frozen=True):
     """The result of a step. ``measured`` is one line; ``detail`` may have several."""
 
     name: str
@@ -43,34 +43,34 @@ class Drill:
         self.context = Context(cluster, report)
         self.start = StartSteps(self.context)
         self.balance = BalanceSteps(self.context)
-        self.outages = OutageSteps(self.context)
+        self.server_failures = ServerFailureSteps(self.context)
         self.failover = FailoverSteps(self.context)
-        self.spread = SpreadSteps(self.context)
-        self.records = RecordSteps(self.context)
+        self.ecmp = EcmpSteps(self.context)
+        self.mail_and_logs = MailAndLogSteps(self.context)
 
     def steps(self) -> list[Step]:
         """Return the steps for this cluster. A step that stops something is followed by one that starts it again."""
         return [
             *self.start.steps(),
-            *self.spread.first_steps(),
+            *self.ecmp.first_steps(),
             *self.balance.steps(),
-            *self.outages.steps(),
+            *self.server_failures.steps(),
             *self.balance.expiry_steps(),  # most of the persistence timeout passes during the server failures
             *self.failover.steps(),
-            *self.spread.steps(),
-            *self.records.steps(),
+            *self.ecmp.steps(),
+            *self.mail_and_logs.steps(),
         ]
 
-    def run(self) -> Iterator[Outcome]:
+    def run(self) -> Iterator[StepResult]:
         """Run every step and yield its result. The drill continues after a failed step."""
         for step in self.steps():
             self.context.report(step.name)
-            begun = time.monotonic()
+            started = time.monotonic()
             try:
                 result, passed = step.run(), True
             except StepFailed as failure:
                 result, passed = str(failure), False
             except (OSError, ControlError) as error:
                 result, passed = f"{type(error).__name__}: {error}", False
-            measured, detail = result if isinstance(result, Detailed) else (result, "")
-            yield Outcome(step.name, passed, measured, time.monotonic() - begun, detail)
+            measured, detail = result if isinstance(result, DetailedResult) else (result, "")
+            yield StepResult(step.name, passed, measured, time.monotonic() - started, detail)

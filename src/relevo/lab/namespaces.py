@@ -13,7 +13,7 @@ from typing import Any, Final
 from relevo.errors import LabError
 from relevo.host import libc
 
-CARRIER_S: Final = 10.0
+CARRIER_TIMEOUT_S: Final = 10.0
 """Timeout for a link's carrier. The kernel processes link events once a second, in one queue for all namespaces."""
 
 
@@ -22,16 +22,16 @@ class NetworkNamespaces:
 
     def __init__(self) -> None:
         self._descriptors: dict[str, int] = {}
-        self._home = _own_namespace()
+        self._original = _open_current_namespace()
 
-    def make(self, name: str) -> None:
+    def create(self, name: str) -> None:
         """Create a network namespace."""
         try:
             libc.unshare(libc.CLONE_NEWNET)
         except OSError as error:
             raise LabError(f"cannot create a network namespace: {error}") from error
-        self._descriptors[name] = _own_namespace()  # unshare(2) has moved this thread into the new namespace
-        libc.setns(self._home, libc.CLONE_NEWNET)
+        self._descriptors[name] = _open_current_namespace()  # unshare(2) has moved this thread into the new namespace
+        libc.setns(self._original, libc.CLONE_NEWNET)
 
     def descriptor(self, name: str) -> int:
         """Return the descriptor of a namespace, for moving interfaces into it (``net_ns_fd``)."""
@@ -47,16 +47,16 @@ class NetworkNamespaces:
         try:
             yield
         finally:
-            libc.setns(self._home, libc.CLONE_NEWNET)
+            libc.setns(self._original, libc.CLONE_NEWNET)
 
     def close(self) -> None:
         """Release the namespaces. The kernel deletes each one when its last process exits."""
-        for descriptor in (*self._descriptors.values(), self._home):
+        for descriptor in (*self._descriptors.values(), self._original):
             os.close(descriptor)
         self._descriptors.clear()
 
 
-def _own_namespace() -> int:
+def _open_current_namespace() -> int:
     """Return a descriptor of this thread's namespace. It keeps the namespace alive, as a process in it does."""
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
@@ -81,14 +81,14 @@ def bring_up(ip: Any, name: str) -> None:
 def await_carrier(ip: Any, name: str) -> None:
     """Wait until an interface that is up has a carrier. Until then the kernel silently drops outgoing packets."""
     index = index_of(ip, name)
-    deadline = time.monotonic() + CARRIER_S
+    deadline = time.monotonic() + CARRIER_TIMEOUT_S
     while str(ip.get_links(index)[0].get_attr("IFLA_OPERSTATE")) != "UP":
         if time.monotonic() > deadline:
-            raise LabError(f"interface {name} has no carrier after {CARRIER_S:.0f} s: its veth peer may be down")
+            raise LabError(f"interface {name} has no carrier after {CARRIER_TIMEOUT_S:.0f} s: its veth peer may be down")
         time.sleep(0.02)
 
 
-def become_root_of_a_user_namespace() -> None:
+def enter_user_namespace() -> None:
     """Enter a new user namespace as its root; raise ``OSError`` if that is not allowed. This cannot be undone.
 
     The process also enters a new network namespace, because it would not be permitted to return to the host's after leaving it.
@@ -101,7 +101,7 @@ def become_root_of_a_user_namespace() -> None:
 
 
 @cache
-def own_bpf_file_system() -> None:
+def mount_private_bpffs() -> None:
     """Mount a private BPF file system for this process and its children. A second call has no effect.
 
     An eBPF data plane is pinned so that it stays loaded after its daemon exits. The lab's data planes must be removed with the
@@ -120,7 +120,7 @@ def unavailable_reason() -> str:
     if pid == 0:
         try:
             if os.geteuid() != 0:
-                become_root_of_a_user_namespace()
+                enter_user_namespace()
             libc.unshare(libc.CLONE_NEWNET)
             with netlink() as ip:
                 ip.link("add", ifname="t0", kind="veth", peer={"ifname": "t1"})

@@ -12,46 +12,46 @@ from typing import Final, NoReturn
 
 from relevo.errors import LabError
 from relevo.host import libc
-from relevo.lab.backends import Stage
+from relevo.lab.backends import Backend
 from relevo.lab.topology import Host
 
-END_S: Final = 8.0
+EXIT_TIMEOUT_S: Final = 8.0
 """Seconds that a process may take to exit after a signal, before it is killed."""
 
 
 class Processes:
-    """Starts and stops processes on the hosts of ``stage``. Each is a session leader, so its children can be killed with it."""
+    """Starts and stops processes on the hosts of ``backend``. Each is a session leader, so its children can be killed with it."""
 
-    def __init__(self, stage: Stage) -> None:
-        self.stage = stage
+    def __init__(self, backend: Backend) -> None:
+        self.backend = backend
         self._processes: dict[str, int] = {}
 
     def run_in(self, host: Host, key: str, argv: list[str], log: Path) -> None:
         """Start a program on a host, with its output in ``log``. It is killed when the lab exits."""
 
-        def become_program() -> NoReturn:
+        def exec_program() -> NoReturn:
             libc.die_with_parent()
             log_to(log)
             os.execv(argv[0], argv)
 
-        self._start(key, host, become_program)
+        self._start(key, host, exec_program)
 
-    def end(self, key: str, number: int = signal.SIGTERM) -> None:
+    def terminate(self, key: str, signal_number: int = signal.SIGTERM) -> None:
         """Signal a process and wait until it exits. SIGKILL goes to its whole group, and follows any other signal after
-        ``END_S``.
+        ``EXIT_TIMEOUT_S``.
         """
         pid = self._processes.pop(key, None)
         if pid is None:
             return
         with contextlib.suppress(ProcessLookupError, ChildProcessError):  # it has already exited
-            if number != signal.SIGKILL:
-                os.kill(pid, number)
-                if _ends_in_time(pid):
+            if signal_number != signal.SIGKILL:
+                os.kill(pid, signal_number)
+                if _exits_in_time(pid):
                     return
             _kill_session(pid)
             os.waitpid(pid, 0)
 
-    def end_all(self) -> None:
+    def kill_all(self) -> None:
         """Kill every process with its children."""
         for pid in self._processes.values():
             _kill_session(pid)
@@ -82,10 +82,10 @@ class Processes:
         if self.running(key):
             raise LabError(f"cannot start {key}: it is already running")
         parent = os.getpid()
-        with self.stage.inside(host):
+        with self.backend.inside(host):
             pid = os.fork()
             if pid == 0:  # the child never leaves the context, so it stays in the namespace
-                _become(key, parent, work)
+                _run_child(key, parent, work)
         self._processes[key] = pid
 
 
@@ -96,9 +96,9 @@ def log_to(file: Path) -> None:
     os.dup2(output, 2)
 
 
-def _ends_in_time(pid: int) -> bool:
+def _exits_in_time(pid: int) -> bool:
     """Poll until a child exits or the time is up, as waitpid(2) has no timeout."""
-    deadline = time.monotonic() + END_S
+    deadline = time.monotonic() + EXIT_TIMEOUT_S
     while os.waitpid(pid, os.WNOHANG) == (0, 0):
         if time.monotonic() > deadline:
             return False
@@ -113,7 +113,7 @@ def _kill_session(pid: int) -> None:
             kill(pid, signal.SIGKILL)
 
 
-def _become(key: str, parent: int, work: Callable[[], NoReturn]) -> NoReturn:
+def _run_child(key: str, parent: int, work: Callable[[], NoReturn]) -> NoReturn:
     """Run ``work`` in a forked child, in a new session."""
     try:
         os.setsid()

@@ -13,13 +13,13 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Findings
+from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.tree import Statement, parse
 from relevo.config.tools.text_edits import Edits
 from relevo.errors import LabError
 
 _NOTIFY: Final = "notify notify_master notify_backup notify_fault notify_stop"
-OUTWARD: Final = {
+EXTERNAL_KEYWORDS: Final = {
     "": "web net_namespace",
     "global_defs": (
         "webhook smtp_security smtp_user smtp_password startup_script shutdown_script fence_script "
@@ -36,7 +36,7 @@ OUTWARD: Final = {
     "bgp": "notify",
 }
 """Keywords, by block, that contact other systems, run programs, or write files that a real daemon on this host may use."""
-OF_THE_NETWORK: Final = {
+NAMESPACE_ONLY_KEYWORDS: Final = {
     "": "static_ipaddress static_routes static_rules",
     "global_defs": "lvs_flush lvs_flush_on_stop lvs_flush_onstop lvs_timeouts lvs_sysctls vrrp_strict directors",
     "vrrp_instance": "virtual_routes virtual_rules use_vmac use_vmac_addr use_ipvlan vrf no_accept strict_mode",
@@ -44,59 +44,61 @@ OF_THE_NETWORK: Final = {
 """Keywords, by block, that need a namespace: they change routes, interfaces, the firewall or IPVS, or name local addresses."""
 
 
-class Sealed(msgspec.Struct, frozen=True):
+class SanitisedConfig(msgspec.Struct, frozen=True):
     """The configuration text that the lab runs, and the keywords that were removed from it."""
 
     text: str
-    left_out: frozenset[str]
+    removed: frozenset[str]
 
 
-def seal(text: str, *, own_network: bool) -> Sealed:
-    """Sanitise a text that has no includes. ``own_network`` is true if the director has its own network namespace."""
-    tree = parse(text, "", lambda pattern, including: [], Findings())
-    sealer = _Sealer(Edits(tree.sources[""]), own_network)
+def sanitise(text: str, *, has_namespace: bool) -> SanitisedConfig:
+    """Sanitise a text that has no includes. ``has_namespace`` is true if the director has its own network namespace."""
+    tree = parse(text, "", lambda pattern, including: [], Diagnostics())
+    sanitiser = _Sanitiser(Edits(tree.sources[""]), has_namespace)
     for statement in tree.statements:
-        sealer.visit(statement, "", tcp=False)
-    return Sealed(sealer.edits.apply(), frozenset(sealer.left_out))
+        sanitiser.visit(statement, "", tcp=False)
+    return SanitisedConfig(sanitiser.edits.apply(), frozenset(sanitiser.removed))
 
 
-class _Sealer:
-    def __init__(self, edits: Edits, own_network: bool) -> None:
+class _Sanitiser:
+    def __init__(self, edits: Edits, has_namespace: bool) -> None:
         self.edits = edits
-        self.left_out: set[str] = set()
-        self._own_network = own_network
-        self._tables: tuple[Mapping[str, str], ...] = (OUTWARD,) if own_network else (OUTWARD, OF_THE_NETWORK)
+        self.removed: set[str] = set()
+        self._has_namespace = has_namespace
+        self._tables: tuple[Mapping[str, str], ...] = (
+            (EXTERNAL_KEYWORDS,) if has_namespace else (EXTERNAL_KEYWORDS, NAMESPACE_ONLY_KEYWORDS)
+        )
 
     def visit(self, statement: Statement, block: str, *, tcp: bool) -> None:
-        if self._reaches_out(statement, block):
+        if self._has_external_effect(statement, block):
             self.edits.remove(statement)
-            self.left_out.add(statement.keyword)
+            self.removed.add(statement.keyword)
         elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
-            self._stand_in(statement, tcp=tcp)
+            self._replace_misc_check(statement, tcp=tcp)
         else:
-            if not self._own_network and statement.keyword != "smtp_server":  # smtp_server is always redirected to an inbox
-                _refuse_ipv6(statement)
+            if not self._has_namespace and statement.keyword != "smtp_server":  # smtp_server is always redirected to an inbox
+                _reject_ipv6(statement)
             tcp = tcp or any(
                 inner.keyword == "protocol" and "TCP" in map(str.upper, inner.args) for inner in statement.block or ()
             )
             for inner in statement.block or ():
                 self.visit(inner, statement.keyword, tcp=tcp)
 
-    def _reaches_out(self, statement: Statement, block: str) -> bool:
+    def _has_external_effect(self, statement: Statement, block: str) -> bool:
         if (block, statement.keyword) == ("", "bgp"):  # the lab provides a router and its own BIRD only for announcements
             return not any(inner.keyword in ("announce", "group") for inner in statement.block or ())
         return any(statement.keyword in table.get(block, "").split() for table in self._tables)
 
-    def _stand_in(self, check: Statement, *, tcp: bool) -> None:
+    def _replace_misc_check(self, check: Statement, *, tcp: bool) -> None:
         """Replace a script check by a TCP or UDP check with the same timing, as the drill needs a check that detects failures."""
-        self.left_out.add("misc_path")
-        self.edits.word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
+        self.removed.add("misc_path")
+        self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
         for inner in check.block or ():
             if inner.keyword in ("misc_path", "misc_timeout", "misc_dynamic", "user"):
                 self.edits.remove(inner)
 
 
-def _refuse_ipv6(statement: Statement) -> None:
+def _reject_ipv6(statement: Statement) -> None:
     """Reject an IPv6 address: the loopback backend cannot remap it, so packets would reach the real host."""
     for word in (statement.keyword, *statement.args):
         try:

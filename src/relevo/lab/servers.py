@@ -38,18 +38,18 @@ def nginx() -> str | None:
     return shutil.which("nginx", path=os.environ.get("PATH", "") + ":/usr/sbin")
 
 
-def serve(kind: str, name: str, address: str, port: int, folder: Path) -> NoReturn:
-    """Run a server in a forked child on its host; never return. ``folder`` is the server's private directory."""
+def serve(kind: str, name: str, address: str, port: int, directory: Path) -> NoReturn:
+    """Run a server in a forked child on its host; never return. ``directory`` is the server's private directory."""
     libc.die_with_parent()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, but only the lab handles it
     binary = nginx() if kind == "http" else None
     if binary is not None:
-        file = folder / "nginx.conf"
+        file = directory / "nginx.conf"
         user = "user root;" if os.geteuid() == 0 else ""  # a user namespace has no other user
-        file.write_text(_NGINX.format(user=user, folder=folder, address=address, port=port, name=name))
-        os.execv(binary, [binary, "-e", str(folder / "error.log"), "-c", str(file)])
-    work = {"http": _web, "smtp": _mail, "inbox": _mail, "udp": _echo}[kind]
-    asyncio.run(work(name, address, port, folder))
+        file.write_text(_NGINX.format(user=user, folder=directory, address=address, port=port, name=name))
+        os.execv(binary, [binary, "-e", str(directory / "error.log"), "-c", str(file)])
+    work = {"http": _serve_http, "smtp": _serve_smtp, "inbox": _serve_smtp, "udp": _serve_udp_echo}[kind]
+    asyncio.run(work(name, address, port, directory))
     os._exit(0)  # not ``sys.exit``: a forked child must not run the lab's clean-up
 
 
@@ -61,8 +61,8 @@ def _listener(address: str, port: int, kind: socket.SocketKind = socket.SOCK_STR
     return sock
 
 
-async def _web(name: str, address: str, port: int, folder: Path) -> None:
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _serve_http(name: str, address: str, port: int, directory: Path) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         body = f"{name}\n".encode()
         connection = h11.Connection(h11.SERVER)
         try:
@@ -85,7 +85,7 @@ async def _web(name: str, address: str, port: int, folder: Path) -> None:
         finally:
             writer.close()
 
-    server = await asyncio.start_server(answer, sock=_listener(address, port), backlog=1024)
+    server = await asyncio.start_server(handle_connection, sock=_listener(address, port), backlog=1024)
     await server.serve_forever()
 
 
@@ -109,17 +109,17 @@ class _Inbox:
         return "250 Message accepted for delivery"
 
 
-async def _mail(name: str, address: str, port: int, folder: Path) -> None:
+async def _serve_smtp(name: str, address: str, port: int, directory: Path) -> None:
     from aiosmtpd.smtp import SMTP
 
     logging.disable()  # aiosmtpd logs every unusual command, and health checks send some
-    inbox = _Inbox(folder / "inbox.jsonl", name)
+    inbox = _Inbox(directory / "inbox.jsonl", name)
     loop = asyncio.get_running_loop()
     server = await loop.create_server(lambda: SMTP(inbox, hostname=name, ident="Relevo lab"), sock=_listener(address, port))
     await server.serve_forever()
 
 
-async def _echo(name: str, address: str, port: int, folder: Path) -> None:
+async def _serve_udp_echo(name: str, address: str, port: int, directory: Path) -> None:
     sock = _listener(address, port, socket.SOCK_DGRAM)
     loop = asyncio.get_running_loop()
     while True:
@@ -127,10 +127,10 @@ async def _echo(name: str, address: str, port: int, folder: Path) -> None:
         await loop.sock_sendto(sock, f"{name} ".encode() + data, client)
 
 
-def inbox_records(folder: Path) -> list[dict[str, Any]]:
-    """Return the emails received by the server that uses ``folder``."""
+def inbox_records(directory: Path) -> list[dict[str, Any]]:
+    """Return the emails received by the server that uses ``directory``."""
     try:
-        with open(folder / "inbox.jsonl", encoding="utf-8") as file:
+        with open(directory / "inbox.jsonl", encoding="utf-8") as file:
             return [json.loads(line) for line in file]
     except FileNotFoundError:
         return []

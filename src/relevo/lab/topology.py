@@ -1,4 +1,4 @@
-"""Derives the lab's hosts from configuration files. ``plan`` is the entry point; this module creates and starts nothing.
+"""Derives the lab's hosts from configuration files. ``plan_topology`` is the entry point; this module creates and starts nothing.
 
 All hosts are on one IPv4 LAN:
 
@@ -25,7 +25,7 @@ INBOX_PORTS: Final = range(2525, 2535)
 """Alternative inbox ports for a director that is also a real server on the port of ``smtp_server``."""
 PORT_SHIFT: Final = 8000
 """Added to ports below 1024 if the lab is not allowed to bind them."""
-SHORTEST_LAN: Final = 16
+MIN_LAN_PREFIX_LENGTH: Final = 16
 """Shortest prefix length of the lab's LAN. Addresses that are further apart are unlikely to be on one segment."""
 CLIENTS: Final = IPv4Network("10.77.0.0/16")
 """The client's addresses. Persistence tests need many different ones."""
@@ -52,7 +52,7 @@ class Host(msgspec.Struct):
     """The sanitised configuration that a director runs instead of its file, if set."""
     return_gateway: str = ""
     """For a NAT server: the VIP that is its gateway to the clients."""
-    virtual: list[str] = []
+    vips: list[str] = []
     """For a DR server: the VIPs that it must have locally, because packets reach it unchanged."""
 
     @property
@@ -93,7 +93,7 @@ class Topology(msgspec.Struct):
         return next(host for host in (*self.servers, *self.directors) if host.address == address)
 
 
-def plan(files: list[tuple[str, Configuration]]) -> Topology:
+def plan_topology(files: list[tuple[str, Configuration]]) -> Topology:
     """Return the topology for ``files`` (name and model of each director). Raise ``LabError`` unless it fits one IPv4 LAN."""
     if not files:
         raise LabError("the lab needs at least one configuration file")
@@ -126,7 +126,7 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
             sorry_addresses.add(service.sorry_server.address)
         for endpoint in endpoints:
             running = programs.setdefault(endpoint.address, [])
-            program = Service(kind_of(endpoint.port, service.protocol), endpoint.port)
+            program = Service(service_kind(endpoint.port, service.protocol), endpoint.port)
             if endpoint.port and program not in running:  # several virtual servers may share a real server
                 running.append(program)
     hosts: dict[str, Host] = {}
@@ -135,7 +135,7 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
         octets = address.split(".")
         name = f"{role}-{octets[-1]}"
         if any(host.name == name for host in hosts.values()):
-            name = f"{role}-{'.'.join(octets[-2:])}"  # unique within ``SHORTEST_LAN``
+            name = f"{role}-{'.'.join(octets[-2:])}"  # unique within ``MIN_LAN_PREFIX_LENGTH``
         hosts[address] = Host(name, address, services=running)
     return hosts
 
@@ -153,7 +153,7 @@ def _addresses_on_lan(models: list[Configuration]) -> set[str]:
         addresses.update(instance.source_address for instance in model.vrrp_instances)
         if model.bgp is not None:
             addresses.update(model.bgp.directors)
-        served = (service.endpoint.address for service in model.virtual_servers if not is_by_mark(service))
+        served = (service.endpoint.address for service in model.virtual_servers if not is_fwmark_service(service))
         addresses.update(address for address in served if not any(route.covers(address) for route in routes))
     return addresses - {""}  # the source address of an instance is optional
 
@@ -163,7 +163,7 @@ def _lan(addresses: Iterable[str]) -> IPv4Network:
     parsed = [ip_address(address) for address in addresses]
     if not parsed or any(address.version != 4 for address in parsed):
         raise LabError("the lab supports only IPv4 clusters, but this configuration has IPv6 addresses or no addresses")
-    for length in range(24, SHORTEST_LAN - 1, -1):
+    for length in range(24, MIN_LAN_PREFIX_LENGTH - 1, -1):
         network = IPv4Network((parsed[0], length), strict=False)
         if all(address in network for address in parsed):
             return network
@@ -201,11 +201,11 @@ def _announced(model: Configuration) -> list[BgpRoute]:
     return [announcement.route for announcement in model.bgp.announcements] if model.bgp is not None else []
 
 
-def prepare_for_packets(topology: Topology) -> None:
+def prepare_packet_forwarding(topology: Topology) -> None:
     """Record the setup that each server needs behind a packet-forwarding data plane, which is any but the proxy."""
     for director in topology.directors:
         for service in director.model.virtual_servers:
-            if not is_by_mark(service):
+            if not is_fwmark_service(service):
                 _prepare_servers(topology, service)
 
 
@@ -221,17 +221,17 @@ def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
             # Replies must pass through the director. A server has one gateway, so active-active directors need FULLNAT.
             host.return_gateway = host.return_gateway or virtual
         # DR packets arrive unchanged. A director gets the VIP from VRRP, unless it announces the VIP to a router.
-        elif forwarding is Forwarding.DR and (topology.router or not is_director) and virtual not in host.virtual:
-            host.virtual.append(virtual)
+        elif forwarding is Forwarding.DR and (topology.router or not is_director) and virtual not in host.vips:
+            host.vips.append(virtual)
 
 
-def kind_of(port: int, protocol: Protocol) -> str:
+def service_kind(port: int, protocol: Protocol) -> str:
     """Return the lab service for a configured port, with or without ``PORT_SHIFT``: ``udp``, ``smtp`` or ``http``."""
     if protocol is Protocol.UDP:
         return "udp"
     return "smtp" if port in SMTP_PORTS or port - PORT_SHIFT in SMTP_PORTS else "http"
 
 
-def is_by_mark(service: VirtualServer) -> bool:
+def is_fwmark_service(service: VirtualServer) -> bool:
     """Whether a service, or the first member of its group, is defined by a firewall mark instead of an address."""
     return bool(service.keys[0].mark)

@@ -16,7 +16,7 @@ class Access(enum.StrEnum):
     """Clients in the prefix bypass SYN flood protection."""
 
 
-class Listing(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class AccessEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """An entry of the deny or allow list."""
 
     prefix: str
@@ -29,7 +29,7 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the entry comes from ``deny_file`` or ``allow_file``; a reload restores such entries."""
 
 
-class Ended(msgspec.Struct, frozen=True, kw_only=True):
+class TerminatedConnections(msgspec.Struct, frozen=True, kw_only=True):
     """Connections that were terminated by a new deny entry."""
 
     clients: int = 0
@@ -38,20 +38,20 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
     """Number of connections terminated."""
 
 
-class Listings(msgspec.Struct, frozen=True, kw_only=True):
+class AccessListSummary(msgspec.Struct, frozen=True, kw_only=True):
     """Summary of the deny and allow lists."""
 
     denied: int = 0
     """Number of denied prefixes."""
     allowed: int = 0
     """Number of allowed prefixes."""
-    first: tuple[Listing, ...] = ()
+    first: tuple[AccessEntry, ...] = ()
     """Entries with the highest packet counts, up to the requested limit."""
     everybody_denied: tuple[str, ...] = ()
     """IP versions (``IPv4``, ``IPv6``) for which all clients are denied."""
     widened: dict[str, str] = {}
     """Prefixes in the request that had host bits set, each mapped to the network that was used."""
-    ended: Ended | None = None
+    ended: TerminatedConnections | None = None
     """Connections that the request terminated; set only if it added deny entries."""
 
 

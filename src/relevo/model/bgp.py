@@ -38,12 +38,12 @@ class RoutingDaemon(enum.StrEnum):
     EXABGP = "exabgp"
 
 
-FOLDER: Final = "/run/relevo-bgp"
+DIRECTORY: Final = "/run/relevo-bgp"
 """Directory for files and sockets shared with routing daemons, which run as other users."""
-CONTROLS: Final = {
+DEFAULT_CONTROL_PATHS: Final = {
     RoutingDaemon.BIRD: "/run/bird/bird.ctl",
     RoutingDaemon.FRR: "/run/frr",
-    RoutingDaemon.EXABGP: f"{FOLDER}/exabgp.sock",
+    RoutingDaemon.EXABGP: f"{DIRECTORY}/exabgp.sock",
 }
 """Default control socket, or socket directory, of each routing daemon."""
 
@@ -64,7 +64,7 @@ class BgpRoute(msgspec.Struct, frozen=True, order=True):
         """Whether the prefix is IPv6."""
         return ":" in self.prefix
 
-    def marked(self) -> BgpRoute:
+    def with_graceful_shutdown(self) -> BgpRoute:
         """Return a copy of the route with the GRACEFUL_SHUTDOWN community added."""
         return msgspec.structs.replace(self, communities=tuple(sorted({*self.communities, GRACEFUL_SHUTDOWN})))
 

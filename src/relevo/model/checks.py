@@ -31,7 +31,7 @@ from relevo.model.trackers import TrackerKind
 
 SUCCESS: Final = (200, 299)
 """HTTP status codes that pass by default (RFC 9110 §15.3)."""
-BANNING: Final = {22: "PerSourcePenalties", 3306: "max_connect_errors"}
+BANNING_PORTS: Final = {22: "PerSourcePenalties", 3306: "max_connect_errors"}
 """Ports of servers that by default ban clients that disconnect without logging in, with the name of the responsible setting:
 OpenSSH 9.8 and later (sshd_config(5)), MySQL and MariaDB.
 """
@@ -52,7 +52,7 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     alpha: bool
     log_all_failures: bool = False
 
-    def silent_s(self, limit_s: float) -> float:
+    def detection_time_s(self, limit_s: float) -> float:
         """Return the maximum time in seconds to mark an unresponsive server down, given a timeout of ``limit_s``."""
         return self.delay_loop_s + limit_s + self.retry * (self.delay_before_retry_s + limit_s)
 
@@ -267,7 +267,7 @@ class FileCheck(AnyCheck, frozen=True, kw_only=True, tag="FILE_CHECK"):
     @property
     def timing(self) -> CheckTiming:
         """The check is event-driven, without a timer or retries."""
-        return NEVER
+        return EVENT_DRIVEN
 
 
 class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
@@ -293,14 +293,14 @@ class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
     @property
     def timing(self) -> CheckTiming:
         """The check is event-driven, without a timer or retries."""
-        return msgspec.structs.replace(NEVER, alpha=self.alpha)
+        return msgspec.structs.replace(EVENT_DRIVEN, alpha=self.alpha)
 
 
-NEVER: Final = CheckTiming(delay_loop_s=0.0, retry=0, delay_before_retry_s=0.0, warmup_s=0.0, alpha=False)
+EVENT_DRIVEN: Final = CheckTiming(delay_loop_s=0.0, retry=0, delay_before_retry_s=0.0, warmup_s=0.0, alpha=False)
 
-AskedCheck = TcpCheck | HttpCheck | SmtpCheck | DnsCheck | UdpCheck | PingCheck | AgentCheck
+ProbeCheck = TcpCheck | HttpCheck | SmtpCheck | DnsCheck | UdpCheck | PingCheck | AgentCheck
 """Checks that probe the server over the network."""
-ObservedCheck = FileCheck | BfdCheck
+TrackerCheck = FileCheck | BfdCheck
 """The checks whose results are the values of trackers."""
-Check = AskedCheck | MiscCheck | ObservedCheck
+Check = ProbeCheck | MiscCheck | TrackerCheck
 """Every kind of check."""

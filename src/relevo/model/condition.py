@@ -9,7 +9,7 @@ Only problems that affect clients are critical: the level determines exit status
 may page an operator.
 
 A problem has one of two origins. ``observe.health`` derives some from the snapshot. All others are raised by the component that
-detects them (``fsm.reporting.Hold``), and stored in the supervisor's ``node.problem_registry``.
+detects them (``fsm.reporting.RaiseProblem``), and stored in the supervisor's ``node.problem_registry``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.problems import SUBJECT_LABELS, Kind, Level
-from relevo.model.reason import Reason, Why, in_words
+from relevo.model.reason import Reason, Why, text_reason
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,7 +55,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         ask: str = "",
     ) -> Condition:
         """Create a problem with both forms of its reason. A string is wrapped as free text."""
-        value = in_words(why) if isinstance(why, str) else why or UNSET
+        value = text_reason(why) if isinstance(why, str) else why or UNSET
         reason = str(why or "")
         return cls(
             level=level, kind=kind, subject=subject, reason=reason, why=value, since_at=since_at, ask=ask, advice=kind.advice
@@ -74,15 +74,15 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def predicate(self) -> Reason:
         """The description that follows the subject: the kind, the number of subjects affected, and the reason."""
-        matter = Reason(self.kind.value)
+        description = Reason(self.kind.value)
         if self.others:
-            matter = Reason(Why.IN_ALL, (matter, str(len(self.subjects))))
-        return Reason(Why.OF, (matter, self.why or self.reason)) if self.reason else matter
+            description = Reason(Why.IN_ALL, (description, str(len(self.subjects))))
+        return Reason(Why.OF, (description, self.why or self.reason)) if self.reason else description
 
     @property
     def sentence(self) -> Reason:
         """The full description, including the subject."""
-        return Reason(Why.WHO, (self.label, self.predicate))
+        return Reason(Why.SUBJECT, (self.label, self.predicate))
 
     def __str__(self) -> str:
         return str(self.sentence)

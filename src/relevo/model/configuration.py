@@ -79,12 +79,12 @@ class PlaneTimeouts(msgspec.Struct, frozen=True):
     tcp_fin_s: int = 0
     udp_s: int = 0
 
-    def in_place_of(self, former: PlaneTimeouts, usual: PlaneTimeouts) -> PlaneTimeouts:
-        """Return the timeouts to apply on reload: a timeout that is no longer configured is reset to ``usual``."""
+    def replacing(self, previous: PlaneTimeouts, defaults: PlaneTimeouts) -> PlaneTimeouts:
+        """Return the timeouts to apply on reload: a timeout that is no longer configured is reset to ``defaults``."""
         return PlaneTimeouts(
-            tcp_s=self.tcp_s or (former.tcp_s and usual.tcp_s),
-            tcp_fin_s=self.tcp_fin_s or (former.tcp_fin_s and usual.tcp_fin_s),
-            udp_s=self.udp_s or (former.udp_s and usual.udp_s),
+            tcp_s=self.tcp_s or (previous.tcp_s and defaults.tcp_s),
+            tcp_fin_s=self.tcp_fin_s or (previous.tcp_fin_s and defaults.tcp_fin_s),
+            udp_s=self.udp_s or (previous.udp_s and defaults.udp_s),
         )
 
 

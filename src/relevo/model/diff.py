@@ -36,12 +36,12 @@ class Changes(msgspec.Struct, Generic[T], frozen=True):
 
 def changes(before: Iterable[T], after: Iterable[T]) -> Changes[T]:
     """Compare two lists of values. If a name occurs twice in a list, the last value is used."""
-    former = {value.name: value for value in before}
-    present = {value.name: value for value in after}
+    previous = {value.name: value for value in before}
+    current = {value.name: value for value in after}
     return Changes(
-        added=tuple(value for name, value in present.items() if name not in former),
-        removed=tuple(value for name, value in former.items() if name not in present),
-        changed=tuple((former[name], value) for name, value in present.items() if name in former and former[name] != value),
+        added=tuple(value for name, value in current.items() if name not in previous),
+        removed=tuple(value for name, value in previous.items() if name not in current),
+        changed=tuple((previous[name], value) for name, value in current.items() if name in previous and previous[name] != value),
     )
 
 

@@ -93,14 +93,14 @@ Answer = tuple[FoundServer, ...] | PartialAnswer | str
 """The result of querying a source: all of its servers, some of them, or an error message."""
 
 
-def partly(servers: tuple[FoundServer, ...], problem: str) -> Answer:
+def with_problem(servers: tuple[FoundServer, ...], problem: str) -> Answer:
     """Return a result that includes ``problem``, if any. With a problem and no servers, return only the error."""
     if not problem:
         return servers
     return PartialAnswer(servers, problem) if servers else problem
 
 
-def remarked(answer: Answer, remark: str) -> Answer:
+def with_remark(answer: Answer, remark: str) -> Answer:
     """Add a remark to a result, unless the remark is empty or the result is an error."""
     if not remark or isinstance(answer, str):
         return answer

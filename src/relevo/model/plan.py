@@ -9,7 +9,7 @@ import msgspec
 from relevo.model.reason import Reason
 
 
-class Do(enum.StrEnum):
+class StepAction(enum.StrEnum):
     """Type of reload operation."""
 
     ADD_ADDRESS = "add address"
@@ -43,7 +43,7 @@ class Do(enum.StrEnum):
 class Step(msgspec.Struct, frozen=True):
     """One operation of a reload."""
 
-    do: Do
+    do: StepAction
     """Type of operation."""
     name: str
     """Object that the operation applies to."""

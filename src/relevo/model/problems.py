@@ -1,9 +1,9 @@
 """The catalogue of problem and incident kinds. Their values are a stable interface: none is removed or changes its meaning.
 
-A ``Kind`` identifies a lasting problem (``model.condition``), a ``Mishap`` a one-off incident. Every warning is one or the other:
-``python -m tests.list_warning_sites`` lists all code that logs a warning, and a test fails if one is unclassified.
+A ``Kind`` identifies a lasting problem (``model.condition``), a ``IncidentKind`` a one-off incident. Every warning is one or the
+other: ``python -m tests.list_warning_sites`` lists all code that logs a warning, and a test fails if one is unclassified.
 
-A new kind needs a member here and a translation in ``web.spanish``. All front ends and an alert rule then include it. Its
+A new kind needs a member here and a translation in ``web/locale``. All front ends and an alert rule then include it. Its
 docstring gives the typical cause and, if the kind has no ``advice``, the action to take.
 """
 
@@ -40,19 +40,19 @@ class Kind(enum.StrEnum):
     NOTHING_CONFIGURED = "nothing_configured", "defines no VRRP instance, virtual server or BGP route; this node is idle"
     """The configuration file is empty, or all of its blocks were ignored. Run ``relevo check``, and verify the path of the file
     and its includes."""
-    RELOAD_REFUSED = "reload_refused", "was rejected at the last reload; the previous configuration is still active"
+    RELOAD_REJECTED = "reload_refused", "was rejected at the last reload; the previous configuration is still active"
     """The configuration file could not be read or has a fatal error. Run ``relevo check``, fix the file and reload."""
-    FORMER_IN_USE = (
+    ROLLED_BACK = (
         "former_in_use",
         "is not the active configuration, but the next reload or restart will load it",
         "fix the file and reload",
     )
     """An operator ran ``relevo reload --rollback``, which restores the previous configuration but does not change the file."""
-    FILE_FAULTY = "file_faulty", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
+    CONFIG_ERRORS = "file_faulty", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
     """The configuration file has a non-fatal error, such as an unknown keyword or a value that is out of range."""
-    NOT_IN_FORCE = "not_in_force", "is not in effect", "fix the cause and reload"
+    NOT_IN_EFFECT = "not_in_force", "is not in effect", "fix the cause and reload"
     """A configured setting could not be applied, usually because of a missing file, privilege or kernel feature."""
-    PROCESS_SILENT = (
+    PROCESS_UNRESPONSIVE = (
         "process_silent",
         "is not responding",
         "check the log for the cause; if the process is hung, kill it and it will be restarted",
@@ -65,7 +65,7 @@ class Kind(enum.StrEnum):
     )
     """The system denied a worker process a scheduling priority, a sandbox feature or a socket, usually because of a missing
     capability."""
-    STATE_NOT_KEPT = (
+    STATE_NOT_SAVED = (
         "state_not_kept",
         "cannot be written; overrides and queued alerts would be lost on restart",
         "free disk space or fix the permissions",
@@ -77,13 +77,13 @@ class Kind(enum.StrEnum):
         "change their owner to the daemon's user and restart",
     )
     """Files in the state directory belong to another user, usually because the daemon previously ran as that user."""
-    ORDERS_LOST = (
+    OVERRIDES_LOST = (
         "orders_lost",
         "contains unreadable drain/maint overrides; those servers may be receiving traffic",
         "repeat the relevo server commands; any such command clears this warning",
     )
     """The file of saved server overrides is corrupt or was written by a newer release."""
-    LIST_FAULTY = "list_faulty", "contains invalid lines", "fix the list and reload"
+    ACCESS_LIST_ERRORS = "list_faulty", "contains invalid lines", "fix the list and reload"
     """A line in ``allow_file`` or ``deny_file`` is not a valid address or prefix."""
     WEB_FAILS = "web_fails", "has an error; the dashboard, API and metrics may be unavailable", "fix the error and reload"
     """The listen address of the ``web`` block is unavailable, or a file that the block refers to cannot be read."""
@@ -103,13 +103,13 @@ class Kind(enum.StrEnum):
         "allow VRRP (IP protocol 112) between the nodes, or remove the VIP from the other host",
     )
     """A firewall or switch drops VRRP adverts, the VRRP settings of the nodes differ, or another host uses the VIP."""
-    ADVERTS_CUT = (
+    ADVERTS_BLOCKED = (
         "adverts_cut",
         "is losing VRRP adverts; the master is elected by heartbeats only",
         "allow VRRP (IP protocol 112) between the nodes",
     )
     """A firewall or switch drops VRRP adverts between the nodes, while heartbeats still arrive."""
-    BEATS_CUT = (
+    HEARTBEATS_BLOCKED = (
         "beats_cut",
         "is running, but heartbeats are failing; failover relies on VRRP adverts only",
         "allow UDP port 8850 between the nodes",
@@ -121,7 +121,7 @@ class Kind(enum.StrEnum):
         "fix or remove fence_script and reload",
     )
     """The master became unreachable, and ``fence_script`` failed or timed out."""
-    ADDRESS_TAKEN = (
+    ADDRESS_CONFLICT = (
         "address_taken",
         "is assigned to both this node and another host (address conflict)",
         "change the address of one of the two hosts",
@@ -150,12 +150,12 @@ class Kind(enum.StrEnum):
         "synchronise both clocks with NTP",
     )
     """The clocks of two nodes differ by more than half of the time window of ``auth_hmac``."""
-    KERNEL_REFUSES = "kernel_refuses", "was rejected by the kernel", "fix the cause; the operation is retried automatically"
+    KERNEL_REJECTED = "kernel_refuses", "was rejected by the kernel", "fix the cause; the operation is retried automatically"
     """The kernel rejected an address, route, rule, interface setting or socket, for example because a gateway is unreachable."""
     DIRECTORS_DIFFER = "directors_differ", "has different virtual servers from this node"
     """A configuration change was applied on only some of the nodes. Compare the nodes with ``relevo cluster status``, then deploy
     the same virtual servers to all of them and reload."""
-    DIRECTOR_SILENT = "director_silent", "is unreachable and may not take over if this node fails"
+    PEER_UNREACHABLE = "director_silent", "is unreachable and may not take over if this node fails"
     """A peer listed in ``directors`` is down, is isolated from this node, or uses a different key. Check that Relevo is running
     on the peer and that the nodes can reach each other."""
     BACKUP_UNREACHABLE = "backup_unreachable", "is not receiving adverts and may not take over if this node fails"
@@ -192,7 +192,7 @@ class Kind(enum.StrEnum):
         "fix the discovery source; its last valid server list stays in use until then",
     )
     """A ``discover`` source is unreachable, or its response is invalid or would remove too many servers at once."""
-    EVERYBODY_DENIED = (
+    ALL_CLIENTS_DENIED = (
         "everybody_denied",
         "is blocking all clients",
         "remove the entry with relevo access forget, or fix the deny_file",
@@ -204,7 +204,7 @@ class Kind(enum.StrEnum):
     SOURCES_LIMITED = "sources_limited", "is rejecting clients that exceed their connection limits"
     """A client exceeds ``src_conn_rate`` or ``src_conn_cur``. If the client is legitimate, raise the limit or exempt it with
     ``relevo access allow``."""
-    CERTIFICATE_ENDS = "certificate_ends", "must be replaced"
+    CERTIFICATE_EXPIRY = "certificate_ends", "must be replaced"
     """A TLS certificate of this node or of a checked server has expired, expires soon or is not valid yet. Renew the certificate;
     if it is not valid yet, check the clock."""
     # -- BGP routes
@@ -214,7 +214,7 @@ class Kind(enum.StrEnum):
         "check that the routing daemon is running and that its control socket path is correct",
     )
     """The routing daemon (BIRD, FRR or ExaBGP) is not running, its control socket is inaccessible, or it rejects the routes."""
-    ROUTE_UNHEARD = "route_unheard", "is not announced to any BGP neighbour"
+    ROUTE_NOT_ANNOUNCED = "route_unheard", "is not announced to any BGP neighbour"
     """No BGP session exports the route, or it is withheld because it flaps or because this node's virtual servers differ from its
     peers'. Run ``relevo explain`` on the prefix, and check the BGP sessions and export filters."""
     # -- alerts and notifications
@@ -229,11 +229,11 @@ class Kind(enum.StrEnum):
         "perform the script's actions manually; this warning clears at the next state change",
     )
     """A notify script could not be started, exited with a non-zero status or timed out."""
-    PIPE_FAILS = "pipe_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"
+    FIFO_FAILS = "pipe_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"
     """A notify FIFO cannot be opened, or the program that reads the FIFO or the log has exited or stopped reading."""
 
 
-TOLD_AS_CHANGES: Final = frozenset(
+REPORTED_AS_STATE_CHANGES: Final = frozenset(
     (
         Kind.STARTING,
         Kind.INSTANCE_FAULT,
@@ -241,7 +241,7 @@ TOLD_AS_CHANGES: Final = frozenset(
         Kind.SERVICE_ON_SORRY_SERVER,
         Kind.SERVERS_DOWN,
         Kind.UNDER_ATTACK,
-        Kind.DIRECTOR_SILENT,
+        Kind.PEER_UNREACHABLE,
         Kind.BACKUP_UNREACHABLE,
     )
 )
@@ -272,22 +272,22 @@ def mails_to(recipient: str) -> str:
     return f"{MAILS} to {recipient}"
 
 
-class Mishap(enum.StrEnum):
-    """The type of a one-off incident. ``why_over`` explains why it does not leave a lasting problem."""
+class IncidentKind(enum.StrEnum):
+    """The type of a one-off incident. ``why_transient`` explains why it does not leave a lasting problem."""
 
-    why_over: str
+    why_transient: str
 
-    def __new__(cls, name: str, why_over: str) -> Mishap:
+    def __new__(cls, name: str, why_transient: str) -> IncidentKind:
         """Create a member whose value is ``name``."""
         member = str.__new__(cls, name)
-        member._value_, member.why_over = name, why_over
+        member._value_, member.why_transient = name, why_transient
         return member
 
     WORKER_DIED = "worker_died", "the worker is restarted; a failed restart or repeated crashes raise a problem"
-    OWN_FAULT = "own_fault", "a bug in Relevo caused one message or request to fail; the next one is processed"
-    SET_RIGHT = "set_right", "another program changed something that this node manages, and it was restored"
-    LEFT_OUT = "left_out", "an invalid packet, line or value was ignored; the previous state still applies"
-    GONE_ON = "gone_on", "an operation was late or did not complete, and the node continued without it"
+    INTERNAL_ERROR = "own_fault", "a bug in Relevo caused one message or request to fail; the next one is processed"
+    RESTORED = "set_right", "another program changed something that this node manages, and it was restored"
+    IGNORED = "left_out", "an invalid packet, line or value was ignored; the previous state still applies"
+    CONTINUED = "gone_on", "an operation was late or did not complete, and the node continued without it"
     NOT_WRITTEN = "not_written", "one attempt to write or remove a file failed; the node does not depend on the file"
     LOST = "lost", "log lines or alerts were dropped and cannot be recovered"
     AT_STOP = "at_stop", "the daemon is shutting down, so no problem can stay raised"

@@ -8,7 +8,7 @@ Programs read the kind and the values. The text is rendered at display time, in 
 Status and events contain both the structured form (``why``) and the English text (``reason``), for clients that read only the
 text. ``why`` is omitted if it is not available, so display code uses ``why or reason``.
 
-A new reason needs a member here and a translation in ``web.spanish``. Tests detect a missing one.
+A new reason needs a member here and a translation in ``web/locale``. Tests detect a missing one.
 """
 
 from __future__ import annotations
@@ -43,52 +43,52 @@ class Why(enum.StrEnum):
     RECOVERED = "recovered", "recovered"
     WITH_GROUP = "with_group", "followed its sync group"
     NO_ADVERT = "no_advert", "elected after {} without an advert from another master"
-    MASTER_SILENT = "master_silent", "master {} timed out after {}: {}"
-    MASTER_GAVE_UP = "master_gave_up", "master {} stepped down: {}"
+    MASTER_TIMED_OUT = "master_silent", "master {} timed out after {}: {}"
+    MASTER_STEPPED_DOWN = "master_gave_up", "master {} stepped down: {}"
     """The last value of MASTER_SILENT and MASTER_GAVE_UP is the best known cause (``observe.failover_cause``)."""
     MASTER_LOWER = "master_lower", "preempted {} (lower priority {})"
     MASTER_HIGHER = "master_higher", "preempted by {} (priority {})"
-    REACHES_MORE = "reaches_more", "{} has better connectivity to the client network"
-    REACHES_LESS = "reaches_less", "{} is unreachable on the VRRP link and has worse connectivity to the client network"
-    NO_SIDE_KNOWN = "no_side_known", "{} is unreachable on the VRRP link and may have lost the client network"
-    DEAF_MASTER = "deaf_master", "{} is master but receives nothing from this node (one-way connectivity)"
+    BETTER_CONNECTIVITY = "reaches_more", "{} has better connectivity to the client network"
+    WORSE_CONNECTIVITY = "reaches_less", "{} is unreachable on the VRRP link and has worse connectivity to the client network"
+    CONNECTIVITY_UNKNOWN = "no_side_known", "{} is unreachable on the VRRP link and may have lost the client network"
+    ONE_WAY_MASTER = "deaf_master", "{} is master but receives nothing from this node (one-way connectivity)"
     STALLED = "stalled", "the VRRP process stalled for {} and another node took over"
     HANDED_OVER = "handed_over", "planned failover to {}"
     HANDED_OVER_TO_BY = "handed_over_to_by", "planned failover to {} requested by {}"
     RECONFIGURED = "reconfigured", "{} changed"
     AWAITS_TRACKER = "awaits_tracker", "waiting for the first result of {}"
     # -- why the previous master was lost, as observed by this node
-    GAVE_UP_UNTOLD = "gave_up_untold", "planned failover, FAULT state, or its daemon stopped or crashed"
-    SILENT_UNTOLD = "silent_untold", "crash or network partition"
-    HOST_GONE = "host_gone", "its host is also unreachable (host down or network partition)"
-    HOST_THERE = "host_there", "its host is reachable (daemon crashed or adverts filtered)"
-    DAEMON_GONE = "daemon_gone", "its host reports that no VRRP daemon is running"
-    DAEMON_THERE = "daemon_there", "its daemon kept running, but its adverts did not arrive"
-    WAS_CUT_OFF = "was_cut_off", "it is reachable again and did not restart (network partition or host pause)"
+    STEP_DOWN_CAUSE_UNKNOWN = "gave_up_untold", "planned failover, FAULT state, or its daemon stopped or crashed"
+    TIMEOUT_CAUSE_UNKNOWN = "silent_untold", "crash or network partition"
+    HOST_DOWN = "host_gone", "its host is also unreachable (host down or network partition)"
+    HOST_UP = "host_there", "its host is reachable (daemon crashed or adverts filtered)"
+    DAEMON_DOWN = "daemon_gone", "its host reports that no VRRP daemon is running"
+    DAEMON_UP = "daemon_there", "its daemon kept running, but its adverts did not arrive"
+    WAS_PARTITIONED = "was_cut_off", "it is reachable again and did not restart (network partition or host pause)"
     # -- why the previous master was lost, as reported by that node
     HANDED_OVER_BY = "handed_over_by", "planned failover requested by {}"
     STOPPED_BY = "stopped_by", "stopped by {}"
     SIGNAL = "signal", "signal {}"
     FAULTED = "faulted", "it entered FAULT state: {}"
     DAEMON_DIED = "daemon_died", "its daemon crashed or was killed"
-    MACHINE_DIED = "machine_died", "its host went down without a clean shutdown"
+    HOST_CRASHED = "machine_died", "its host went down without a clean shutdown"
     # -- why adverts do not reach a unicast peer
-    NO_PROGRAM = "no_program", "no VRRP daemon is running on the peer"
+    NO_VRRP_DAEMON = "no_program", "no VRRP daemon is running on the peer"
     PROHIBITED = "prohibited", "a firewall rejects the adverts, so the peer may also be master"
-    HOST_SILENT = "host_silent", "host unreachable"
+    HOST_UNREACHABLE = "host_silent", "host unreachable"
     # -- loss of adverts or heartbeats between nodes
     ADVERTS_MISSING = "adverts_missing", "no adverts received from master {}"
-    ADVERTS_NOT_TAKEN = "adverts_not_taken", "{} receives no adverts from this node"
+    ADVERTS_NOT_DELIVERED = "adverts_not_taken", "{} receives no adverts from this node"
     BOTH_SERVE = "both_serve", "{} is also master because neither node can reach a witness or a neighbour"
-    BEATS_MISSING = "beats_missing", "no heartbeats received from the peer"
-    BEATS_NOT_TAKEN = "beats_not_taken", "the peer receives no heartbeats from this node"
-    BEATS_LATE = "beats_late", "the round-trip time exceeds {}, or heartbeats from this node are lost"
+    HEARTBEATS_MISSING = "beats_missing", "no heartbeats received from the peer"
+    HEARTBEATS_NOT_DELIVERED = "beats_not_taken", "the peer receives no heartbeats from this node"
+    HEARTBEATS_LATE = "beats_late", "the round-trip time exceeds {}, or heartbeats from this node are lost"
     # -- impact of a configuration change (``observe.reload_impact``)
-    NOT_FORESEEN = "not_foreseen", "the client impact cannot be predicted"
-    UNNOTICED = "unnoticed", "clients are not affected"
+    IMPACT_UNKNOWN = "not_foreseen", "the client impact cannot be predicted"
+    NO_IMPACT = "unnoticed", "clients are not affected"
     WEB_RESTARTS = "web_restarts", "only dashboard, API and metrics clients may be affected"
     SCRIPT_NOT_RUN = "script_not_run", "scripts are not executed in a dry run"
-    KEEPS_OUT = "keeps_out", "this setting determines which clients are blocked"
+    CHANGES_ACCESS = "keeps_out", "this setting determines which clients are blocked"
     MUST_AGREE = "must_agree", "{} must match on all nodes; a mismatch can cause split brain"
     ADDRESSES_MUST_AGREE = "addresses_must_agree", "the VIPs must match on all nodes and must not be in use on any other host"
     SYNC_MUST_AGREE = "sync_must_agree", "this setting must match on all nodes; with a mismatch, a failover may drop connections"
@@ -97,7 +97,7 @@ class Why(enum.StrEnum):
         "this setting must match on all nodes; with a mismatch, they may lose contact with each other",
     )
     NEW_ROUTER = "new_router", "the new instance takes its VIPs unless a master with the same settings is advertising"
-    LEFT_TO_OTHERS = "left_to_others", "its VIPs stay reachable only if another node runs this instance"
+    INSTANCE_REMOVED = "left_to_others", "its VIPs stay reachable only if another node runs this instance"
     TRACKER_DECIDES = "tracker_decides", "the tracker's result may cause a failover; {}"
     MAY_MOVE = "may_move", "no master is known, so the VIPs may move; {}"
     STAYS_MASTER = "stays_master", "this change does not move the VIPs away from this node"
@@ -107,7 +107,7 @@ class Why(enum.StrEnum):
     RISES_ABOVE = "rises_above", "this node takes over the VIPs from {} (priority {}); {}"
     MAY_RISE_ABOVE = "may_rise_above", "this node may take over the VIPs from {} (priority {}); {}"
     CONNECTIONS_END = "connections_end", "a failover drops established connections"
-    SYNCED_GO_ON = "synced_go_on", "synchronised connections survive a failover, except FULLNAT connections"
+    SYNCED_SURVIVE = "synced_go_on", "synchronised connections survive a failover, except FULLNAT connections"
     CONNECTIONS_STAY = "connections_stay", "no connections are dropped or refused"
     ANOTHER_SERVER = "another_server", "a client's next connection may go to a different server"
     SERVER_LEAVES = "server_leaves", "the server receives no new connections, and established connections may be dropped"
@@ -121,15 +121,15 @@ class Why(enum.StrEnum):
     NEEDS_ROUTE = "needs_route", "route its replies to clients through the master"
     NEEDS_ADDRESS = "needs_address", "have the VIP without answering ARP for it, on the same network as the nodes"
     NEEDS_TUNNEL = "needs_tunnel", "have the VIP and a tunnel endpoint"
-    NEEDS_TRUST = "needs_trust", "accept connections that all come from the node's address"
+    NEEDS_SHARED_SOURCE = "needs_trust", "accept connections that all come from the node's address"
     CHECK_PASSES = "check_passes", "trial check passed"
     CHECK_PASSES_AGAIN = "check_passes_again", "trial check passed: the server is currently down and may return to service"
     CHECK_FAILS = "check_fails", "trial check failed ({}): the server will be out of service until the check passes"
     ALL_FAIL = "all_fail", "all of its real servers fail a health check"
     AGENT_ANSWERED = "agent_answered", "trial check ran ({}): the agent may change the weight"
-    CANNOT_ASK = "cannot_ask", "the check cannot run before the reload ({})"
-    STILL_WAITS = "still_waits", "trial check did not finish before the plan timed out"
-    NOT_ASKED = "not_asked", "check not run: if it fails, the server is taken out of service"
+    TRIAL_IMPOSSIBLE = "cannot_ask", "the check cannot run before the reload ({})"
+    TRIAL_TIMED_OUT = "still_waits", "trial check did not finish before the plan timed out"
+    TRIAL_SKIPPED = "not_asked", "check not run: if it fails, the server is taken out of service"
     UNCHECKED = "unchecked", "the server will receive traffic even if this check would fail"
     # -- real server state
     ADDED = "added", "added to the configuration"
@@ -138,12 +138,12 @@ class Why(enum.StrEnum):
     SERVICE_REMOVED = "service_removed", "its virtual server was removed"
     NO_ANSWER = "no_answer", "no response within {}"
     NOT_CHECKED = "not_checked", "not checked yet"
-    HINDERED = "hindered", "not run: {}"
+    CHECK_NOT_RUN = "hindered", "not run: {}"
     """The value is the local error that prevented the check."""
-    SILENT = "silent", "{}; no update since: {}"
+    AGENT_STALE = "silent", "{}; no update since: {}"
     """The values are the last response of an agent, and the reason why there is no newer one."""
     # -- why a server that is up receives no new connections
-    ORDERED = "ordered", "administrative override: {}"
+    OVERRIDDEN = "ordered", "administrative override: {}"
     DECLARED_WITHOUT_WEIGHT = "declared_without_weight", "its configured weight is 0"
     CHECKED_WITHOUT_WEIGHT = "checked_without_weight", "{} has set its weight to 0"
     AWAITS_CHECKS = "awaits_checks", "waiting for the first health check results"
@@ -157,26 +157,26 @@ class Why(enum.StrEnum):
     SET_BACK = "set_back", "back by {}; earlier events keep their original timestamps"
     # -- details of problems
     SERVERS_FAIL = "servers_fail", "{} of {} servers down"
-    SERVERS_ORDERED_OUT = "servers_ordered_out", "{} set to drain or maint"
+    SERVERS_DISABLED = "servers_ordered_out", "{} set to drain or maint"
     NO_SERVERS = "no_servers", "no real servers"
     TOO_LITTLE_WEIGHT = "too_little_weight", "the total server weight is below the quorum"
     ADVERTS_DROPPED = "adverts_dropped", "adverts from {} are dropped"
     MASTER_TOO = "master_too", "{} is also master, and adverts are not getting through"
     ALERTS_WAIT = "alerts_wait", "{} queued"
     CONNECTIONS_MISSING = "connections_missing", "connections from {} have not been received"
-    NO_MASTER_HEARD = "no_master_heard", "no master detected"
-    CERTIFICATE_ENDED = "ended_on", "expired on {}"
-    CERTIFICATE_ENDS = "ends_on", "expires on {}"
+    NO_MASTER_DETECTED = "no_master_heard", "no master detected"
+    CERTIFICATE_EXPIRED = "ended_on", "expired on {}"
+    CERTIFICATE_EXPIRES = "ends_on", "expires on {}"
     CERTIFICATE_EARLY = "not_valid_before", "not valid before {}"
     ALL_DENIED = "all_denied", "every {} client is denied"
     HOSTS_FAIL = "hosts_fail", "the servers at {} are down"
-    RIVAL_ADVERTS = "rival_adverts", "{} also advertises as master and does not receive this node's adverts"
-    USES_TOO = "uses_too", "{} is also using {}"
+    COMPETING_ADVERTS = "rival_adverts", "{} also advertises as master and does not receive this node's adverts"
+    ADDRESS_IN_USE = "uses_too", "{} is also using {}"
     CHANGES_OFTEN = "changes_often", "at least {} state changes within {}"
     DIES_OFTEN = "dies_often", "at least {} crashes within {}"
-    WENT_BACK = "went_back", "rolled back to the previous configuration"
+    ROLLED_BACK = "went_back", "rolled back to the previous configuration"
     IN_ALL = "in_all", "{} ({} affected in total)"
-    SHOWN_BY = "shown_by", "{}; presented by {}"
+    PRESENTED_BY = "shown_by", "{}; presented by {}"
     # -- events
     WEIGHT_OF_QUORUM = "weight_of_quorum", "total weight {}, quorum {}"
     RELOADED = "reloaded", "changes: {}, operations: {}"
@@ -184,7 +184,7 @@ class Why(enum.StrEnum):
     # -- combinators
     TEXT = "text", "{}"
     """Free text from an external source, such as the operating system, a server or an administrator. It is not translated."""
-    WHO = "who", "{} {}"
+    SUBJECT = "who", "{} {}"
     """A subject followed by a statement about it."""
     OF = "of", "{}: {}"
     """A summary followed by its details."""
@@ -221,7 +221,7 @@ SENTENCES: Final[dict[str, str]] = {
     "sync_group": "another member of the sync group is in FAULT state",
     # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.
 }
-_FORMER_SENTENCES: Final[dict[tuple[str, int], str]] = {(Why.MASTER_SILENT, 1): "master {} stopped sending adverts"}
+_LEGACY_SENTENCES: Final[dict[tuple[str, int], str]] = {(Why.MASTER_TIMED_OUT, 1): "master {} stopped sending adverts"}
 """Templates by kind and value count, for reasons with fewer values from an older daemon or its recordings."""
 
 
@@ -234,26 +234,26 @@ class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
     """Values for the message, in order: names, addresses, times or nested reasons."""
 
     def __str__(self) -> str:
-        return self.said(lambda text: text)
+        return self.render(lambda text: text)
 
-    def said(self, translate: Callable[[str], str]) -> str:
+    def render(self, translate: Callable[[str], str]) -> str:
         """Render the message. ``translate`` maps each template to the reader's language."""
-        values = [value if isinstance(value, str) else value.said(translate) for value in self.values]
+        values = [value if isinstance(value, str) else value.render(translate) for value in self.values]
         if self.kind == Why.EACH:
             return Why.EACH.sentence.join(values)
-        sentence = _FORMER_SENTENCES.get((self.kind, len(values))) or SENTENCES.get(self.kind)
+        sentence = _LEGACY_SENTENCES.get((self.kind, len(values))) or SENTENCES.get(self.kind)
         # Nodes exchange reasons, and a peer on another release may send an unknown kind or too few values.
         if sentence is None or sentence.count("{}") > len(values):
             return ": ".join([translate(self.kind), *values])
         return translate(sentence).format(*values)
 
 
-def in_words(words: str) -> Reason:
+def text_reason(words: str) -> Reason:
     """Wrap free text as a reason."""
     return Reason(Why.TEXT, (words,))
 
 
-def several(reasons: Iterable[Reason]) -> Reason:
+def join_reasons(reasons: Iterable[Reason]) -> Reason:
     """Combine several reasons into one."""
     listed = tuple(reasons)
     return listed[0] if len(listed) == 1 else Reason(Why.EACH, listed)

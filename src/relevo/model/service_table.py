@@ -124,7 +124,7 @@ class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
 
 Operation = AddService | EditService | DeleteService | AddServer | EditServer | DeleteServer
 
-Spared = frozenset[tuple[ServiceKey, Endpoint]]
+RetainedServers = frozenset[tuple[ServiceKey, Endpoint]]
 """Removed servers whose connections are retained because they may return soon (``node.balancer.connection_retention``)."""
 
 
@@ -257,7 +257,7 @@ class Flow(msgspec.Struct, frozen=True):
     protocol: Protocol = Protocol.TCP
     mark: int = 0
 
-    def checked(self) -> Flow:
+    def validated(self) -> Flow:
         """Return the flow with its addresses in canonical form. Raise ``ValueError`` if it is invalid."""
         client, virtual = ip_address(self.client.address), ip_address(self.virtual.address)
         if client.version != virtual.version:
@@ -270,7 +270,7 @@ class Flow(msgspec.Struct, frozen=True):
         return Flow(*ends, self.protocol, self.mark)
 
 
-class Traced(enum.StrEnum):
+class TraceDecision(enum.StrEnum):
     """What determines the destination of a connection's first packet."""
 
     CONNECTION = "connection"
@@ -291,7 +291,7 @@ class Traced(enum.StrEnum):
 class Trace(msgspec.Struct, frozen=True, kw_only=True):
     """Where a connection would be sent now. Tracing opens no connection and does not advance the scheduler."""
 
-    by: Traced
+    by: TraceDecision
     """What determines the destination."""
     service: ServiceKey | None = None
     """Matching virtual server; ``None`` if there is none."""
@@ -401,7 +401,7 @@ class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
     state: str = ""
     templates: bool | None = None
 
-    def test(self) -> Callable[[Connection], bool]:
+    def predicate(self) -> Callable[[Connection], bool]:
         """Return the predicate for this filter. Raise ``ValueError`` if an address is invalid.
 
         Only the fields that are set are tested, because there may be a million connections.
@@ -415,7 +415,7 @@ class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
             conditions.append(lambda connection: connection.template is self.templates)
         for end in ("client", "virtual", "server"):
             conditions += _conditions(end, getattr(self, end), getattr(self, f"{end}_port"))
-        return lambda connection: all(holds(connection) for holds in conditions)
+        return lambda connection: all(condition(connection) for condition in conditions)
 
 
 def _conditions(end: str, address: str, port: int) -> Iterator[Callable[[Connection], bool]]:

@@ -132,7 +132,7 @@ class ServerMode(enum.StrEnum):
     """A fixed weight replaces the weight from the configuration and health checks."""
 
 
-class ServerOrder(msgspec.Struct, frozen=True):
+class ServerOverride(msgspec.Struct, frozen=True):
     """An override of one real server. ``service`` is the name of its virtual server. ``server`` is its address and port.
 
     With ``keep``, the override survives a daemon restart.
@@ -156,7 +156,7 @@ class ServerOrder(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         return f"weight {self.weight}" if self.mode is ServerMode.WEIGHT else self.mode.value
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """Format the override for the log: ``drain by anna: disk swap``."""
         author = f" by {self.by}" if self.by else ""
         reason = f": {self.reason}" if self.reason else ""

@@ -26,7 +26,7 @@ class Sysctl(msgspec.Struct, frozen=True, order=True):
         return " ".join((self.name, *map(str, self.values)))
 
 
-DRAINS: Final = Sysctl("expire_quiescent_template", (1,))
+EXPIRE_QUIESCENT: Final = Sysctl("expire_quiescent_template", (1,))
 """Set by default, so that a server with weight 0 receives no new connections, even from persistent clients."""
 
 RANGES: Final = {
@@ -58,22 +58,22 @@ RANGES: Final = {
 """Lowest and highest value of each setting. ``sync_threshold`` takes two numbers: threshold and period."""
 
 
-def fault(sysctl: Sysctl) -> tuple[str, str] | None:
+def validate_sysctl(sysctl: Sysctl) -> tuple[str, str] | None:
     """Return an error message and a hint if a setting is invalid, or else ``None``."""
     name, values = sysctl.name, sysctl.values
     if name not in RANGES:
         return f"unknown IPVS setting '{name}'", f"valid settings: {' '.join(RANGES)}"
-    least, most = RANGES[name]
-    in_range = all(least <= value <= most for value in values)
+    minimum, maximum = RANGES[name]
+    in_range = all(minimum <= value <= maximum for value in values)
     if name == "sync_threshold":
         hint = "example: sync_threshold 3 50"
         if len(values) != 2 or not in_range:
-            return f"invalid {name}: expected two numbers from {least} to {most}", hint
+            return f"invalid {name}: expected two numbers from {minimum} to {maximum}", hint
         threshold, period = values
         if 0 < period <= threshold:  # IPVS sends the packets whose number, modulo the period, is the threshold
             return f"invalid {name}: the threshold must be less than the period, or no connections are synced", hint
     elif len(values) != 1 or not in_range:
-        return f"invalid {name}: expected a number from {least} to {most}", f"example: {name} {least}"
+        return f"invalid {name}: expected a number from {minimum} to {maximum}", f"example: {name} {minimum}"
     if name == "sync_ports" and values[0].bit_count() != 1:
         return "invalid sync_ports: expected a power of two", "use 1, 2, 4, … 64"
     return None

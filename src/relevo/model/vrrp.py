@@ -223,7 +223,7 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
         return self.authentication is not None and self.authentication.type is AuthenticationType.AH
 
 
-def virtual_hardware_address(virtual_router_id: int, *, ipv6: bool) -> str:
+def virtual_mac_address(virtual_router_id: int, *, ipv6: bool) -> str:
     """Return the virtual MAC address of a VRID (RFC 9568 §7.3). Every master uses it, so neighbours' caches stay valid."""
     return f"00:00:5e:00:0{2 if ipv6 else 1}:{virtual_router_id:02x}"
 

@@ -37,6 +37,6 @@ class Web(msgspec.Struct, frozen=True, kw_only=True):
     keepalived_metrics: bool = False
 
     @property
-    def may_change(self) -> bool:
+    def allows_writes(self) -> bool:
         """Whether any client can have write access."""
         return bool(self.write_token or self.sockets)

@@ -21,19 +21,19 @@ ALL_CLEAR_S: Final = 30.0
 """Seconds that a problem must stay clear before an alert reports that it is over."""
 
 
-class Alarms:
+class AlertDebouncer:
     """Delays the alert for a cleared problem by ``ALL_CLEAR_S``."""
 
     def __init__(self) -> None:
         self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which the alert is due
 
-    def follow(self, changes: list[Change], now: float) -> list[Change]:
+    def process(self, changes: list[Change], now: float) -> list[Change]:
         """Process the changes of the problem registry; return those to alert now."""
         alerts = []
         for change in changes:
             condition = change.condition
             key = condition.kind, condition.subject
-            if not change.begun:
+            if not change.raised:
                 self._ended[key] = condition, now + ALL_CLEAR_S
                 continue
             alerted, _ = self._ended.pop(key, (None, None))
@@ -42,9 +42,9 @@ class Alarms:
         for key, (condition, due) in list(self._ended.items()):
             if due <= now:
                 del self._ended[key]
-                alerts.append(Change(condition, begun=False))
+                alerts.append(Change(condition, raised=False))
         return alerts
 
     def deadline(self) -> float | None:
-        """Return when ``follow`` must be called next."""
+        """Return when ``process`` must be called next."""
         return earliest(due for _, due in self._ended.values())

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 Effect_co = TypeVar("Effect_co", covariant=True)
 
 
-class Part(Protocol[Effect_co]):
+class Component(Protocol[Effect_co]):
     """One concern of the VRRP engine or the balancer, which dispatches inputs to it by their type."""
 
     INPUTS: ClassVar[tuple[type, ...]]

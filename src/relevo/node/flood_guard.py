@@ -21,7 +21,7 @@ SENDER_PER_S: Final = 2000
 """Flood threshold for packets per second from one sender: twenty routers with adverts every 10 ms."""
 MAX_SENDERS: Final = 16
 """Maximum number of known senders."""
-KNOWN_S: Final = 60.0
+SENDER_EXPIRY_S: Final = 60.0
 """Seconds for which a sender of valid adverts is remembered."""
 QUIET_S: Final = 10.0
 """Seconds without a useless packet after which a flood has ended."""
@@ -49,7 +49,7 @@ class FloodGuard:
         """When the flood ends, unless more useless packets arrive."""
         return None if self.limited_to is None else self._quiet_at
 
-    def take(self, sender: str, *, useful: bool, trusted: Callable[[], Collection[str]], now: float) -> bool:
+    def count_packet(self, sender: str, *, useful: bool, trusted: Callable[[], Collection[str]], now: float) -> bool:
         """Count a packet; return whether ``limited_to`` has changed. The ``trusted`` senders are always read."""
         if now - self._second >= 1.0:
             self._second, self._useless = now, 0
@@ -68,11 +68,11 @@ class FloodGuard:
             self._quiet_at = now + QUIET_S  # valid adverts can be a flood too
         if sends_too_much:
             self._known.pop(sender, None)
-        former, self.limited_to = self.limited_to, self._senders_to_read(trusted(), now)
-        return self.limited_to != former
+        previous, self.limited_to = self.limited_to, self._senders_to_read(trusted(), now)
+        return self.limited_to != previous
 
     def _senders_to_read(self, trusted: Collection[str], now: float) -> tuple[str, ...]:
-        self._known = {sender: heard_at for sender, heard_at in self._known.items() if now - heard_at <= KNOWN_S}
+        self._known = {sender: received_at for sender, received_at in self._known.items() if now - received_at <= SENDER_EXPIRY_S}
         ranked = [*sorted(trusted), *self._known]  # trusted senders first: any host can become a known sender with valid adverts
         return tuple(sorted(set(ranked[: 2 * MAX_SENDERS]) - {""}))
 

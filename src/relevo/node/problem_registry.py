@@ -1,9 +1,9 @@
 """The supervisor's registry of problems: which process has raised which, since when, and which were raised or cleared.
 
-    VRRP process  Hold(TWO_MASTERS, "VI_1", …)  ─▶  a log line; ``present`` lists the problem
-    VRRP process  Hold(TWO_MASTERS, "VI_1", …)  ─▶  no change
-    VRRP process  dies                          ─▶  the problem stays for ``SUCCESSOR_S``, because its state is unknown
-    VRRP process  Release(TWO_MASTERS, "VI_1")  ─▶  a log line; ``changes`` lists its start and its end
+    VRRP process  RaiseProblem(TWO_MASTERS, "VI_1", …)  ─▶  a log line; ``active`` lists the problem
+    VRRP process  RaiseProblem(TWO_MASTERS, "VI_1", …)  ─▶  no change
+    VRRP process  dies                          ─▶  the problem stays for ``RESTART_GRACE_S``, because its state is unknown
+    VRRP process  ClearProblem(TWO_MASTERS, "VI_1")  ─▶  a log line; ``changes`` lists its start and its end
 
 A reporting process may be flooded or compromised, so the number of entries and the length of texts are limited, and a flapping
 problem is logged once. Times are monotonic: setting the clock neither clears a problem nor changes its age.
@@ -18,24 +18,24 @@ from msgspec.structs import replace
 
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Release
+from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 from relevo.model.reason import Reason
-from relevo.non_utf8 import in_one_line
+from relevo.non_utf8 import escape_line
 from relevo.severity import Severity
 
-MAX_HELD: Final = 1000
+MAX_SUBJECTS: Final = 1000
 """Maximum number of subjects per kind and reporter. Packets can create an unlimited number."""
 OVERFLOW: Final = "more than can be kept"
 """The subject that represents all subjects above the limit."""
 MAX_TEXT: Final = 400
 """Maximum length of untrusted text: a script or a mail server may return anything."""
-SETTLE_S: Final = 10.0
+FLAP_WINDOW_S: Final = 10.0
 """A problem that recurs within this many seconds is flapping. It is cleared only after it has been absent for as long."""
-LONGEST_S: Final = 900.0
+MAX_LIFETIME_S: Final = 900.0
 """Maximum lifetime of a problem after it was last raised, in seconds: three adverts at the longest interval."""
-SUCCESSOR_S: Final = 10.0
+RESTART_GRACE_S: Final = 10.0
 """Seconds within which a replacement worker raises the problems of its dead predecessor again."""
 
 Key = tuple[Kind, str]
@@ -46,29 +46,29 @@ class Change(NamedTuple):
     """A problem was raised or cleared."""
 
     condition: Condition
-    begun: bool
+    raised: bool
 
 
 class _Entry(msgspec.Struct):
     condition: Condition
-    held_at: float  # time of the last ``Hold``
-    ends_at: float | None = None  # ``None``: until its ``Release``
-    flapping: bool = False  # it was raised within ``SETTLE_S`` of being cleared
+    raised_at: float  # time of the last ``RaiseProblem``
+    ends_at: float | None = None  # ``None``: until its ``ClearProblem``
+    flapping: bool = False  # it was raised within ``FLAP_WINDOW_S`` of being cleared
 
 
-class Ledger:
+class ProblemRegistry:
     """Stores problems by reporter. A problem that two reporters raise is shown once, and lasts until both have cleared it."""
 
     def __init__(self) -> None:
-        self._held: dict[tuple[str, Kind], dict[str, _Entry]] = {}  # by reporter and kind, then by subject
-        self._ended_at: dict[Key, float] = {}  # of the last ``SETTLE_S``
+        self._entries: dict[tuple[str, Kind], dict[str, _Entry]] = {}  # by reporter and kind, then by subject
+        self._ended_at: dict[Key, float] = {}  # of the last ``FLAP_WINDOW_S``
         self._changes: list[Change] = []
 
-    def present(self, but: str | None = None) -> list[Condition]:
+    def active(self, exclude: str | None = None) -> list[Condition]:
         """Return the active problems, except those of the reporter ``but``."""
         conditions: dict[Key, Condition] = {}
-        for (holder, kind), entries in self._held.items():
-            if holder == but:
+        for (reporter, kind), entries in self._entries.items():
+            if reporter == exclude:
                 continue
             for subject, entry in entries.items():
                 # The first reporter's entry wins, unless another reports the problem as critical.
@@ -81,91 +81,95 @@ class Ledger:
         changes, self._changes = self._changes, []
         return changes
 
-    def receive(self, holder: str, message: Hold | Release, now: float) -> list[Log]:
-        """Process a reporter's message; return the log lines. A ``Release`` without a subject applies to its whole kind."""
-        entries = self._held.setdefault((holder, message.kind), {})
-        message = replace(message, subject=_line(message.subject))
-        if isinstance(message, Hold):
-            return self._hold(entries, message, now)
-        subjects = [message.subject] if message.subject else [subject for subject in entries if subject not in message.but]
-        return [line for subject in subjects if subject in entries for line in self._release(entries, subject, now)]
+    def receive(self, reporter: str, message: RaiseProblem | ClearProblem, now: float) -> list[Log]:
+        """Process a reporter's message; return the log lines. A ``ClearProblem`` without a subject applies to its whole kind."""
+        entries = self._entries.setdefault((reporter, message.kind), {})
+        message = replace(message, subject=_one_line(message.subject))
+        if isinstance(message, RaiseProblem):
+            return self._raise(entries, message, now)
+        subjects = [message.subject] if message.subject else [subject for subject in entries if subject not in message.keep]
+        return [line for subject in subjects if subject in entries for line in self._clear(entries, subject, now)]
 
-    def orphan(self, holder: str, started_at: float, now: float) -> None:
+    def expire_orphans(self, reporter: str, started_at: float, now: float) -> None:
         """Expire the problems of a reporter's previous process soon, unless the one started at ``started_at`` raises them."""
-        for (owner, _), entries in self._held.items():
+        for (owner, _), entries in self._entries.items():
             for entry in entries.values():
-                if owner == holder and entry.held_at < started_at:
-                    entry.ends_at = now + SUCCESSOR_S
+                if owner == reporter and entry.raised_at < started_at:
+                    entry.ends_at = now + RESTART_GRACE_S
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return earliest(entry.ends_at for entries in self._held.values() for entry in entries.values())
+        return earliest(entry.ends_at for entries in self._entries.values() for entry in entries.values())
 
     def expire(self, now: float) -> list[Log]:
         """Clear the problems that were not raised again within their lifetime."""
-        self._ended_at = {key: at for key, at in self._ended_at.items() if now - at < SETTLE_S}
+        self._ended_at = {key: at for key, at in self._ended_at.items() if now - at < FLAP_WINDOW_S}
         lines = []
-        for entries in self._held.values():
+        for entries in self._entries.values():
             for subject, entry in list(entries.items()):
                 if entry.ends_at is not None and entry.ends_at <= now:
                     lines += self._end(entries, subject, now)
         return lines
 
-    def _hold(self, entries: dict[str, _Entry], hold: Hold, now: float) -> list[Log]:
-        if hold.subject not in entries and len(entries) >= MAX_HELD:
+    def _raise(self, entries: dict[str, _Entry], message: RaiseProblem, now: float) -> list[Log]:
+        if message.subject not in entries and len(entries) >= MAX_SUBJECTS:
             # No reporter clears this entry, and the problems that it represents may still be active while the others are.
-            hold = Hold(hold.kind, OVERFLOW, hold.why, hold.level, lasts_s=LONGEST_S)
-        entry = entries.get(hold.subject)
-        condition = _condition(hold, now if entry is None else entry.condition.since_at)
+            message = RaiseProblem(message.kind, OVERFLOW, message.why, message.level, expires_after_s=MAX_LIFETIME_S)
+        entry = entries.get(message.subject)
+        condition = _condition(message, now if entry is None else entry.condition.since_at)
         lines = []
         if entry is None:
-            ended_at = self._ended_at.pop((hold.kind, hold.subject), None)
-            lines = self._change(condition, begun=True)
-            entry = entries[hold.subject] = _Entry(condition, now, flapping=ended_at is not None and now - ended_at < SETTLE_S)
+            ended_at = self._ended_at.pop((message.kind, message.subject), None)
+            lines = self._change(condition, raised=True)
+            entry = entries[message.subject] = _Entry(
+                condition, now, flapping=ended_at is not None and now - ended_at < FLAP_WINDOW_S
+            )
         # For example, a certificate has now expired.
         elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:
-            lines = self._announce(condition, begun=True)
-        entry.condition, entry.held_at, entry.ends_at = condition, now, None
-        if hold.lasts_s is not None:
-            shortest_s = SETTLE_S if entry.flapping else 0.0
-            entry.ends_at = now + min(LONGEST_S, max(shortest_s, hold.lasts_s))  # this order of arguments never yields NaN
+            lines = self._report(condition, raised=True)
+        entry.condition, entry.raised_at, entry.ends_at = condition, now, None
+        if message.expires_after_s is not None:
+            shortest_s = FLAP_WINDOW_S if entry.flapping else 0.0
+            entry.ends_at = now + min(
+                MAX_LIFETIME_S, max(shortest_s, message.expires_after_s)
+            )  # this order of arguments never yields NaN
         return lines
 
-    def _release(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
+    def _clear(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
         entry = entries[subject]
         if not entry.flapping:
             return self._end(entries, subject, now)
         # A flapping problem must not look healthy between two failures. A repeated release does not postpone the end.
-        if entry.ends_at is None or entry.ends_at > now + SETTLE_S:
-            entry.ends_at = now + SETTLE_S
+        if entry.ends_at is None or entry.ends_at > now + FLAP_WINDOW_S:
+            entry.ends_at = now + FLAP_WINDOW_S
         return []
 
     def _end(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
         condition = entries.pop(subject).condition
         self._ended_at[condition.kind, subject] = now
-        return self._change(condition, begun=False)
+        return self._change(condition, raised=False)
 
-    def _change(self, condition: Condition, *, begun: bool) -> list[Log]:
+    def _change(self, condition: Condition, *, raised: bool) -> list[Log]:
         """Record that a problem was raised or cleared, unless another reporter has it too."""
-        if any(kind is condition.kind and condition.subject in entries for (_, kind), entries in self._held.items()):
+        if any(kind is condition.kind and condition.subject in entries for (_, kind), entries in self._entries.items()):
             return []
-        return self._announce(condition, begun=begun)
+        return self._report(condition, raised=raised)
 
-    def _announce(self, condition: Condition, *, begun: bool) -> list[Log]:
-        self._changes.append(Change(condition, begun))
-        if begun:
+    def _report(self, condition: Condition, *, raised: bool) -> list[Log]:
+        self._changes.append(Change(condition, raised))
+        if raised:
             return [Log(str(condition), Severity.ERROR if condition.level is Level.CRITICAL else Severity.WARNING)]
         return [Log(f"Problem cleared: {replace(condition, reason='')}", Severity.NOTICE)]
 
 
-def _condition(hold: Hold, since_at: float | None) -> Condition:
-    """Return the problem for a ``Hold``. A compromised worker can neither report "ok" nor forge log lines or commands."""
-    level = Level.CRITICAL if hold.level is Level.CRITICAL else Level.WARNING
-    words = str(hold.why)
-    why = hold.why if isinstance(hold.why, Reason) and _line(words) == words else _line(words)
-    ask = _line(hold.ask) if hold.ask.startswith("relevo ") else ""
-    return Condition.of(level, hold.kind, hold.subject, why, since_at=since_at, ask=ask)
+def _condition(message: RaiseProblem, since_at: float | None) -> Condition:
+    """Return the problem for a ``RaiseProblem``. A compromised worker can neither report "ok" nor forge log lines or commands."""
+    level = Level.CRITICAL if message.level is Level.CRITICAL else Level.WARNING
+    text = str(message.why)
+    why = message.why if isinstance(message.why, Reason) and _one_line(text) == text else _one_line(text)
+    ask = _one_line(message.ask) if message.ask.startswith("relevo ") else ""
+    return Condition.of(level, message.kind, message.subject, why, since_at=since_at, ask=ask)
 
 
-def _line(text: str) -> str:
-    return in_one_line(text[:MAX_TEXT])[:MAX_TEXT]
+def _one_line(text: str) -> str:
+    return escape_line(text[:MAX_TEXT])[:MAX_TEXT]

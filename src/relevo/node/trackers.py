@@ -18,13 +18,13 @@ import msgspec
 
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Incident, Release, Said, Symptom
+from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reportable
 from relevo.fsm.track_process import ProcessMachine
 from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 from relevo.node.vrrp.inputs import Observation
-from relevo.node.vrrp.tracker_values import SourceKey, declared_sources, tracked_services
+from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31
@@ -58,7 +58,7 @@ class WatchProcesses(msgspec.Struct, frozen=True):
     processes: tuple[TrackProcess, ...]
 
 
-Effect = Said | Observation | RunScript | StopScript | WatchFiles | WatchProcesses
+Effect = Reportable | Observation | RunScript | StopScript | WatchFiles | WatchProcesses
 
 
 class Trackers:
@@ -87,7 +87,7 @@ class Trackers:
             self._files = declared.files
             effects.append(WatchFiles(declared.files))
         self._services = tracked_services(configuration)
-        sources = declared_sources(configuration)
+        sources = declared_trackers(configuration)
         self.observed = {key: value for key, value in self.observed.items() if key in sources}
         return effects
 
@@ -110,9 +110,9 @@ class Trackers:
                 if machine.script.script != script.script:  # the result of the previous command is obsolete
                     effects += self._stop(name)
                 machine.reconfigure(script, now)
-        effects += [Release(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
+        effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
-            effects.append(Hold(Kind.CHECK_NOT_RUN, f"vrrp_script {name}", reason, ask="relevo check"))
+            effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}", reason, ask="relevo check"))
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
         self._unusable = set(unusable)
         return effects
@@ -130,33 +130,33 @@ class Trackers:
         if name is None:
             return []
         del self._run_of[name]
-        verdict = self.scripts[name].receive(reason, now)
-        if verdict is None:
+        status = self.scripts[name].receive(reason, now)
+        if status is None:
             return []
         line = Log(f"VRRP_Script({name}) succeeded")
-        if not verdict.up:
-            line = Symptom(f"VRRP_Script({name}) failed ({verdict.reason})", kind=Kind.TRACKER_FAILS)
-        return [line, *self._observe(TrackerKind.SCRIPT, name, verdict.up)]
+        if not status.up:
+            line = ProblemLog(f"VRRP_Script({name}) failed ({status.reason})", kind=Kind.TRACKER_FAILS)
+        return [line, *self._observe(TrackerKind.SCRIPT, name, status.up)]
 
     # -- files, processes and services -------------------------------------------------------------------------
 
     def file_read(self, name: str, number: int) -> list[Effect]:
         """Process the number in a file. A missing file is treated as 0."""
         if not MIN_NUMBER <= number <= MAX_NUMBER:
-            return [Incident(f"track_file {name}: ignoring a value that is out of range", kind=Mishap.LEFT_OUT)]
+            return [Incident(f"track_file {name}: ignoring a value that is out of range", kind=IncidentKind.IGNORED)]
         return self._observe(TrackerKind.FILE, name, number)
 
     def _configure_processes(self, declared: tuple[TrackProcess, ...]) -> list[Effect]:
-        former = {name: machine.process for name, machine in self.processes.items()}
-        present = {process.name: process for process in declared}
-        for name in former.keys() - present.keys():
+        previous = {name: machine.process for name, machine in self.processes.items()}
+        current = {process.name: process for process in declared}
+        for name in previous.keys() - current.keys():
             del self.processes[name]
-        for name, process in present.items():
-            if name not in former:
+        for name, process in current.items():
+            if name not in previous:
                 self.processes[name] = ProcessMachine(process)
-            elif former[name] != process:
+            elif previous[name] != process:
                 self.processes[name].reconfigure(process)
-        return [WatchProcesses(declared)] if former != present else []
+        return [WatchProcesses(declared)] if previous != current else []
 
     def processes_counted(self, name: str, count: int, now: float) -> list[Effect]:
         """Process the number of processes of a kind."""
@@ -167,7 +167,7 @@ class Trackers:
         name, up = machine.process.name, bool(machine.up)
         lines: list[Effect] = []
         if not up:
-            lines.append(Symptom(f"Quorum lost for tracked process {name}: {machine.count} running", kind=Kind.TRACKER_FAILS))
+            lines.append(ProblemLog(f"Quorum lost for tracked process {name}: {machine.count} running", kind=Kind.TRACKER_FAILS))
         elif (TrackerKind.PROCESS, name) in self.observed:  # processes that already run at startup are not logged
             lines.append(Log(f"Quorum gained for tracked process {name}: {machine.count} running"))
         return lines + self._observe(TrackerKind.PROCESS, name, up)

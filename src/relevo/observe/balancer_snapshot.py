@@ -43,7 +43,7 @@ class ServiceView(msgspec.Struct, frozen=True):
     def _service(self, pool: PoolMachine, key: ServiceKey) -> ServiceSnapshot:
         service, sorry = pool.service, pool.service.sorry_server
         state = self.observed.get(key) or _NO_SERVICE
-        waits = service.name in self.balancer.services.first_round.awaited
+        waits = service.name in self.balancer.services.initial_checks.pending
         return ServiceSnapshot(
             name=service.name,
             protocol=key.protocol.value,
@@ -85,9 +85,9 @@ class ServiceView(msgspec.Struct, frozen=True):
             return
         endpoint = _with_port(service.sorry_server, key)
         if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
-            stand_in = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
+            placeholder = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
             unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it installed
-            yield self._server(service, endpoint, stand_in, in_plane[endpoint], unused, sorry=True)
+            yield self._server(service, endpoint, placeholder, in_plane[endpoint], unused, sorry=True)
 
     def _server(
         self,
@@ -99,7 +99,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         *,
         sorry: bool = False,
     ) -> ServerSnapshot:
-        server, order = health.server, health.order
+        server, order = health.server, health.override
         # Checks are keyed by the configured endpoint, which may have no port.
         names = [CheckKey(service.name, server.endpoint, name) for name, _ in check_names(server)]
         runners = [self.balancer.services.checks.runners.get(name) for name in names]
@@ -126,7 +126,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             ordered_at=order.at if order else None,
             order_reason=order.reason if order else "",
             kept=health.kept_since is not None,
-            grows=health.grows_at() is not None,
+            grows=health.next_step_at() is not None,
             unused=unused or UNSET,
             checks=tuple(self._check(runner) for runner in runners if runner is not None),
         )
@@ -135,8 +135,8 @@ class ServiceView(msgspec.Struct, frozen=True):
         machine = runner.machine
         last = machine.last
         result = "" if last is None else last.reason or last.detail or "ok"
-        if machine.hindrance is not None:
-            result = Reason(Why.HINDERED, (machine.hindrance.detail,))
+        if machine.not_run_result is not None:
+            result = Reason(Why.CHECK_NOT_RUN, (machine.not_run_result.detail,))
         return CheckSnapshot(
             kind=runner.check.name,
             target=runner.check.target,
@@ -146,7 +146,7 @@ class ServiceView(msgspec.Struct, frozen=True):
             last_result=str(result),
             why=result if isinstance(result, Reason) else UNSET,
             last_at=None if machine.last_at is None else machine.last_at + self.offset,
-            awaited=runner.is_awaited,
+            awaited=runner.is_pending,
             certificate=None if last is None else last.certificate,
         )
 
@@ -163,10 +163,10 @@ def preferred_server(scheduler: str, observed: Mapping[Endpoint, ServerState]) -
     """Return the server that the scheduler prefers to all with a lower weight; ``None`` if the scheduler spreads the load."""
     if scheduler not in ("fo", "ovf"):
         return None
-    with_room = (state for state in observed.values() if not state.overloaded)
+    with_capacity = (state for state in observed.values() if not state.overloaded)
     if scheduler == "ovf":
-        with_room = (state for state in with_room if state.active <= state.server.weight)
-    return max(with_room, key=lambda state: state.server.weight, default=None)
+        with_capacity = (state for state in with_capacity if state.active <= state.server.weight)
+    return max(with_capacity, key=lambda state: state.server.weight, default=None)
 
 
 def why_unused(
@@ -176,10 +176,10 @@ def why_unused(
     if not health.up:
         return None
     if observed is not None and observed.server.weight:
-        return _passed_over(pool.service.scheduler, observed, preferred)
+        return _why_skipped(pool.service.scheduler, observed, preferred)
     if not health.weight:
-        if health.order is not None:
-            return Reason(Why.ORDERED, (health.order.told(),))
+        if health.override is not None:
+            return Reason(Why.OVERRIDDEN, (health.override.describe(),))
         if not health.server.weight:
             return Reason(Why.DECLARED_WITHOUT_WEIGHT)
         return Reason(Why.CHECKED_WITHOUT_WEIGHT, (", ".join(dict.fromkeys(check.kind for check in health.weights)),))
@@ -190,7 +190,7 @@ def why_unused(
     return Reason(Why.NOT_IN_PLANE)
 
 
-def _passed_over(scheduler: str, observed: ServerState, preferred: ServerState | None) -> Reason | None:
+def _why_skipped(scheduler: str, observed: ServerState, preferred: ServerState | None) -> Reason | None:
     """Return why the scheduler skips a server that has a non-zero weight."""
     if observed.overloaded:
         return Reason(Why.OVERLOADED, (str(observed.server.upper_threshold),))

@@ -17,28 +17,30 @@ from relevo.model.reason import Reason, Why
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 
 NOTICE_S: Final = 14 * 86400.0
-NOTICE_SHARE: Final = 0.25
+NOTICE_FRACTION: Final = 0.25
 """A certificate must be replaced when its remaining validity is below both ``NOTICE_S`` and this fraction of its lifetime.
 
 Renewal tools act when a third is left, so a quarter means that renewal has failed, whether the lifetime is 90 days or 6 hours.
 """
 
 
-class Unfit(msgspec.Struct, frozen=True):
-    """A certificate that must be replaced, with the reason and the expiry time. ``felt``: it is invalid and served to clients.
+class CertificateProblem(msgspec.Struct, frozen=True):
+    """A certificate that must be replaced, with the reason and the expiry time. ``affects_clients``: it is invalid and served to
+    clients.
 
-    ``shown_by`` lists real servers, and is empty for a local file. ``ask`` is the command that shows details or loads a new file.
+    ``presented_by`` lists real servers, and is empty for a local file. ``command`` is the command that shows details or loads a
+    new file.
     """
 
     name: str
     why: Reason
     since_at: float | None
-    ask: str
-    shown_by: tuple[str, ...] = ()
-    felt: bool = False
+    command: str
+    presented_by: tuple[str, ...] = ()
+    affects_clients: bool = False
 
 
-class Sighting(NamedTuple):
+class PresentedCertificate(NamedTuple):
     """A certificate that a server presented to one of its checks."""
 
     certificate: Certificate
@@ -51,50 +53,52 @@ class Sighting(NamedTuple):
         return self.server.gets_connections and self.check.target == self.server.endpoint
 
 
-def date(at: float) -> str:
+def format_date(at: float) -> str:
     """Format a time in UTC, the time zone that certificates use."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
 
 
-def fault(certificate: Certificate, now: float) -> Why | None:
+def why_replace(certificate: Certificate, now: float) -> Why | None:
     """Return why a certificate must be replaced, or ``None``."""
     if now >= certificate.ends_at:
-        return Why.CERTIFICATE_ENDED
+        return Why.CERTIFICATE_EXPIRED
     if now < certificate.begins_at:
         return Why.CERTIFICATE_EARLY
-    notice_s = min(NOTICE_S, NOTICE_SHARE * (certificate.ends_at - certificate.begins_at))
-    return Why.CERTIFICATE_ENDS if now >= certificate.ends_at - notice_s else None
+    notice_s = min(NOTICE_S, NOTICE_FRACTION * (certificate.ends_at - certificate.begins_at))
+    return Why.CERTIFICATE_EXPIRES if now >= certificate.ends_at - notice_s else None
 
 
-def of_servers(snapshot: Snapshot) -> Iterator[Sighting]:
+def server_certificates(snapshot: Snapshot) -> Iterator[PresentedCertificate]:
     """Yield the certificates that servers presented to health checks."""
     for service in snapshot.balancer.services:
         for server in service.servers:
             for check in server.checks:
                 if check.certificate is not None:
-                    yield Sighting(check.certificate, server, check)
+                    yield PresentedCertificate(check.certificate, server, check)
 
 
-def unfit(snapshot: Snapshot) -> Iterator[Unfit]:
+def to_replace(snapshot: Snapshot) -> Iterator[CertificateProblem]:
     """Yield the certificates that must be replaced. Servers whose certificates have the same name are grouped."""
     now = snapshot.taken_at
     for certificate in (snapshot.web_certificate, *snapshot.balancer.certificates):
-        if certificate is not None and (why := fault(certificate, now)) is not None:
-            yield _unfit(certificate, why, "relevo reload")
+        if certificate is not None and (why := why_replace(certificate, now)) is not None:
+            yield _problem(certificate, why, "relevo reload")
     # Also group by reason, so that one expired certificate is not hidden among those that expire soon.
-    alike: dict[tuple[str, Why], list[Sighting]] = {}
-    for sighting in of_servers(snapshot):
-        if (why := fault(sighting.certificate, now)) is not None:
-            alike.setdefault((sighting.certificate.name, why), []).append(sighting)
-    for (_, why), sightings in alike.items():
-        soonest = min((sighting.certificate for sighting in sightings), key=lambda certificate: certificate.ends_at)
-        servers = tuple(dict.fromkeys(sighting.server.endpoint for sighting in sightings))
-        is_valid = why is Why.CERTIFICATE_ENDS  # expires soon, but has not expired yet
-        felt = not is_valid and any(sighting.reaches_clients for sighting in sightings)
-        yield _unfit(soonest, why, f"relevo explain {servers[0]}", servers, felt=felt)
+    groups: dict[tuple[str, Why], list[PresentedCertificate]] = {}
+    for presented in server_certificates(snapshot):
+        if (why := why_replace(presented.certificate, now)) is not None:
+            groups.setdefault((presented.certificate.name, why), []).append(presented)
+    for (_, why), group in groups.items():
+        soonest = min((presented.certificate for presented in group), key=lambda certificate: certificate.ends_at)
+        servers = tuple(dict.fromkeys(presented.server.endpoint for presented in group))
+        is_valid = why is Why.CERTIFICATE_EXPIRES  # expires soon, but has not expired yet
+        affects_clients = not is_valid and any(presented.reaches_clients for presented in group)
+        yield _problem(soonest, why, f"relevo explain {servers[0]}", servers, affects_clients=affects_clients)
 
 
-def _unfit(certificate: Certificate, why: Why, ask: str, shown_by: tuple[str, ...] = (), *, felt: bool = False) -> Unfit:
+def _problem(
+    certificate: Certificate, why: Why, command: str, presented_by: tuple[str, ...] = (), *, affects_clients: bool = False
+) -> CertificateProblem:
     at = certificate.begins_at if why is Why.CERTIFICATE_EARLY else certificate.ends_at
-    since_at = at if why is Why.CERTIFICATE_ENDED else None
-    return Unfit(certificate.name, Reason(why, (date(at),)), since_at, ask, shown_by, felt)
+    since_at = at if why is Why.CERTIFICATE_EXPIRED else None
+    return CertificateProblem(certificate.name, Reason(why, (format_date(at),)), since_at, command, presented_by, affects_clients)

@@ -12,11 +12,11 @@ from relevo.node.balancer.peer_table import SILENT_S
 from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
 
 
-def silent(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
+def unreachable_peers(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
     """Return the configured peers that are unreachable."""
     return tuple(
         SilentDirectorSnapshot(address=address, name=name, since_at=since + offset)
-        for address, (name, since) in sorted(balancer.cluster.roster.silent.items())
+        for address, (name, since) in sorted(balancer.cluster.peer_table.silent.items())
         if now - since > SILENT_S
     )
 
@@ -28,16 +28,16 @@ def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeer
     cluster, announced = balancer.cluster, balancer.routes.announced()
     own = DirectorPeerSnapshot(
         name=cluster.name,
-        services=cluster.agreement.services.digest,
-        table=cluster.agreement.table.digest,
+        services=cluster.consistency.services.digest,
+        table=cluster.consistency.table.digest,
         routes=len(announced),
         announced=tuple(announced),
         connections=cluster.connections,
         rate=cluster.rate,
-        level=cluster.standing.level,
-        problems=cluster.standing.problems,
-        worst=cluster.standing.worst,
-        why=cluster.standing.why or UNSET,
+        level=cluster.health.level,
+        problems=cluster.health.problems,
+        worst=cluster.health.worst,
+        why=cluster.health.why or UNSET,
         masters=tuple(sorted(balancer.table.masters)),
         heard_at=now + offset,
     )
@@ -56,8 +56,8 @@ def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeer
             worst=peer.hello.worst,
             why=peer.hello.why or UNSET,
             masters=peer.hello.masters,
-            heard_at=peer.heard_at + offset,
+            heard_at=peer.received_at + offset,
         )
-        for address, peer in sorted(cluster.roster.peers.items())
+        for address, peer in sorted(cluster.peer_table.peers.items())
     )
     return (own, *others)

@@ -18,7 +18,7 @@ from relevo.model import Configuration
 from relevo.model.secret import MASK, SECRETS
 from relevo.observe.redacted_config import masked
 
-NAMES: Final = ("name", "endpoint", "address", "path")
+KEY_FIELDS: Final = ("name", "endpoint", "address", "path")
 """Fields that identify a list element; the first one present is used. Elements with none are compared by position."""
 
 
@@ -35,37 +35,37 @@ class Difference(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         place = " ".join(self.path)
         if self.former is not None and self.latter is not None:
-            return f"~ {place}:{_shown(self.former)} →{_shown(self.latter)}"
+            return f"~ {place}:{_format_value(self.former)} →{_format_value(self.latter)}"
         sign, value = ("+", self.latter) if self.former is None else ("-", self.former)
         # The path already names a list element. After a JSON round trip, a tuple arrives as a list.
         is_its_name = _name(tuple(value) if isinstance(value, list) else value) == self.path[-1]
-        return f"{sign} {place}" if is_its_name else f"{sign} {place}{_shown(value)}"
+        return f"{sign} {place}" if is_its_name else f"{sign} {place}{_format_value(value)}"
 
 
-def differences(former: Configuration, latter: Configuration) -> list[Difference]:
+def differences(previous: Configuration, new: Configuration) -> list[Difference]:
     """Return the differences in model order. A reordered list is also a difference."""
-    return list(_compare(former, latter, ()))
+    return list(_compare(previous, new, ()))
 
 
-def _compare(former: Any, latter: Any, path: tuple[str, ...]) -> Iterator[Difference]:
+def _compare(previous: Any, new: Any, path: tuple[str, ...]) -> Iterator[Difference]:
     """Yield the differences between two values at ``path``, down to single fields; ``None`` means absent."""
-    if former == latter:
+    if previous == new:
         return
-    if isinstance(former, msgspec.Struct) and isinstance(latter, msgspec.Struct):
-        before, after = _fields(former), _fields(latter)
+    if isinstance(previous, msgspec.Struct) and isinstance(new, msgspec.Struct):
+        before, after = _fields(previous), _fields(new)
         for key in before | after:
             yield from _compare(before.get(key), after.get(key), (*path, key))
-    elif isinstance(former, tuple) and isinstance(latter, tuple):
-        before, after = _by_name(former), _by_name(latter)
+    elif isinstance(previous, tuple) and isinstance(new, tuple):
+        before, after = _by_name(previous), _by_name(new)
         for key in before | after:
             yield from _compare(before.get(key), after.get(key), (*path, key))
         if before == after:  # the elements are the same: their order differs
             yield Difference(path, list(before), list(after))
     elif path[-1] in SECRETS:  # report that a secret changed, never its value
-        yield Difference(path, former and MASK, latter and (f"another {MASK}" if former else MASK))
+        yield Difference(path, previous and MASK, new and (f"another {MASK}" if previous else MASK))
     else:
         # Convert only differing values to built-in types: this runs at every reload, possibly for 10,000 servers.
-        yield Difference(path, masked(msgspec.to_builtins(former)), masked(msgspec.to_builtins(latter)))
+        yield Difference(path, masked(msgspec.to_builtins(previous)), masked(msgspec.to_builtins(new)))
 
 
 def _fields(value: msgspec.Struct) -> dict[str, Any]:
@@ -80,7 +80,7 @@ def _by_name(elements: tuple[Any, ...]) -> dict[str, Any]:
     for number, element in enumerate(elements, 1):
         if isinstance(element, msgspec.Struct):
             fields = _fields(element)
-            key = next((_name(fields[field]) for field in NAMES if fields.get(field)), f"#{number}")
+            key = next((_name(fields[field]) for field in KEY_FIELDS if fields.get(field)), f"#{number}")
         else:
             key = _name(element)
         named[key if key not in named else f"{key}#{number}"] = element
@@ -93,12 +93,12 @@ def _name(value: Any) -> str:
     return "-".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """Format a value as words, each preceded by a space."""
     if isinstance(value, dict):
         return ""  # the path is sufficient
     if isinstance(value, list):
-        return "".join(_shown(part) for part in value)
+        return "".join(_format_value(part) for part in value)
     if isinstance(value, bool):
         return " on" if value else " off"
     if isinstance(value, float):

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 
-class Growth:
+class LastIncrease:
     """Tracks one counter. The first sample has an unknown age, because a data plane can survive a daemon restart."""
 
     def __init__(self) -> None:
         self.at: float | None = None
         self._count: int | None = None
 
-    def see(self, count: int, now: float) -> None:
+    def sample(self, count: int, now: float) -> None:
         """Record a sample of the counter."""
         if self._count is not None and count > self._count:
             self.at = now

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-MEANINGS: Final = {
+DESCRIPTIONS: Final = {
     "pass_not_ip": "not an IP packet; passed to the kernel",
     "pass_not_ours": "no matching virtual server or connection; passed to the kernel",
     "pass_malformed": "malformed headers; the kernel counts and drops these packets",

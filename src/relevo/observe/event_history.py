@@ -17,7 +17,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from relevo.model.reason import Reason
-from relevo.observe.service_names import is_part, server_and_service
+from relevo.observe.service_names import is_substring, server_and_service
 
 MAX_SERVER_EVENTS: Final = 10_000
 """Maximum number of real server events. They have their own limit, so that a mass failure cannot evict other events."""
@@ -67,17 +67,17 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
     """Machine-readable form of ``reason``; absent unless the daemon determined the reason itself."""
 
 
-def concerns(event: Event, names: Collection[str], kinds: Collection[str]) -> bool:
+def matches_filter(event: Event, names: Collection[str], kinds: Collection[str]) -> bool:
     """Whether an event has one of the ``kinds`` and matches one of the ``names`` by substring. An empty filter matches all."""
     if kinds and event.kind not in kinds:
         return False
-    return not names or any(_is_about(event, *server_and_service(name)) for name in names)
+    return not names or any(_matches_name(event, *server_and_service(name)) for name in names)
 
 
-def _is_about(event: Event, name: str, of_service: str) -> bool:
+def _matches_name(event: Event, name: str, of_service: str) -> bool:
     if of_service:
-        return is_part(name, event.server) and is_part(of_service, event.name)
-    return is_part(name, event.name) or is_part(name, event.server)
+        return is_substring(name, event.server) and is_substring(of_service, event.name)
+    return is_substring(name, event.name) or is_substring(name, event.server)
 
 
 class History:
@@ -96,10 +96,10 @@ class History:
         (self._servers if kind is EventKind.SERVER else self._others).append(event)
         return event
 
-    def amend(self, name: str, former: Reason, reason: Reason) -> Event | None:
+    def amend(self, name: str, previous: Reason, reason: Reason) -> Event | None:
         """Replace the reason of the instance's last transition that matches; return the event if it is still stored."""
         for age, event in enumerate(reversed(self._others), 1):
-            if event.name == name and event.why == former:
+            if event.name == name and event.why == previous:
                 self._others[-age] = msgspec.structs.replace(event, reason=str(reason), why=reason)
                 return self._others[-age]
         return None

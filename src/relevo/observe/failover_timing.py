@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.fsm.heartbeat import LOST_AFTER, MISSED_S, QUESTION_S
+from relevo.fsm.heartbeat import LOST_AFTER, OVERDUE_S, POLL_INTERVAL_S
 from relevo.fsm.vrrp.timers import master_down_s, skew_s
 from relevo.model import Check, Configuration, VirtualServer, VrrpInstance
 
@@ -25,10 +25,10 @@ class Timer(msgspec.Struct, frozen=True):
     sum: str
 
 
-_BY_BEATS: Final = Timer(
+_BY_HEARTBEATS: Final = Timer(
     "crash detection by heartbeat",
-    MISSED_S + LOST_AFTER * QUESTION_S,
-    f"heartbeat timeout {MISSED_S:g} + {LOST_AFTER} probes * {QUESTION_S:g}",
+    OVERDUE_S + LOST_AFTER * POLL_INTERVAL_S,
+    f"heartbeat timeout {OVERDUE_S:g} + {LOST_AFTER} probes * {POLL_INTERVAL_S:g}",
 )
 
 
@@ -41,8 +41,8 @@ class Timers(msgspec.Struct, frozen=True):
 
 def timers(configuration: Configuration) -> list[Timers]:
     """Return the reaction times of each instance (as a backup with its own priority) and of each virtual server's checks."""
-    by_beats = (_BY_BEATS,) if configuration.directors.addresses else ()
-    reactions = [Timers(f"vrrp_instance {i.name}", (*by_beats, *_instance(i))) for i in configuration.vrrp_instances]
+    by_heartbeats = (_BY_HEARTBEATS,) if configuration.directors.addresses else ()
+    reactions = [Timers(f"vrrp_instance {i.name}", (*by_heartbeats, *_instance(i))) for i in configuration.vrrp_instances]
     for service in configuration.virtual_servers:
         if slowest := _service(service):
             reactions.append(Timers(f"virtual_server {service.name}", slowest))
@@ -92,7 +92,7 @@ def _check(check: Check) -> list[Timer]:
         Timer(f"server removal, connection refused ({check.name})", refused_s, f"delay_loop {loop_s:g}{pauses}"),
         Timer(
             f"server removal, no response ({check.name})",
-            timing.silent_s(limit_s),
+            timing.detection_time_s(limit_s),
             f"delay_loop {loop_s:g} + connect_timeout {limit_s:g}{tries}",
         ),
         Timer(f"server return after recovery ({check.name})", loop_s, f"delay_loop {loop_s:g}"),

@@ -6,8 +6,9 @@
     WARNING director lb2 is unreachable and may not take over if this node fails, for 4 min 0 s
       relevo cluster status
 
-``shown`` derives problems from the state in a snapshot; ``verdict`` adds those that the daemon has raised (``model.condition``).
-A state that results from the configuration or an override is not a problem. To add a rule, add a function to ``shown``.
+``derived_problems`` derives problems from the state in a snapshot; ``health_of`` adds those that the daemon has raised
+(``model.condition``). A state that results from the configuration or an override is not a problem. To add a rule, add a function
+to ``derived_problems``.
 """
 
 from __future__ import annotations
@@ -20,24 +21,29 @@ from msgspec.structs import replace
 
 from relevo.model.condition import Condition
 from relevo.model.problems import MAILS, WEBHOOK_ALERTS, Kind, Level
-from relevo.model.reason import Reason, Why, in_words, several
+from relevo.model.reason import Reason, Why, join_reasons, text_reason
 from relevo.model.service_table import SyncRole, SyncState
-from relevo.observe.certificates import unfit
-from relevo.observe.explain import MAX_NAMED, worst_check
-from relevo.observe.problem_grouping import MANY, together
+from relevo.observe.certificates import to_replace
+from relevo.observe.explain import MAX_LISTED, worst_check
+from relevo.observe.problem_grouping import MIN_GROUP_SIZE, group_by_cause
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
-from relevo.wire.hello import MAX_NAME, shortened
+from relevo.wire.hello import MAX_NAME, truncate
 
-HANDED_OVER_S: Final = 5.0
+TAKEOVER_SETTLE_S: Final = 5.0
 """Seconds after a takeover by which the previous master has stopped reporting itself as master."""
-ORDERED_OUT: Final = ("drain", "maint")
+DISABLED_MODES: Final = ("drain", "maint")
 """Override modes in which a server that is down is not a problem."""
-_FAILS: Final = {"interface": "interface_down", "script": "script_failed", "process": "process_missing", "bfd": "bfd_down"}
+_TRACKER_FAILURES: Final = {
+    "interface": "interface_down",
+    "script": "script_failed",
+    "process": "process_missing",
+    "bfd": "bfd_down",
+}
 """Reason kinds for failed trackers. A file has a value instead of a status, and a virtual server raises its own problem."""
 
 
-class Verdict(msgspec.Struct, frozen=True, kw_only=True):
+class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Health of a node. ``level`` is the severity of the worst problem. ``problems`` are sorted by severity, then newest
     first.
     """
@@ -48,29 +54,29 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     """Number of servers that receive traffic before their first health check. Their status is unknown, which is not a problem."""
 
 
-def verdict(snapshot: Snapshot) -> Verdict:
+def health_of(snapshot: Snapshot) -> NodeHealth:
     """Return the health of a node."""
-    held = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
+    raised = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
     derived = []
-    for condition in shown(snapshot):
-        derived.append(_completed(condition, held.pop((condition.kind, condition.subject), None), snapshot))
-    problems = together([*derived, *held.values()])
+    for condition in derived_problems(snapshot):
+        derived.append(_merge_raised(condition, raised.pop((condition.kind, condition.subject), None), snapshot))
+    problems = group_by_cause([*derived, *raised.values()])
     problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
     unchecked = sum(any(check.awaited for check in server.checks) for server in snapshot.balancer.servers)
-    return Verdict(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)
+    return NodeHealth(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)
 
 
-def shown(snapshot: Snapshot) -> Iterator[Condition]:
+def derived_problems(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the problems that can be derived from a snapshot, one per subject."""
-    for rule in (_node, _bgp, _starting, _cluster, _instances, _services, _hindered, _denied, _attacked, _certificates):
+    for rule in (_node, _bgp, _starting, _cluster, _instances, _services, _checks_not_run, _denied, _attacked, _certificates):
         yield from rule(snapshot)
 
 
-def _completed(condition: Condition, held: Condition | None, snapshot: Snapshot) -> Condition:
+def _merge_raised(condition: Condition, raised: Condition | None, snapshot: Snapshot) -> Condition:
     """Add the start time to a derived problem, and the reason of a raised problem with the same kind and subject."""
-    if held is not None:
-        why = several(reason for reason in (condition.why, held.why) if reason)
-        condition = replace(condition, why=why, reason=str(why), since_at=held.since_at)
+    if raised is not None:
+        why = join_reasons(reason for reason in (condition.why, raised.why) if reason)
+        condition = replace(condition, why=why, reason=str(why), since_at=raised.since_at)
     if condition.since_at is None:
         return replace(condition, since_at=snapshot.noticed_at.get(f"{condition.kind} {condition.subject}"))
     return condition
@@ -81,20 +87,20 @@ def _completed(condition: Condition, held: Condition | None, snapshot: Snapshot)
 
 def _node(snapshot: Snapshot) -> Iterator[Condition]:
     # An unresponsive worker leaves its part of the snapshot empty, even if the configuration is not.
-    works = any(worker.role in ("director", "balancer") for worker in snapshot.workers)
-    if not (works or snapshot.director.instances or snapshot.balancer.services or snapshot.bgp.routes):
+    has_workers = any(worker.role in ("director", "balancer") for worker in snapshot.workers)
+    if not (has_workers or snapshot.director.instances or snapshot.balancer.services or snapshot.bgp.routes):
         yield Condition.of(Level.WARNING, Kind.NOTHING_CONFIGURED, snapshot.file, ask=f"relevo check {snapshot.file}")
     for worker in snapshot.workers:
         if not worker.answered:
-            yield Condition.of(Level.CRITICAL, Kind.PROCESS_SILENT, f"process {worker.role}")
+            yield Condition.of(Level.CRITICAL, Kind.PROCESS_UNRESPONSIVE, f"process {worker.role}")
     plane, error = snapshot.balancer.plane, snapshot.balancer.plane_error
     if error:
         yield Condition.of(Level.CRITICAL, Kind.PLANE_FAILED, f"data plane {plane}", error, ask="relevo doctor")
     if snapshot.reload_error:
         ask = f"relevo check {snapshot.file}"
-        yield Condition.of(Level.WARNING, Kind.RELOAD_REFUSED, snapshot.file, snapshot.reload_error, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.RELOAD_REJECTED, snapshot.file, snapshot.reload_error, ask=ask)
     if snapshot.state_error:
-        yield Condition.of(Level.WARNING, Kind.STATE_NOT_KEPT, "state folder", snapshot.state_error)
+        yield Condition.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state folder", snapshot.state_error)
     yield from _alerts(MAILS, snapshot.mail)
     yield from _alerts(WEBHOOK_ALERTS, snapshot.webhook)
     for source in snapshot.sources:
@@ -114,7 +120,9 @@ def _bgp(snapshot: Snapshot) -> Iterator[Condition]:
     for route in snapshot.bgp.routes:
         if route.reason in ("different", "flapping"):  # other reasons are intended, or raise their own problem
             ask = f"relevo explain {route.prefix}"
-            yield Condition.of(Level.WARNING, Kind.ROUTE_UNHEARD, route.prefix, route.detail, since_at=route.since_at, ask=ask)
+            yield Condition.of(
+                Level.WARNING, Kind.ROUTE_NOT_ANNOUNCED, route.prefix, route.detail, since_at=route.since_at, ask=ask
+            )
 
 
 def _starting(snapshot: Snapshot) -> Iterator[Condition]:
@@ -123,13 +131,15 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
         cause = router.why.kind if router.why else ""
         no_master_yet = router.state == "BACKUP" and cause == Why.STARTED and not router.master_address
         if no_master_yet or (router.state == "INIT" and cause != Why.STOPPED):
-            why = Reason(Why.NO_MASTER_HEARD) if no_master_yet else router.why or router.reason
+            why = Reason(Why.NO_MASTER_DETECTED) if no_master_yet else router.why or router.reason
             ask = f"relevo explain {router.name}"
             yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=ask)
     for service in snapshot.balancer.services:
         if service.waits:
             why = Reason(Why.AWAITS_CHECKS)
-            yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_ask(service))
+            yield Condition.of(
+                Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_explain_command(service)
+            )
 
 
 # -- peers and connection sync ----------------------------------------------------------------------------------------
@@ -141,7 +151,7 @@ def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
         yield from _synchronisation(balancer.sync)
     for silent in balancer.silent_directors:
         name = f"director {silent.name or silent.address}"
-        yield Condition.of(Level.WARNING, Kind.DIRECTOR_SILENT, name, since_at=silent.since_at, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.PEER_UNREACHABLE, name, since_at=silent.since_at, ask=ask)
     for peer in snapshot.director.missing_peers:
         name, why = f"director {peer.address}", peer.why or peer.reason
         yield Condition.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at)
@@ -156,7 +166,7 @@ def _synchronisation(sync: SyncState) -> Iterator[Condition]:
         yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
     elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: unknown to the data plane
         behind = [director.address for director in sync.directors if director.missing_here]
-        why = Reason(Why.CONNECTIONS_MISSING, (_first_names(behind),)) if behind else Reason(Why.NO_MASTER_HEARD)
+        why = Reason(Why.CONNECTIONS_MISSING, (_first_names(behind),)) if behind else Reason(Why.NO_MASTER_DETECTED)
         yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
 
 
@@ -171,30 +181,32 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
             level = Level.WARNING if router.master_address or _other_masters(router, snapshot) else Level.CRITICAL
             why = router.why or "; ".join(router.faults) or router.reason
             yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
-        if rival := _rival_by_adverts(router, snapshot.taken_at) or _rival_by_hellos(router, snapshot):
-            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, rival, ask=ask)
+        if split_brain := _split_brain_from_adverts(router, snapshot.taken_at) or _split_brain_from_hellos(router, snapshot):
+            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, split_brain, ask=ask)
         # A weighted tracker causes a failover only if another node then has a higher priority and may preempt.
         down = [tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse]
-        failures = [Reason(_FAILS[tracker.kind], (tracker.name,)) for tracker in down if tracker.kind in _FAILS]
+        failures = [
+            Reason(_TRACKER_FAILURES[tracker.kind], (tracker.name,)) for tracker in down if tracker.kind in _TRACKER_FAILURES
+        ]
         if failures and router.state != "FAULT":
-            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, several(failures), ask=ask)
+            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, join_reasons(failures), ask=ask)
 
 
-def _rival_by_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
+def _split_brain_from_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
     """Return the source of rejected adverts while this node is master, and why they are dropped; ``None`` if there is none."""
     last = router.dropped
     # Use the sender's own advert interval, which may be the mismatched setting. A single stray packet expires in seconds.
-    if router.state != "MASTER" or last is None or now - last.at > max(HANDED_OVER_S, 3.5 * last.pace_s):
+    if router.state != "MASTER" or last is None or now - last.at > max(TAKEOVER_SETTLE_S, 3.5 * last.pace_s):
         return None
     return Reason(Why.OF, (Reason(Why.ADVERTS_DROPPED, (last.source,)), last.reason))
 
 
-def _rival_by_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
+def _split_brain_from_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
     """Return the peers that also report being master although no adverts pass between the nodes.
 
     A brief overlap is normal: after a takeover, the previous master takes a moment to report that it has stepped down.
     """
-    if router.state != "MASTER" or snapshot.taken_at - router.since_at < HANDED_OVER_S:
+    if router.state != "MASTER" or snapshot.taken_at - router.since_at < TAKEOVER_SETTLE_S:
         return None
     names = _other_masters(router, snapshot)
     return Reason(Why.MASTER_TOO, (_first_names(names),)) if names else None
@@ -202,7 +214,7 @@ def _rival_by_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | N
 
 def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
     """Return the peers that report being master of an instance."""
-    name = shortened(router.name, MAX_NAME)  # as sent in hellos
+    name = truncate(router.name, MAX_NAME)  # as sent in hellos
     return [director.name for director in snapshot.balancer.directors[1:] if name in director.masters]
 
 
@@ -217,7 +229,7 @@ def _services(snapshot: Snapshot) -> Iterator[Condition]:
             hosts = set() if service.listening else {server.address for server in _failing(service)}
             by_cause.setdefault((condition.kind, tuple(sorted(hosts))), []).append((condition, service))
     for (_, addresses), affected in by_cause.items():
-        if not addresses or len(affected) < MANY:
+        if not addresses or len(affected) < MIN_GROUP_SIZE:
             yield from (condition for condition, _ in affected)
             continue
         why = Reason(Why.HOSTS_FAIL, (_first_names(addresses),))
@@ -243,11 +255,11 @@ def _service_condition(service: ServiceSnapshot) -> Condition | None:
     # Failed servers explain a service that is down. If the service is up but not listening, the data plane has the reason.
     why = listen_error if listen_error and (service.up or not failing) else _why_failing(service, failing)
     since_at = max((server.since_at for server in failing), default=None) if service.up else service.since_at
-    return Condition.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service))
+    return Condition.of(level, kind, title(service), why, since_at=since_at, ask=_explain_command(service))
 
 
 def _failing(service: ServiceSnapshot) -> list[ServerSnapshot]:
-    return [server for server in service.real_servers if not server.up and server.order not in ORDERED_OUT]
+    return [server for server in service.real_servers if not server.up and server.order not in DISABLED_MODES]
 
 
 def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Reason:
@@ -258,8 +270,8 @@ def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Rea
     counts = []
     if failing:
         counts.append(Reason(Why.SERVERS_FAIL, (str(len(failing)), str(total))))
-    if ordered := sum(server.order in ORDERED_OUT for server in service.real_servers):
-        counts.append(Reason(Why.SERVERS_ORDERED_OUT, (str(ordered),)))
+    if disabled := sum(server.order in DISABLED_MODES for server in service.real_servers):
+        counts.append(Reason(Why.SERVERS_DISABLED, (str(disabled),)))
     if not counts:  # all servers are up, but their weight is below the quorum
         return Reason(Why.TOO_LITTLE_WEIGHT)
     head = Reason(Why.AND, tuple(counts)) if len(counts) > 1 else counts[0]
@@ -269,15 +281,15 @@ def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Rea
     if len(failing) == total > 1 and len(by_result) == 1:  # all fail in the same way, so omit their names
         details = [result for result in by_result if result is not None]
     else:
-        named = [(_first_names(endpoints), result) for result, endpoints in by_result.items()][:MAX_NAMED]
-        details = [in_words(names) if result is None else Reason(Why.WHO, (names, result)) for names, result in named]
-    return Reason(Why.OF, (head, several(details))) if details else head
+        named = [(_first_names(endpoints), result) for result, endpoints in by_result.items()][:MAX_LISTED]
+        details = [text_reason(names) if result is None else Reason(Why.SUBJECT, (names, result)) for names, result in named]
+    return Reason(Why.OF, (head, join_reasons(details))) if details else head
 
 
-def _hindered(snapshot: Snapshot) -> Iterator[Condition]:
+def _checks_not_run(snapshot: Snapshot) -> Iterator[Condition]:
     """Yield the checks that cannot run on this node. A check shared by several services is reported once."""
-    hindered = {f"{check.kind} {check.target}": check for check in snapshot.balancer.checks if check.is_hindered}
-    for subject, check in hindered.items():
+    not_run = {f"{check.kind} {check.target}": check for check in snapshot.balancer.checks if check.cannot_run}
+    for subject, check in not_run.items():
         yield Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, subject, check.why or None)
 
 
@@ -286,7 +298,7 @@ def _denied(snapshot: Snapshot) -> Iterator[Condition]:
         version = "IPv6" if ":" in service.address else "IPv4"
         if version in snapshot.balancer.everybody_denied:
             why = Reason(Why.ALL_DENIED, (version,))
-            yield Condition.of(Level.CRITICAL, Kind.EVERYBODY_DENIED, title(service), why, ask="relevo access")
+            yield Condition.of(Level.CRITICAL, Kind.ALL_CLIENTS_DENIED, title(service), why, ask="relevo access")
 
 
 def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
@@ -297,29 +309,31 @@ def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
         if shield.above and shield.up:  # an always-on challenge (0) is not a problem
             why = f"{shield.strangers_per_s} SYNs per second from unverified clients"
             since_at = shield.since_at
-            yield Condition.of(Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_ask(service))
+            yield Condition.of(
+                Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_explain_command(service)
+            )
         if shield.offenders:
             why = _first_names([f"{offender.source} ({offender.refused} rejected)" for offender in shield.offenders])
-            yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_ask(service))
+            yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_explain_command(service))
 
 
 def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
-    for certificate in unfit(snapshot):
-        why, shown_by = certificate.why, _first_names(certificate.shown_by)
+    for certificate in to_replace(snapshot):
+        why, shown_by = certificate.why, _first_names(certificate.presented_by)
         yield Condition.of(
-            Level.CRITICAL if certificate.felt else Level.WARNING,
-            Kind.CERTIFICATE_ENDS,
+            Level.CRITICAL if certificate.affects_clients else Level.WARNING,
+            Kind.CERTIFICATE_EXPIRY,
             f"certificate {certificate.name}",
-            Reason(Why.SHOWN_BY, (why, shown_by)) if shown_by else why,
+            Reason(Why.PRESENTED_BY, (why, shown_by)) if shown_by else why,
             since_at=certificate.since_at,
-            ask=certificate.ask,
+            ask=certificate.command,
         )
 
 
-def _ask(service: ServiceSnapshot) -> str:
+def _explain_command(service: ServiceSnapshot) -> str:
     """Return the command that explains a virtual server. A firewall mark service has no address, so its name is used."""
     return f"relevo explain '{service.name}'" if service.mark else f"relevo explain {service.endpoint}"
 
 
 def _first_names(names: Sequence[str]) -> str:
-    return ", ".join(names[:MAX_NAMED]) + (", …" if len(names) > MAX_NAMED else "")
+    return ", ".join(names[:MAX_LISTED]) + (", …" if len(names) > MAX_LISTED else "")

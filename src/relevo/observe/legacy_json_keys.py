@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 
-def with_former_names(configuration: dict[str, Any]) -> dict[str, Any]:
+def with_legacy_keys(configuration: dict[str, Any]) -> dict[str, Any]:
     """Add the legacy keys to a configuration in built-in types, and return it."""
     processes = configuration["global_defs"]["processes"]
     configuration["global_defs"]["vrrp_realtime_priority"] = processes["director"]["realtime_priority"]

@@ -39,24 +39,24 @@ class Period(NamedTuple):
     since_at: float = -math.inf
     until_at: float = math.inf
 
-    def has(self, at: float) -> bool:
+    def contains(self, at: float) -> bool:
         """Whether a time is within the period."""
         return self.since_at <= at <= self.until_at
 
 
 def period(since: str, until: str, now: float, zone: tzinfo | None = None) -> Period:
     """Parse two times, either of which may be empty, in ``zone`` (default: local time). Raise ``ValueError`` if invalid."""
-    since_at = _meant(since, now, zone).since_at if since else -math.inf
-    until_at = _meant(until, now, zone).until_at if until else math.inf
+    since_at = _parse(since, now, zone).since_at if since else -math.inf
+    until_at = _parse(until, now, zone).until_at if until else math.inf
     # For "3:00 until 3:30" at 3:15, the most recent 3:30 was yesterday, but the user means today.
     if until_at < since_at and re.match(r"\d\d?:", until.strip()):
-        until_at = _meant(f"today {until}", now, zone).until_at
+        until_at = _parse(f"today {until}", now, zone).until_at
     if until_at < since_at:
         raise ValueError(f"invalid time range: the end '{until}' is before the start '{since}'")
     return Period(since_at, until_at)
 
 
-def _meant(word: str, now: float, zone: tzinfo | None) -> Period:
+def _parse(word: str, now: float, zone: tzinfo | None) -> Period:
     """Return the first and last instant that a time argument covers."""
     text = " ".join(word.lower().split())
     if text == "now":

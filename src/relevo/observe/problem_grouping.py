@@ -16,30 +16,30 @@ from msgspec.structs import replace
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 
-MANY: Final = 3
+MIN_GROUP_SIZE: Final = 3
 """Minimum number of problems that are grouped. Two are listed separately, which is as short and names both."""
 
 
-def together(conditions: Iterable[Condition]) -> list[Condition]:
+def group_by_cause(conditions: Iterable[Condition]) -> list[Condition]:
     """Merge problems with the same kind, level and reason into the first one, which lists the other subjects."""
     causes: dict[tuple[Kind, Level, str], list[Condition]] = {}
     for condition in conditions:
         causes.setdefault((condition.kind, condition.level, condition.reason), []).append(condition)
-    told = []
+    grouped = []
     for first, *others in causes.values():
-        if len(others) + 1 < MANY:
-            told += [first, *others]
+        if len(others) + 1 < MIN_GROUP_SIZE:
+            grouped += [first, *others]
             continue
-        since_at = min((victim.since_at for victim in (first, *others) if victim.since_at is not None), default=None)
-        told.append(replace(first, since_at=since_at, others=tuple(victim.subject for victim in others)))
-    return told
+        since_at = min((member.since_at for member in (first, *others) if member.since_at is not None), default=None)
+        grouped.append(replace(first, since_at=since_at, others=tuple(member.subject for member in others)))
+    return grouped
 
 
-def foremost(conditions: Sequence[Condition], room: int) -> list[Condition]:
-    """Select at most ``room`` problems, round-robin by kind, and return them in their original order."""
+def truncate_fairly(conditions: Sequence[Condition], limit: int) -> list[Condition]:
+    """Select at most ``limit`` problems, round-robin by kind, and return them in their original order."""
     seen: Counter[Kind] = Counter()
-    turns = []
-    for place, condition in enumerate(conditions):
-        turns.append((seen[condition.kind], place))
+    ranks = []
+    for index, condition in enumerate(conditions):
+        ranks.append((seen[condition.kind], index))
         seen[condition.kind] += 1
-    return [conditions[place] for place in sorted(place for _, place in sorted(turns)[:room])]
+    return [conditions[index] for index in sorted(index for _, index in sorted(ranks)[:limit])]

@@ -10,9 +10,9 @@ import msgspec
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
-EVERY_S: Final = 10.0
+INTERVAL_S: Final = 10.0
 """Seconds between samples, unless sampling is too expensive."""
-KEPT: Final = 361
+MAX_SAMPLES: Final = 361
 """Number of samples kept: one hour, plus one baseline sample."""
 MAX_SERVICES: Final = 200
 """Maximum number of virtual servers with their own series; the total includes all of them."""
@@ -54,14 +54,14 @@ class Rates:
         """Add a sample from a snapshot, and discard the series of removed virtual servers."""
         # A balancer that is unresponsive or cannot read the data plane reports no services or zeros, which would erase the
         # history.
-        silent = any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers)
-        if silent or snapshot.balancer.plane_error:
+        unresponsive = any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers)
+        if unresponsive or snapshot.balancer.plane_error:
             return
         services = snapshot.balancer.services
         counted = [_counters(service) for service in services]
         counters = {ALL: tuple(map(sum, zip(*counted, strict=True))) if counted else (0, 0, 0, 0)}
         counters |= {title(service): counts for service, counts in zip(services[:MAX_SERVICES], counted, strict=False)}
-        self._samples = {name: self._samples.get(name) or deque(maxlen=KEPT) for name in counters}
+        self._samples = {name: self._samples.get(name) or deque(maxlen=MAX_SAMPLES) for name in counters}
         for name, sums in counters.items():
             self._samples[name].append(Sample(snapshot.taken_at, *sums))
 

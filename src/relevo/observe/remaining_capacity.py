@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from relevo.model import Endpoint, ServerOrder
+from relevo.model import Endpoint, ServerOverride
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 
-class Remaining(NamedTuple):
+class RemainingCapacity(NamedTuple):
     """``weight`` is the total weight in service; ``active`` counts open connections to the overridden servers."""
 
     service: str
@@ -23,9 +23,11 @@ class Remaining(NamedTuple):
         return f"{left}; {self.active} {'connection is' if self.active == 1 else 'connections are'} still open"
 
 
-def ordered(snapshot: Snapshot, orders: Iterable[ServerOrder]) -> Iterator[tuple[ServiceSnapshot, ServerSnapshot]]:
+def overridden_servers(
+    snapshot: Snapshot, overrides: Iterable[ServerOverride]
+) -> Iterator[tuple[ServiceSnapshot, ServerSnapshot]]:
     """Yield each overridden server with its service; for a group, once for each member."""
-    named = {(order.service, order.server) for order in orders}
+    named = {(override.service, override.server) for override in overrides}
     for virtual in snapshot.balancer.services:
         for real in virtual.servers:
             names = real.endpoint, str(Endpoint(real.address))  # the second form matches a server without a port
@@ -33,10 +35,12 @@ def ordered(snapshot: Snapshot, orders: Iterable[ServerOrder]) -> Iterator[tuple
                 yield virtual, real
 
 
-def remaining(snapshot: Snapshot, orders: Iterable[ServerOrder]) -> list[Remaining]:
+def remaining(snapshot: Snapshot, overrides: Iterable[ServerOverride]) -> list[RemainingCapacity]:
     """Return the remaining capacity of each service. Members of a group share their servers and count as one service."""
-    left: dict[str, Remaining] = {}
-    for virtual, real in ordered(snapshot, orders):
+    left: dict[str, RemainingCapacity] = {}
+    for virtual, real in overridden_servers(snapshot, overrides):
         active = real.active + (left[virtual.name].active if virtual.name in left else 0)
-        left[virtual.name] = Remaining(virtual.name, virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server)
+        left[virtual.name] = RemainingCapacity(
+            virtual.name, virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server
+        )
     return list(left.values())

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 Matcher = Callable[..., bool]
 """Takes all names of an object, and returns whether the subject matches one of them."""
 
-_IN_LOGS: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
+_LOG_FORMAT: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
 _MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?")
 _IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+)?")
@@ -37,12 +37,12 @@ _SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<se
 
 
 @lru_cache(maxsize=16)  # one subject is compared with ten thousand names
-def plain(name: str) -> tuple[str, str]:
+def normalise(name: str) -> tuple[str, str]:
     """Return the protocol of a name (empty if none) and the rest in normalised form: ``("tcp", "192.0.2.1:80")``."""
     name = name.strip().lower()
     if kind := _WITH_KIND.fullmatch(name):
         name = kind["name"] or kind["rest"]
-    if logged := _IN_LOGS.fullmatch(name):
+    if logged := _LOG_FORMAT.fullmatch(name):
         address = f"[{logged['address']}]" if ":" in logged["address"] else logged["address"]
         return logged["protocol"], _unbracketed(f"{address}:{logged['port']}")
     if short := _SHORT.fullmatch(name):
@@ -69,10 +69,10 @@ def server_and_service(subject: str) -> tuple[str, str]:
     return (both["server"], both["service"]) if both else (subject, "")
 
 
-def spelled(name: str, *, server: bool = False) -> str:
+def display_name(name: str, *, server: bool = False) -> str:
     """Convert a name from log format to display format: ``TCP 192.0.2.1:80``, without the protocol for a real server."""
-    if _IN_LOGS.fullmatch(name):
-        protocol, endpoint = plain(name)
+    if _LOG_FORMAT.fullmatch(name):
+        protocol, endpoint = normalise(name)
         return endpoint if server else f"{protocol.upper()} {endpoint}"
     if mark := _MARK.fullmatch(name.lower()):
         version = f" IPv{mark['version']}" if mark["version"] else ""
@@ -85,20 +85,20 @@ def title(virtual: ServiceSnapshot) -> str:
     if not virtual.mark:
         return f"{virtual.protocol} {virtual.endpoint}"
     # The name of a mark's second service includes its IP version. A group member is named after its group.
-    return spelled(virtual.name) if virtual.name.startswith("FWM ") else f"mark {virtual.mark}"
+    return display_name(virtual.name) if virtual.name.startswith("FWM ") else f"mark {virtual.mark}"
 
 
 def is_same(subject: str, name: str) -> bool:
     """Whether ``subject`` is another spelling of ``name``. A subject without a protocol matches every protocol."""
-    subject_protocol, subject = plain(subject)
-    protocol, name = plain(name)
+    subject_protocol, subject = normalise(subject)
+    protocol, name = normalise(name)
     return subject == name and subject_protocol in ("", protocol)
 
 
-def is_part(subject: str, name: str) -> bool:
+def is_substring(subject: str, name: str) -> bool:
     """Whether ``subject`` is a substring of ``name``, after normalising both."""
-    subject_protocol, subject = plain(subject)
-    protocol, name = plain(name)
+    subject_protocol, subject = normalise(subject)
+    protocol, name = normalise(name)
     return subject in name and subject_protocol in ("", protocol)
 
 
@@ -116,8 +116,8 @@ def similar(subject: str, names: Iterable[str]) -> list[str]:
     """Return suggestions for a mistyped name, best match first."""
     from difflib import get_close_matches  # lazy import: the daemon never needs it
 
-    by_spelling = {plain(name)[1]: name for name in names}
-    return [by_spelling[spelling] for spelling in get_close_matches(plain(subject)[1], by_spelling, cutoff=0.7)]
+    by_spelling = {normalise(name)[1]: name for name in names}
+    return [by_spelling[spelling] for spelling in get_close_matches(normalise(subject)[1], by_spelling, cutoff=0.7)]
 
 
 # -- names of the objects in a snapshot --------------------------------------------------------------------------------
@@ -128,7 +128,7 @@ def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
     return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
 
 
-def names_of_other(name: str) -> tuple[str, ...]:
+def names_of_unmanaged(name: str) -> tuple[str, ...]:
     """Return the names of a service that is not in the configuration: its name, and its address if it has one."""
     _protocol, _, endpoint = name.partition(" ")
     return name, endpoint.rpartition(":")[0].strip("[]")
@@ -145,12 +145,12 @@ def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:
     return (address, f"{virtual.protocol} {virtual.sorry_server}", f"{virtual.protocol} {address}:0") if address else ()
 
 
-def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
+def secondary_names_of_instance(router: InstanceSnapshot) -> tuple[str, ...]:
     """Return the secondary names of a VRRP instance: its addresses, masters, interface and trackers."""
-    former = router.took_over.values[:1] if router.took_over else ()  # the master from which it took over
+    previous = router.took_over.values[:1] if router.took_over else ()  # the master from which it took over
     addresses = (*router.addresses, *(address.partition("/")[0] for address in router.addresses))
     trackers = (tracker.name for tracker in router.trackers)
-    return (*addresses, router.own_address, router.master_address, *map(str, former), router.interface, *trackers)
+    return (*addresses, router.own_address, router.master_address, *map(str, previous), router.interface, *trackers)
 
 
 def names_of_route(announced: BgpRouteSnapshot) -> tuple[str, ...]:

@@ -178,7 +178,7 @@ class MissingPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """When the peer became unreachable."""
 
 
-class DirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+class VrrpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """State of the VRRP process."""
 
     instances: tuple[InstanceSnapshot, ...] = ()
@@ -227,9 +227,9 @@ class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Machine-readable form of ``last_result``; absent if the result is only text from the server."""
 
     @property
-    def is_hindered(self) -> bool:
+    def cannot_run(self) -> bool:
         """Whether a local error prevents the check from running. The status of an earlier result then applies."""
-        return isinstance(self.why, Reason) and self.why.kind == Why.HINDERED
+        return isinstance(self.why, Reason) and self.why.kind == Why.CHECK_NOT_RUN
 
 
 class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -559,7 +559,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why the state directory cannot be written; empty if it can."""
     workers: tuple[WorkerSnapshot, ...] = ()
     """Worker processes of the daemon."""
-    director: DirectorSnapshot = DirectorSnapshot()
+    director: VrrpSnapshot = VrrpSnapshot()
     """State of VRRP and BFD."""
     balancer: BalancerSnapshot = BalancerSnapshot()
     """State of the virtual servers and the data plane."""

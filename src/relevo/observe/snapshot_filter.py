@@ -21,38 +21,38 @@ from msgspec.structs import replace
 from relevo.model.condition import Condition
 from relevo.model.endpoint import Endpoint
 from relevo.model.problems import Kind
-from relevo.observe.health import shown
+from relevo.observe.health import derived_problems
 from relevo.observe.service_names import (
     Matcher,
     all_names,
-    is_part,
+    is_substring,
     matcher,
-    names_in_router,
     names_of_director,
-    names_of_other,
     names_of_route,
     names_of_server,
     names_of_service,
     names_of_sorry_server,
+    names_of_unmanaged,
+    secondary_names_of_instance,
     server_and_service,
 )
 from relevo.observe.snapshot import BgpSnapshot, MailSnapshot, ServiceSnapshot, Snapshot, WorkerSnapshot
 
-OF_SERVERS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVERS_DOWN)
-OF_PLANE: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
+SERVER_KINDS: Final = (Kind.SERVICE_DOWN, Kind.SERVICE_ON_SORRY_SERVER, Kind.SERVERS_DOWN)
+PLANE_KINDS: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
 
 
-def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot | None:
+def select(snapshot: Snapshot, subject: str, *, substrings: bool = True) -> Snapshot | None:
     """Return the snapshot for ``subject``, or ``None`` if nothing matches. With ``parts``, substrings also match."""
     subject, of_service = server_and_service(subject)
     if of_service:
-        service = select(snapshot, of_service, parts=parts)
-        return None if service is None else select(service, subject, parts=parts)
+        service = select(snapshot, of_service, substrings=substrings)
+        return None if service is None else select(service, subject, substrings=substrings)
     exactly = matcher(subject)
-    loosely = matcher(subject, is_part) if parts else exactly
-    attempts = [(_by_own_names, exactly), (_by_secondary_names, exactly)]
-    if parts:
-        attempts.append((_by_own_names, loosely))
+    loosely = matcher(subject, is_substring) if substrings else exactly
+    attempts = [(_by_primary_names, exactly), (_by_secondary_names, exactly)]
+    if substrings:
+        attempts.append((_by_primary_names, loosely))
     for narrow, matches in attempts:
         selected = narrow(snapshot, matches)
         if _has_anything(selected):
@@ -62,7 +62,7 @@ def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot 
 
 def names_in_events(snapshot: Snapshot, subject: str) -> list[str]:
     """Return the names that events use for a subject. A member of a virtual server group is named after its group."""
-    selected = select(snapshot, subject, parts=False)
+    selected = select(snapshot, subject, substrings=False)
     if selected is None:
         return []
     names = [router.name for router in selected.director.instances] + [session.name for session in selected.director.sessions]
@@ -106,16 +106,16 @@ def _emptied(snapshot: Snapshot) -> Snapshot:
     )
 
 
-def _by_own_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
+def _by_primary_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
     """Select instances, groups with their members, virtual and real servers, and routes."""
     groups = tuple(group for group in snapshot.director.groups if matches(group.name))
     members = {name for group in groups for name in group.members}
     instances = tuple(router for router in snapshot.director.instances if router.name in members or matches(router.name))
-    other_services = tuple(name for name in snapshot.balancer.other_services if matches(*names_of_other(name)))
+    other_services = tuple(name for name in snapshot.balancer.other_services if matches(*names_of_unmanaged(name)))
     empty = _emptied(snapshot)
     return replace(
         empty,
-        workers=_answering_workers(snapshot) if other_services else (),
+        workers=_responsive_workers(snapshot) if other_services else (),
         director=replace(empty.director, instances=instances, groups=groups),
         balancer=replace(empty.balancer, services=tuple(_services(snapshot, matches)), other_services=other_services),
         bgp=replace(empty.bgp, routes=tuple(route for route in snapshot.bgp.routes if matches(*names_of_route(route)))),
@@ -135,21 +135,21 @@ def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
     """Select an instance by its address, interface or tracker, a service by its sorry server, a BFD session, or a peer."""
     director, balancer = snapshot.director, snapshot.balancer
     empty = _emptied(snapshot)
-    heard = [peer for peer in balancer.directors if matches(*names_of_director(peer.name, peer.address))]
-    silent = [peer for peer in balancer.silent_directors if matches(*names_of_director(peer.name, peer.address))]
+    reachable = [peer for peer in balancer.directors if matches(*names_of_director(peer.name, peer.address))]
+    unreachable = [peer for peer in balancer.silent_directors if matches(*names_of_director(peer.name, peer.address))]
     return replace(
         empty,
-        workers=_answering_workers(snapshot),
+        workers=_responsive_workers(snapshot),
         director=replace(
             empty.director,
-            instances=tuple(router for router in director.instances if matches(*names_in_router(router))),
+            instances=tuple(router for router in director.instances if matches(*secondary_names_of_instance(router))),
             sessions=tuple(session for session in director.sessions if matches(session.name, session.neighbour)),
         ),
         balancer=replace(
             empty.balancer,
             services=tuple(virtual for virtual in balancer.services if matches(*names_of_sorry_server(virtual))),
-            directors=tuple(dict.fromkeys([balancer.directors[0], *heard])) if heard else (),  # the first is this node
-            silent_directors=tuple(silent),
+            directors=tuple(dict.fromkeys([balancer.directors[0], *reachable])) if reachable else (),  # the first is this node
+            silent_directors=tuple(unreachable),
         ),
     )
 
@@ -159,11 +159,13 @@ def _by_problems(snapshot: Snapshot, matches: Matcher) -> Snapshot | None:
     selected = replace(_emptied(snapshot), workers=snapshot.workers)
     selected = replace(selected, conditions=_conditions(snapshot, selected, matches))
     # The data of an unresponsive worker is missing, so the name may exist: report the unresponsive worker instead.
-    is_derived = any(matches(condition.subject) or condition.kind is Kind.PROCESS_SILENT for condition in shown(selected))
+    is_derived = any(
+        matches(condition.subject) or condition.kind is Kind.PROCESS_UNRESPONSIVE for condition in derived_problems(selected)
+    )
     return selected if selected.conditions or is_derived else None
 
 
-def _answering_workers(snapshot: Snapshot) -> tuple[WorkerSnapshot, ...]:
+def _responsive_workers(snapshot: Snapshot) -> tuple[WorkerSnapshot, ...]:
     """A selection without instances, services or routes needs workers, or ``verdict`` reports that nothing is configured."""
     return tuple(worker for worker in snapshot.workers if worker.answered)
 
@@ -176,18 +178,18 @@ def _has_anything(snapshot: Snapshot) -> bool:
 
 def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[Condition, ...]:
     """Return the problems that affect the selection but that ``verdict`` cannot derive from it."""
-    derived = {(condition.kind, condition.subject) for condition in shown(selected)}
+    derived = {(condition.kind, condition.subject) for condition in derived_problems(selected)}
     # A service is evaluated on the selected servers only. Other problems may depend on state outside the selection.
     hidden = [
         condition
-        for condition in shown(whole)
-        if condition.kind not in OF_SERVERS and (condition.kind, condition.subject) not in derived
+        for condition in derived_problems(whole)
+        if condition.kind not in SERVER_KINDS and (condition.kind, condition.subject) not in derived
     ]
     subjects = set(_subjects(selected))
     services = {virtual.name for virtual in selected.balancer.services}  # in log format
 
-    def concerns(condition: Condition) -> bool:
-        if condition.kind in OF_PLANE and selected.balancer.services:
+    def is_relevant(condition: Condition) -> bool:
+        if condition.kind in PLANE_KINDS and selected.balancer.services:
             return True
         if condition.kind is Kind.ROUTES_FAIL and selected.bgp.routes:
             return True
@@ -196,7 +198,7 @@ def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[
         parts = condition.subject.split(" of ")  # a real server's script has the subject "SERVER of SERVICE"
         return matches(condition.subject) or not subjects.isdisjoint(parts)
 
-    return tuple(filter(concerns, (*whole.conditions, *hidden)))
+    return tuple(filter(is_relevant, (*whole.conditions, *hidden)))
 
 
 def _subjects(snapshot: Snapshot) -> Iterator[str]:

@@ -7,23 +7,23 @@ is added to every timestamp, but not to durations.
 from __future__ import annotations
 
 from relevo.fsm.bfd import BfdMachine
-from relevo.fsm.tracker import share_of
-from relevo.node.vrrp.engine import Director
+from relevo.fsm.tracker import tracker_effect
+from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.router import Router
 from relevo.observe.snapshot import (
     BfdSnapshot,
-    DirectorSnapshot,
     DroppedSnapshot,
     GroupSnapshot,
     InstanceSnapshot,
     MissingPeerSnapshot,
     TrackerSnapshot,
+    VrrpSnapshot,
 )
 
 
-def director_snapshot(director: Director, offset: float, realtime: str) -> DirectorSnapshot:
+def vrrp_snapshot(director: VrrpEngine, offset: float, realtime: str) -> VrrpSnapshot:
     """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
-    return DirectorSnapshot(
+    return VrrpSnapshot(
         instances=tuple(_instance(router, _trackers(director, router), offset) for router in director.routers.values()),
         groups=tuple(
             GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
@@ -35,7 +35,7 @@ def director_snapshot(director: Director, offset: float, realtime: str) -> Direc
             for address, peer in director.peers.missing.items()
         ),
         refused_bfd={str(reason): count for reason, count in director.sessions.refused.items()},
-        unknown_adverts=dict(director.hearing.unknown),
+        unknown_adverts=dict(director.receiver.unknown),
         realtime=realtime,
     )
 
@@ -74,7 +74,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         own_address=machine.own_address,
         master_address=machine.master_address,
         master_priority=machine.master_priority,
-        master_hardware_address=machine.master_hardware_address,
+        master_hardware_address=machine.master_mac,
         faults=tuple(map(str, machine.faults)),
         trackers=trackers,
         adverts_sent=counters.adverts_sent,
@@ -91,10 +91,10 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
     )
 
 
-def _trackers(director: Director, router: Router) -> tuple[TrackerSnapshot, ...]:
+def _trackers(director: VrrpEngine, router: Router) -> tuple[TrackerSnapshot, ...]:
     """Return an instance's trackers. Each contribution is calculated by the same function that the state machine uses."""
-    observed = director.situation.sources.observed(director.world)
-    shares = [share_of(tracked, observed(tracked)) for tracked in router.instance.tracked]
+    observed = director.context.tracker_values.lookup(director.network)
+    shares = [tracker_effect(tracked, observed(tracked)) for tracked in router.instance.tracked]
     return tuple(
         TrackerSnapshot(
             kind=share.tracked.kind.value,

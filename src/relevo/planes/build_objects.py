@@ -28,8 +28,8 @@ class Target(NamedTuple):
     def make(self) -> str:
         """Build the object; return an error message, or an empty string on success."""
         self.path.parent.mkdir(exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=self.path.parent) as folder:  # same file system, as ``replace`` requires
-            fresh = Path(folder, self.path.name)
+        with tempfile.TemporaryDirectory(dir=self.path.parent) as directory:  # same file system, as ``replace`` requires
+            fresh = Path(directory, self.path.name)
             try:
                 for command in self.commands(fresh):
                     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)

@@ -1,6 +1,6 @@
 """The errors with which a data plane rejects a table change: a kind for programs, and a message for operators.
 
-``str(Refusal(Kind.MANY_SERVERS, limit=65536))`` is "the table is limited to 65536 servers: restart to resize it".
+``str(Refusal(Kind.TOO_MANY_SERVERS, limit=65536))`` is "the table is limited to 65536 servers: restart to resize it".
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Kind(enum.StrEnum):
     DESTINATION_EXISTS = "destination_exists", "destination already exists"
     NO_DESTINATION = "no_destination", "no such destination"
     NO_SCHEDULER = "no_scheduler", "no such scheduler"
-    NO_RIGHT = "no_right", "the kernel requires CAP_NET_ADMIN in the initial user namespace"
+    NO_PERMISSION = "no_right", "the kernel requires CAP_NET_ADMIN in the initial user namespace"
     SYSTEM = "system", "{detail}"
     """Any other kernel error, with the kernel's text."""
 
@@ -44,14 +44,17 @@ class Kind(enum.StrEnum):
     NO_TUNNEL = "no_tunnel", "the ebpf data plane does not support tunnel type {detail}"
     NO_TUNNEL_CHECKSUM = "no_tunnel_checksum", "the ebpf data plane does not support tunnel checksums"
     NO_TUNNEL_PORT = "no_tunnel_port", "a GUE tunnel requires a port"
-    WRONG_ADDRESS = "wrong_address", "the kernel rejected this destination (address not unicast, or not of the service's family)"
-    WRONG_WEIGHT = "wrong_weight", "weight {detail} is not between 0 and {limit}"
-    WRONG_THRESHOLDS = "wrong_thresholds", "the lower threshold is greater than the upper threshold"
+    INVALID_ADDRESS = (
+        "wrong_address",
+        "the kernel rejected this destination (address not unicast, or not of the service's family)",
+    )
+    INVALID_WEIGHT = "wrong_weight", "weight {detail} is not between 0 and {limit}"
+    INVALID_THRESHOLDS = "wrong_thresholds", "the lower threshold is greater than the upper threshold"
 
-    MANY_SERVICES = "many_services", "the table is limited to {limit} services: restart to resize it"
-    MANY_SERVERS = "many_servers", "the table is limited to {limit} servers: restart to resize it"
-    MANY_SERVERS_OF_SERVICE = "many_servers_of_service", "the ebpf data plane supports at most {limit} servers per service"
-    MANY_LOCAL_ADDRESSES = "many_local_addresses", "the table is limited to {limit} local addresses"
+    TOO_MANY_SERVICES = "many_services", "the table is limited to {limit} services: restart to resize it"
+    TOO_MANY_SERVERS = "many_servers", "the table is limited to {limit} servers: restart to resize it"
+    TOO_MANY_SERVERS_PER_SERVICE = "many_servers_of_service", "the ebpf data plane supports at most {limit} servers per service"
+    TOO_MANY_LOCAL_ADDRESSES = "many_local_addresses", "the table is limited to {limit} local addresses"
 
 
 class Refusal(msgspec.Struct, frozen=True):

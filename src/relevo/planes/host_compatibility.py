@@ -1,7 +1,7 @@
 """Warns about conflicts between a data plane and this host's network setup, for ``check``, ``doctor``, ``status`` and the log.
 
-``PacketRules`` describes the host's firewall, policy routing and IPsec. Each function here compares that with how one data plane
-forwards packets, and yields a warning for each conflict:
+``HostNetworkSurvey`` describes the host's firewall, policy routing and IPsec. Each function here compares that with how one data
+plane forwards packets, and yields a warning for each conflict:
 
     ipvs     is part of the kernel's stack, and needs IP forwarding
     ebpf     sends most packets itself, bypassing the stack and its rules
@@ -15,11 +15,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relevo.host.network.host_network_survey import PacketRules
+from relevo.host.network.host_network_survey import HostNetworkSurvey
 from relevo.model import Configuration, Forwarding
 
 
-def lacking(plane: str, rules: PacketRules, configuration: Configuration | None = None, problem: str = "") -> Iterator[str]:
+def host_limitations(
+    plane: str, rules: HostNetworkSurvey, configuration: Configuration | None = None, problem: str = ""
+) -> Iterator[str]:
     """Yield a warning for each limitation of a data plane on this host.
 
     Without a configuration, cover all possible ones. ``problem`` is the reason why the eBPF data plane has no netfilter program.
@@ -27,11 +29,11 @@ def lacking(plane: str, rules: PacketRules, configuration: Configuration | None 
     if rules.vrfs:
         yield f"clients and servers in VRF {' or '.join(rules.vrfs)} may be unreachable: no data plane supports VRFs"
     if plane == "ipvs":
-        yield from _of_ipvs(rules, _nat_versions(configuration))
+        yield from _ipvs_limitations(rules, _nat_versions(configuration))
         return
     if plane == "ebpf":
-        yield from _of_own_servers(rules, configuration)
-        yield from _of_bypassed_stack(rules, uses_nat=bool(_nat_versions(configuration)))
+        yield from _local_server_limitations(rules, configuration)
+        yield from _bypass_limitations(rules, uses_nat=bool(_nat_versions(configuration)))
     if plane == "proxy" and configuration is None:
         yield "firewall marks, DR and TUN are not supported: the proxy terminates connections"
     if problem:
@@ -39,7 +41,7 @@ def lacking(plane: str, rules: PacketRules, configuration: Configuration | None 
             "the host's firewall does not apply to virtual servers, nftables and iptables marks are ignored, "
             f"and recreating an interface may reset connections: {problem}"
         )
-    yield from _of_answers(rules)
+    yield from _reply_limitations(rules)
 
 
 def _nat_versions(configuration: Configuration | None) -> set[int]:
@@ -50,7 +52,7 @@ def _nat_versions(configuration: Configuration | None) -> set[int]:
     return {6 if ":" in server.endpoint.address else 4 for server in servers}
 
 
-def _of_ipvs(rules: PacketRules, nat_versions: set[int]) -> Iterator[str]:
+def _ipvs_limitations(rules: HostNetworkSurvey, nat_versions: set[int]) -> Iterator[str]:
     """IPVS translates replies at the FORWARD hook, which they reach only if forwarding is enabled for their IP version."""
     if 4 in nat_versions and not rules.forwards:
         yield "net.ipv4.ip_forward is 0: with IPVS, replies from lb_kind NAT servers are dropped"
@@ -60,29 +62,29 @@ def _of_ipvs(rules: PacketRules, nat_versions: set[int]) -> Iterator[str]:
         yield "IPsec policies do not apply to packets that IPVS sends to servers"
 
 
-def _of_own_servers(rules: PacketRules, configuration: Configuration | None) -> Iterator[str]:
+def _local_server_limitations(rules: HostNetworkSurvey, configuration: Configuration | None) -> Iterator[str]:
     """The eBPF data plane assigns packets for a local server directly to its socket, which not every socket allows."""
     declared = configuration.possible_servers() if configuration is not None else ()
     addresses = {server.endpoint.address for server in declared if server.forwarding not in (Forwarding.DR, Forwarding.TUN)}
-    alone, cloned = addresses & rules.alone_at, addresses & rules.cloned_at
-    if alone:
-        yield f"the local server at {min(alone)} must not use SO_REUSEPORT before Linux 6.6"
-    if cloned or (rules.cloned_at and configuration is None):
+    no_reuseport, cloned = addresses & rules.no_reuseport_addresses, addresses & rules.cloned_packet_addresses
+    if no_reuseport:
+        yield f"the local server at {min(no_reuseport)} must not use SO_REUSEPORT before Linux 6.6"
+    if cloned or (rules.cloned_packet_addresses and configuration is None):
         subject = f"the local server at {min(cloned)}" if cloned else "a real server on this node"
         cause = "a process has an IPv4-only or IPv6-only packet socket open (see ss -0p)"
         yield f"{subject} must listen on the service's port on all addresses while {cause}"
 
 
-def _of_bypassed_stack(rules: PacketRules, *, uses_nat: bool) -> Iterator[str]:
+def _bypass_limitations(rules: HostNetworkSurvey, *, uses_nat: bool) -> Iterator[str]:
     """The eBPF data plane sends most packets itself. Those that need the kernel's stack enter it through ``lo``."""
     if rules.translates_sources and uses_nat:
         yield (
             "the host's source NAT (MASQUERADE, SNAT) does not apply to lb_kind NAT: use lb_kind FULLNAT for servers that need it"
         )
-    if rules.polices_at:
-        interfaces = " and ".join(rules.polices_at)
+    if rules.tc_filter_interfaces:
+        interfaces = " and ".join(rules.tc_filter_interfaces)
         yield f"established connections bypass the tc ingress filters on {interfaces}: they are not policed or shaped"
-    if rules.queues:
+    if rules.uses_nfqueue:
         yield (
             "an NFQUEUE program, such as Suricata, receives only the first packet of a connection: use ipvs to inspect all "
             "packets"
@@ -96,7 +98,7 @@ def _of_bypassed_stack(rules: PacketRules, *, uses_nat: bool) -> Iterator[str]:
         )
 
 
-def _of_answers(rules: PacketRules) -> Iterator[str]:
+def _reply_limitations(rules: HostNetworkSurvey) -> Iterator[str]:
     """With the eBPF and proxy data planes, the kernel does not forward the servers' replies."""
     if rules.filters_forwarded:
         yield "rules in the firewall's forward hook do not apply to replies from servers: the data plane sends them itself"

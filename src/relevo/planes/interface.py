@@ -22,7 +22,7 @@ import msgspec
 
 from relevo.model import Forwarding, PlaneTimeouts, Sysctl, TunnelChecksum, TunnelKind
 from relevo.model import Protocol as Transport
-from relevo.model.access_lists import AccessChange, AccessPart, Listings, ListRead
+from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
 from relevo.model.configuration import KERNEL_TIMEOUTS
 from relevo.model.service_table import (
     Connection,
@@ -30,8 +30,8 @@ from relevo.model.service_table import (
     Flow,
     Operation,
     PlaneSettings,
+    RetainedServers,
     ServiceState,
-    Spared,
     SyncState,
     SyncTask,
     Trace,
@@ -39,14 +39,14 @@ from relevo.model.service_table import (
 from relevo.planes.errors import Refusal
 
 
-class PickRefusal(enum.StrEnum):
+class RejectReason(enum.StrEnum):
     """The reason why a new connection got no server. The values are stable metric labels."""
 
     NO_DESTINATION = "no_destination"
     """The service has no server, or all have weight 0 or are overloaded."""
     NO_SERVICE = "no_service"
     """No service has the address and port."""
-    TOO_MANY = "too_many_connections"
+    TOO_MANY_CONNECTIONS = "too_many_connections"
     """This node is out of file descriptors."""
     NO_PORT = "no_port"
     NO_MEMORY = "no_memory"
@@ -77,9 +77,9 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """Whether one-packet scheduling (``ops``) is supported."""
     tunnels: frozenset[TunnelKind]
     tunnel_checksums: frozenset[TunnelChecksum] = frozenset((TunnelChecksum.NONE,))
-    keeps_connections: bool
+    connection_sync: bool
     """Whether connections can be synced to another node."""
-    shield: bool = False
+    flood_protection: bool = False
     """Whether SYN flood protection and deny lists are supported."""
     sync_keys: bool = False
     """Whether connection sync messages can be authenticated with a key."""
@@ -101,14 +101,14 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class PlaneEvent(msgspec.Struct, frozen=True):
-    """A log message or, if ``about`` names a subject, a problem. ``felt`` is set if the problem affects traffic.
+    """A log message or, if ``subject`` names a subject, a problem. ``affects_traffic`` is set if the problem affects traffic.
 
     A problem is reported again after each ``observe`` for as long as it lasts.
     """
 
     text: str
-    about: str = ""
-    felt: bool = False
+    subject: str = ""
+    affects_traffic: bool = False
 
 
 class ConnectionSync(Protocol):
@@ -143,11 +143,11 @@ class Plane(ConnectionSync, Protocol):
     async def observe(self) -> list[ServiceState]:
         """Return the table with its counters."""
 
-    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Apply operations in order; return the rejected ones, as the same objects, because two may be equal.
 
-        A removed server keeps its connections while it is in ``spared``, and regains them when it is added again. ``None`` leaves
-        that set unchanged.
+        A removed server keeps its connections while it is in ``retained``, and regains them when it is added again. ``None``
+        leaves that set unchanged.
         """
 
     async def connections(self) -> list[Connection]:
@@ -156,16 +156,16 @@ class Plane(ConnectionSync, Protocol):
     async def drop(self, selection: ConnectionFilter) -> int:
         """Drop the matching connections and templates; return how many. Raises ``PlaneError`` if unsupported."""
 
-    async def change_access(self, change: AccessChange, limit: int) -> Listings:
+    async def change_access(self, change: AccessChange, limit: int) -> AccessListSummary:
         """Deny or allow prefixes; return the lists. Raises ``PlaneError`` if unsupported, or if a prefix is invalid."""
 
-    async def read_access(self, part: AccessPart) -> ListRead:
+    async def read_access(self, chunk: AccessPart) -> ListRead:
         """Load one chunk of a deny or allow file; after the last chunk, return a summary of the file."""
 
     def access_counts(self) -> tuple[int, int]:
         """Return how many prefixes are denied, and how many allowed."""
 
-    def everybody_denied(self) -> tuple[str, ...]:
+    def fully_denied_families(self) -> tuple[str, ...]:
         """Return the IP versions for which all clients are denied: ``IPv4``, ``IPv6``."""
 
     async def trace(self, flow: Flow) -> Trace:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from relevo.errors import PlaneError
-from relevo.model.access_lists import AccessChange, AccessPart, Listings, ListRead
+from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
 
 
-class NoLists:
+class NoAccessLists:
     """Mixin without access lists. ``relevo check`` reports the keywords that have no effect."""
 
-    async def change_access(self, change: AccessChange, limit: int) -> Listings:
+    async def change_access(self, change: AccessChange, limit: int) -> AccessListSummary:
         """Raise ``PlaneError``."""
         raise PlaneError("deny and allow lists require the ebpf data plane", hint="use the host's firewall instead")
 
-    async def read_access(self, part: AccessPart) -> ListRead:
+    async def read_access(self, chunk: AccessPart) -> ListRead:
         """Do nothing."""
         return ListRead()
 
@@ -21,6 +21,6 @@ class NoLists:
         """Return zeros."""
         return 0, 0
 
-    def everybody_denied(self) -> tuple[str, ...]:
+    def fully_denied_families(self) -> tuple[str, ...]:
         """Return no IP version."""
         return ()

@@ -21,11 +21,11 @@ from types import MappingProxyType
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.host.network.host_network_survey import packet_rules
+from relevo.host.network.host_network_survey import survey_host_network
 from relevo.model import Configuration, Forwarding
 from relevo.planes import host_compatibility
 from relevo.planes.interface import Capabilities, Plane
-from relevo.planes.unsupported_features import shortcomings
+from relevo.planes.unsupported_features import unsupported_features
 
 
 class Choice(msgspec.Struct, frozen=True):
@@ -35,29 +35,29 @@ class Choice(msgspec.Struct, frozen=True):
     reason: str
 
 
-def choose(configuration: Configuration, refused: Mapping[str, str] = MappingProxyType({})) -> Choice:
+def choose(configuration: Configuration, load_errors: Mapping[str, str] = MappingProxyType({})) -> Choice:
     """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable.
 
-    ``refused`` maps the data planes that failed to load to their errors.
+    ``load_errors`` maps the data planes that failed to load to their errors.
     """
     named = configuration.global_defs.plane
     if named != "auto":
-        if reason := refused.get(named) or _unavailable_reason(named):
+        if reason := load_errors.get(named) or _unavailable_reason(named):
             raise PlaneError(f"data_plane {named}: {reason}", hint="use data_plane auto")
         return Choice(named, "as configured")
     # Check the configuration first: that is cheap, whereas probing a data plane may load a kernel module.
-    if no_packets := _unfit_for_packets(configuration):
-        return Choice("proxy", f"auto: {no_packets}")
-    no_ipvs = _unfit_for_ipvs(configuration) or _unavailable_reason("ipvs")
+    if needs_proxy := _proxy_required_reason(configuration):
+        return Choice("proxy", f"auto: {needs_proxy}")
+    no_ipvs = _ipvs_unsuitable_reason(configuration) or _unavailable_reason("ipvs")
     if not no_ipvs:
         return Choice("ipvs", "auto: the kernel supports IPVS")
-    no_ebpf = refused.get("ebpf") or _unavailable_reason("ebpf")
+    no_ebpf = load_errors.get("ebpf") or _unavailable_reason("ebpf")
     if not no_ebpf:
         return Choice("ebpf", f"auto: {no_ipvs}")
     return Choice("proxy", f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
 
 
-def _unfit_for_packets(configuration: Configuration) -> str:
+def _proxy_required_reason(configuration: Configuration) -> str:
     """Return why these services require the proxy; empty if a packet-forwarding data plane can serve them."""
     services = configuration.virtual_servers
     if services and all(ip_address(service.endpoint.address).is_loopback for service in services):
@@ -67,13 +67,13 @@ def _unfit_for_packets(configuration: Configuration) -> str:
     crossing = (server.endpoint for service in services if service.translates_versions for server in service.real_servers)
     if any(ip_address(server.address).is_loopback for server in crossing):
         # Unless other services would then lose DR, SCTP or firewall marks. In that case this server is rejected and logged.
-        lost = {lacking.keyword for lacking in shortcomings(configuration, capabilities("proxy"))}
+        lost = {feature.keyword for feature in unsupported_features(configuration, capabilities("proxy"))}
         if not lost & {"lb_kind", "protocol", "virtual_server"}:
             return "a server on a loopback address with a different IP version from its clients requires a proxy"
     return ""
 
 
-def _unfit_for_ipvs(configuration: Configuration) -> str:
+def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
     """Return why the kernel's IPVS cannot serve these services; empty when it can."""
     if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
         return "ipvs does not support lb_kind FULLNAT"
@@ -112,7 +112,7 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
             from relevo.planes.ebpf.plane import EbpfPlane
 
             return EbpfPlane(
-                pin_folder(runtime),
+                pin_directory(runtime),
                 sizes_for(configuration),
                 hooks=settings.ebpf_hooks,
                 maglev_size=settings.mh_table_size,
@@ -127,17 +127,17 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
 def capabilities(name: str) -> Capabilities:
     match name:
         case "ipvs":
-            from relevo.planes.ipvs.plane import capabilities_of_ipvs
+            from relevo.planes.ipvs.plane import ipvs_capabilities
 
-            return capabilities_of_ipvs()
+            return ipvs_capabilities()
         case "ebpf":
             from relevo.planes.ebpf.requirements import capabilities_of_ebpf
 
             return capabilities_of_ebpf()
         case _:
-            from relevo.planes.user_space import capabilities_of_user_space
+            from relevo.planes.user_space import user_space_capabilities
 
-            return capabilities_of_user_space(name)
+            return user_space_capabilities(name)
 
 
 def needs_process(name: str) -> bool:
@@ -150,37 +150,37 @@ def is_kernel_table(name: str) -> bool:
     return name == "ipvs"
 
 
-def is_loaded(name: str) -> bool:
+def needs_loading(name: str) -> bool:
     """Whether the data plane consists of programs that must be loaded into the kernel first."""
     return name == "ebpf"
 
 
-def lacking_here(name: str, configuration: Configuration | None = None) -> list[str]:
+def host_limitations(name: str, configuration: Configuration | None = None) -> list[str]:
     """Return the limitations of a data plane on this host, for ``configuration`` or, without one, for any."""
     problem = ""
     if name == "ebpf":
-        from relevo.planes.ebpf.requirements import why_unfiltered
+        from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 
-        problem = why_unfiltered()
-    return list(host_compatibility.lacking(name, packet_rules(), configuration, problem))
+        problem = netfilter_unavailable_reason()
+    return list(host_compatibility.host_limitations(name, survey_host_network(), configuration, problem))
 
 
-def lacking_anywhere(name: str, configuration: Configuration) -> list[str]:
+def general_limitations(name: str, configuration: Configuration) -> list[str]:
     """Return the configured features that a data plane does not support on any host."""
-    return [shortcoming.message for shortcoming in shortcomings(configuration, capabilities(name))]
+    return [feature.message for feature in unsupported_features(configuration, capabilities(name))]
 
 
-def lacking(name: str, configuration: Configuration, anywhere: Sequence[str] | None = None) -> list[str]:
+def limitations(name: str, configuration: Configuration, general: Sequence[str] | None = None) -> list[str]:
     """Return both the general and the host-specific limitations of a data plane for a configuration.
 
-    ``anywhere`` is an earlier result of ``lacking_anywhere``, which is slow with ten thousand services.
+    ``general`` is an earlier result of ``general_limitations``, which is slow with ten thousand services.
     """
-    if anywhere is None:
-        anywhere = lacking_anywhere(name, configuration)
-    return [*anywhere, *(f"data plane {name} on this host: {text}" for text in lacking_here(name, configuration))]
+    if general is None:
+        general = general_limitations(name, configuration)
+    return [*general, *(f"data plane {name} on this host: {text}" for text in host_limitations(name, configuration))]
 
 
-def pin_folder(runtime: Path) -> Path:
+def pin_directory(runtime: Path) -> Path:
     """Return the directory in which this daemon's eBPF objects are pinned. The BPF file system allows no dots in names."""
     from relevo.planes.ebpf.pins import ROOT
 

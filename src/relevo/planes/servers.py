@@ -15,6 +15,7 @@ class Server:
 
     __slots__ = (
         "active",
+        "answered",
         "bytes_in",
         "bytes_out",
         "connections",
@@ -23,7 +24,6 @@ class Server:
         "inactive",
         "needs_ack",
         "overloaded",
-        "settled",
         "sockaddr",
         "templates",
         "total",
@@ -35,7 +35,7 @@ class Server:
         self.weight = entry.weight  # cached, because schedulers read it for every server at every pick
         self.active = 0
         self.inactive = 0
-        self.settled = 0  # inactive UDP sessions that have been answered; thresholds do not count them
+        self.answered = 0  # inactive UDP sessions that have been answered; thresholds do not count them
         self.templates = 0
         self.overloaded = False
         self.total = 0
@@ -47,14 +47,14 @@ class Server:
         self.connections: set[object] = set()  # the data plane's connections, reset when the server is removed
 
     @property
-    def place(self) -> tuple[int, int]:
+    def hash_key(self) -> tuple[int, int]:
         """Its address folded to 32 bits, and its port."""
         return folded(self.entry.endpoint.address), self.entry.endpoint.port
 
     def update_overload(self) -> None:
         """Set or clear the overload flag: on at the upper threshold, off below the lower one, or below ¾ (IPVS)."""
         upper, lower = self.entry.upper_threshold, self.entry.lower_threshold
-        connections = self.active + self.inactive - self.settled
+        connections = self.active + self.inactive - self.answered
         if not upper:
             self.overloaded = False
         elif connections >= upper:

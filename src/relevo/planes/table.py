@@ -3,7 +3,7 @@
 It picks the server of a connection and counts open connections; it forwards no data. Time is an argument. ``memory`` is
 this table alone, and ``proxy`` is this table with sockets::
 
-    assignment = table.open(service, address_number("198.51.100.7"), 40_000, now)   # or a PickRefusal
+    assignment = table.open(service, address_number("198.51.100.7"), 40_000, now)   # or a RejectReason
     table.half_close(assignment)                                                    # one side has finished
     table.close(assignment)
 
@@ -29,17 +29,17 @@ from relevo.model.service_table import (
     EditService,
     Flow,
     Operation,
+    RetainedServers,
     ServerEntry,
     ServerState,
     ServiceEntry,
     ServiceState,
-    Spared,
     Trace,
-    Traced,
+    TraceDecision,
     Traffic,
 )
 from relevo.planes.errors import Kind, Refusal
-from relevo.planes.interface import PickRefusal, Refused
+from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.persistence import Template, Templates, network_of, to_connection
 from relevo.planes.servers import Server, address_number
 from relevo.schedulers import SCHEDULERS, Scheduler
@@ -53,7 +53,7 @@ class Assignment(msgspec.Struct):
     server: Server
     template: Template | None
     inactive: bool = False
-    settled: bool = False
+    answered: bool = False
 
 
 class Service(msgspec.Struct):
@@ -66,17 +66,17 @@ class Service(msgspec.Struct):
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     total: int = 0
     """Total connections. Servers count every attempt, so their sum may be higher."""
-    former_in: int = 0
+    removed_bytes_in: int = 0
     """Bytes to and from removed servers, so that the totals of a service never decrease."""
-    former_out: int = 0
+    removed_bytes_out: int = 0
     listening: str = ""
-    places: dict[Endpoint, Server] = {}
+    by_endpoint: dict[Endpoint, Server] = {}
     """The same servers by address and port: an operation must not search a list of thousands."""
-    spared: dict[Endpoint, Server] = {}
+    retained: dict[Endpoint, Server] = {}
     """Removed servers that still have their connections."""
 
     def find(self, endpoint: Endpoint) -> Server | None:
-        return self.places.get(endpoint)
+        return self.by_endpoint.get(endpoint)
 
 
 Removed = Callable[[Server], None]
@@ -88,23 +88,23 @@ class ServiceTable:
     def __init__(self, removed: Removed = lambda server: None) -> None:
         self.services: dict[ServiceKey, Service] = {}
         self._removed = removed
-        self._spared: Spared = frozenset()
+        self._retained: RetainedServers = frozenset()
 
     # -- operations --------------------------------------------------------------------------------------------
 
-    def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+    def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Apply operations in order; return the rejected ones, which change nothing, with their reasons."""
-        spared_before = self._spared
-        if spared is not None:
-            self._spared = spared
+        retained_before = self._retained
+        if retained is not None:
+            self._retained = retained
         refused = []
         for operation in operations:
             if reason := self._apply(operation):
                 refused.append(Refused(operation, reason))
-        for key, endpoint in spared_before - self._spared:  # last, so that a returning server has already been added again
+        for key, endpoint in retained_before - self._retained:  # last, so that a returning server has already been added again
             service = self.services.get(key)
-            if service is not None and endpoint in service.spared:
-                self._end_connections(service, service.spared.pop(endpoint))
+            if service is not None and endpoint in service.retained:
+                self._end_connections(service, service.retained.pop(endpoint))
         return refused
 
     def _apply(self, operation: Operation) -> Refusal | None:
@@ -138,13 +138,13 @@ class ServiceTable:
         service = self.services.get(entry.key)
         if service is None:
             return Refusal(Kind.NO_SERVICE)
-        former, service.entry = service.entry, entry
+        previous, service.entry = service.entry, entry
         # A new scheduler restarts its round, so keep the scheduler if only other settings have changed.
-        if (entry.scheduler, entry.scheduler_flags) != (former.scheduler, former.scheduler_flags):
+        if (entry.scheduler, entry.scheduler_flags) != (previous.scheduler, previous.scheduler_flags):
             service.scheduler = _scheduler(entry)
             service.scheduler.changed(service.servers)
         # Networks of different sizes can have the same key, so an old template would match unrelated clients.
-        if entry.persistence_granularity != former.persistence_granularity or not entry.persistence_timeout_s:
+        if entry.persistence_granularity != previous.persistence_granularity or not entry.persistence_timeout_s:
             service.templates.clear()
         return None
 
@@ -152,7 +152,7 @@ class ServiceTable:
         service = self.services.pop(key, None)
         if service is None:
             return Refusal(Kind.NO_SERVICE)
-        for server in (*service.servers, *service.spared.values()):
+        for server in (*service.servers, *service.retained.values()):
             self._removed(server)
         return None
 
@@ -160,10 +160,10 @@ class ServiceTable:
         service = self.services.get(key)
         if service is None:
             return Refusal(Kind.UNDEFINED_SERVICE)
-        if entry.endpoint in service.places:
+        if entry.endpoint in service.by_endpoint:
             return Refusal(Kind.DESTINATION_EXISTS)
-        spared = service.spared.pop(entry.endpoint, None)
-        server = service.places[entry.endpoint] = spared or Server(entry)
+        retained = service.retained.pop(entry.endpoint, None)
+        server = service.by_endpoint[entry.endpoint] = retained or Server(entry)
         server.entry, server.weight = entry, entry.weight
         server.update_overload()
         service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): schedulers break ties by order
@@ -187,24 +187,24 @@ class ServiceTable:
             return Refusal(Kind.NO_DESTINATION)
         service.scheduler.changed(service.servers, removed=server)  # before the removal: round robin continues from its position
         service.servers.remove(server)
-        del service.places[endpoint]
+        del service.by_endpoint[endpoint]
         service.templates.forget(server)
-        if (key, endpoint) in self._spared:
-            service.spared[endpoint] = server
+        if (key, endpoint) in self._retained:
+            service.retained[endpoint] = server
         else:
             self._end_connections(service, server)
         return None
 
     def _end_connections(self, service: Service, server: Server) -> None:
         self._removed(server)  # first, so that its connections add their last bytes
-        service.former_in += server.bytes_in
-        service.former_out += server.bytes_out
+        service.removed_bytes_in += server.bytes_in
+        service.removed_bytes_out += server.bytes_out
 
     # -- connections -------------------------------------------------------------------------------------------
 
     def open(
         self, service: Service, client: int, port: int, now: float, *, active: bool = True, tried: tuple[Server, ...] = ()
-    ) -> Assignment | PickRefusal:
+    ) -> Assignment | RejectReason:
         """Pick a server for a new connection and count the connection there.
 
         ``active`` is False for UDP, whose entries IPVS never counts as active. ``tried`` are servers that refused this
@@ -223,8 +223,8 @@ class ServiceTable:
             server = service.scheduler.pick(service.servers, fold(client), port)
         if not isinstance(server, Server):
             if not tried:  # otherwise the caller counts the real reason: the servers exist but refuse connections
-                service.refused[PickRefusal.NO_DESTINATION] += 1
-            return PickRefusal.NO_DESTINATION
+                service.refused[RejectReason.NO_DESTINATION] += 1
+            return RejectReason.NO_DESTINATION
         if persistent:
             template = template or service.templates.add(network, server)
             if template is not None:
@@ -246,20 +246,22 @@ class ServiceTable:
         key = ServiceKey(flow.protocol, flow.virtual)
         service = self.services.get(key)
         if (entry := find_connection(flow, connections)) is not None:
-            return Trace(by=Traced.CONNECTION, service=key if service else None, server=entry.server, expires_s=entry.expires_s)
+            return Trace(
+                by=TraceDecision.CONNECTION, service=key if service else None, server=entry.server, expires_s=entry.expires_s
+            )
         if service is None:
-            return Trace(by=Traced.NO_SERVICE)
+            return Trace(by=TraceDecision.NO_SERVICE)
         client = address_number(flow.client.address)
         template = service.templates.get(network_of(client, service.entry))
         if template is not None and template.server.weight and template.is_live(now):
             expires_s = max(0.0, template.expires_at - now)
-            return Trace(by=Traced.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
+            return Trace(by=TraceDecision.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
         # A pick rebinds the scheduler's attributes and never mutates them, so a shallow copy protects the original.
         picked = copy(service.scheduler).pick(service.servers, fold(client), flow.client.port)
         if picked is None:
-            return Trace(by=Traced.NO_SERVER, service=key)
+            return Trace(by=TraceDecision.NO_SERVER, service=key)
         assert isinstance(picked, Server)
-        return Trace(by=Traced.SCHEDULER, service=key, server=picked.entry.endpoint)
+        return Trace(by=TraceDecision.SCHEDULER, service=key, server=picked.entry.endpoint)
 
     @staticmethod
     def half_close(assignment: Assignment) -> None:
@@ -270,11 +272,11 @@ class ServiceTable:
             assignment.server.inactive += 1
 
     @staticmethod
-    def settle(assignment: Assignment, *, settled: bool) -> None:
+    def set_answered(assignment: Assignment, *, answered: bool) -> None:
         """Mark a UDP session as answered, which excludes it from the thresholds, or as unanswered again."""
         server = assignment.server
-        server.settled += settled - assignment.settled
-        assignment.settled = settled
+        server.answered += answered - assignment.answered
+        assignment.answered = answered
         if server.entry.upper_threshold:
             server.update_overload()
 
@@ -286,8 +288,8 @@ class ServiceTable:
             server.inactive -= 1
         else:
             server.active -= 1
-        if assignment.settled:
-            server.settled -= 1
+        if assignment.answered:
+            server.answered -= 1
         if assignment.template is not None:
             assignment.template.controlled -= 1
         if server.entry.upper_threshold:
@@ -360,11 +362,11 @@ def _service_state(service: Service) -> ServiceState:
         )
         for server in reversed(service.servers)
     )
-    counted = (*service.servers, *service.spared.values())
+    counted = (*service.servers, *service.retained.values())
     traffic = Traffic(
         connections=service.total,
-        bytes_in=service.former_in + sum(server.bytes_in for server in counted),
-        bytes_out=service.former_out + sum(server.bytes_out for server in counted),
+        bytes_in=service.removed_bytes_in + sum(server.bytes_in for server in counted),
+        bytes_out=service.removed_bytes_out + sum(server.bytes_out for server in counted),
     )
     refused = dict(service.refused)
     return ServiceState(service=service.entry, servers=servers, traffic=traffic, refused=refused, listening=service.listening)

@@ -17,7 +17,7 @@ from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities
 
 
-class Shortcoming(msgspec.Struct, frozen=True):
+class UnsupportedFeature(msgspec.Struct, frozen=True):
     """A configured feature that the data plane does not support; ``keyword`` is its configuration keyword."""
 
     keyword: str
@@ -25,101 +25,109 @@ class Shortcoming(msgspec.Struct, frozen=True):
     hint: str
 
 
-def shortcomings(configuration: Configuration, able: Capabilities) -> list[Shortcoming]:
+def unsupported_features(configuration: Configuration, capabilities: Capabilities) -> list[UnsupportedFeature]:
     """Return the features of ``configuration`` that a data plane does not support, without duplicates."""
-    of_services = [lacking for service in configuration.virtual_servers for lacking in _of_service(service, able)]
-    return list(dict.fromkeys((*of_services, *_of_settings(configuration.global_defs, able))))
+    service_features = [feature for service in configuration.virtual_servers for feature in _check_service(service, capabilities)]
+    return list(dict.fromkeys((*service_features, *_check_settings(configuration.global_defs, capabilities))))
 
 
-def refusal(operation: Operation, able: Capabilities) -> Refusal | None:
+def check_manual_change(operation: Operation, capabilities: Capabilities) -> Refusal | None:
     """Return why a manual table change must be rejected; ``None`` if it is acceptable.
 
     In a configuration, an unsupported scheduler is replaced and a note is shown. A manual change has no way to show notes.
     """
     match operation:
-        case AddService(service=entry) | EditService(service=entry) if entry.scheduler not in able.schedulers:
+        case AddService(service=entry) | EditService(service=entry) if entry.scheduler not in capabilities.schedulers:
             return Refusal(Kind.NO_SCHEDULER)
     return None
 
 
-def _of_service(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
-    name, plane = service.name, f"data plane '{able.name}'"
-    if service.protocol not in able.transports:
+def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
+    name, plane = service.name, f"data plane '{capabilities.name}'"
+    if service.protocol not in capabilities.transports:
         message = f"{name}: {plane} does not support {service.protocol.value}: the virtual server is ignored"
-        yield Shortcoming("protocol", message, "use data_plane ipvs")
-    if service.scheduler not in able.schedulers:
+        yield UnsupportedFeature("protocol", message, "use data_plane ipvs")
+    if service.scheduler not in capabilities.schedulers:
         message = f"{name}: {plane} does not support scheduler '{service.scheduler}': wlc is used"
-        yield Shortcoming("lb_algo", message, f"supported schedulers: {' '.join(sorted(able.schedulers))}")
-    if not able.any_port and any(key.endpoint.port == 0 and not key.mark for key in service.keys):  # a mark has port 0 too
-        yield Shortcoming("virtual_server", f"{name}: {plane} does not support wildcard ports", "specify a port")
-    if not able.marks and any(key.mark for key in service.keys):
-        yield Shortcoming("virtual_server", f"{name}: {plane} does not support firewall marks", "specify addresses and ports")
+        yield UnsupportedFeature("lb_algo", message, f"supported schedulers: {' '.join(sorted(capabilities.schedulers))}")
+    if not capabilities.any_port and any(
+        key.endpoint.port == 0 and not key.mark for key in service.keys
+    ):  # a mark has port 0 too
+        yield UnsupportedFeature("virtual_server", f"{name}: {plane} does not support wildcard ports", "specify a port")
+    if not capabilities.marks and any(key.mark for key in service.keys):
+        yield UnsupportedFeature(
+            "virtual_server", f"{name}: {plane} does not support firewall marks", "specify addresses and ports"
+        )
     if service.one_packet:
-        yield from _of_single_packets(service, able)
-    if not able.shield:
-        yield from _without_shield(service, plane)
-    yield from _of_forwarding(service, able)
+        yield from _check_one_packet(service, capabilities)
+    if not capabilities.flood_protection:
+        yield from _check_flood_protection(service, plane)
+    yield from _check_forwarding(service, capabilities)
 
 
-def _without_shield(service: VirtualServer, plane: str) -> Iterator[Shortcoming]:
+def _check_flood_protection(service: VirtualServer, plane: str) -> Iterator[UnsupportedFeature]:
     if service.shield.syn_proof is not None:
         message = f"{service.name}: {plane} does not support SYN flood protection: syn_challenge has no effect"
-        yield Shortcoming("syn_proof", message, "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated")
+        yield UnsupportedFeature(
+            "syn_proof", message, "use data_plane ebpf, or enable net.ipv4.tcp_syncookies where TCP is terminated"
+        )
     for keyword, limit in (("src_conn_rate", service.shield.src_conn_rate), ("src_conn_cur", service.shield.src_conn_cur)):
         if limit:
             message = f"{service.name}: {plane} does not support per-source limits: {keyword} has no effect"
-            yield Shortcoming(keyword, message, "use data_plane ebpf, or set the limits in the host's firewall")
+            yield UnsupportedFeature(keyword, message, "use data_plane ebpf, or set the limits in the host's firewall")
 
 
-def _of_single_packets(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
-    if not able.one_packet:
-        message = f"{service.name}: data plane '{able.name}' keeps a session for every client: ops has no effect"
-        yield Shortcoming("ops", message, "choose another data_plane")
+def _check_one_packet(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
+    if not capabilities.one_packet:
+        message = f"{service.name}: data plane '{capabilities.name}' keeps a session for every client: ops has no effect"
+        yield UnsupportedFeature("ops", message, "choose another data_plane")
     elif any(server.forwarding in (Forwarding.NAT, Forwarding.FULLNAT) for server in service.possible_servers):
         message = f"{service.name}: with ops, replies keep the real server's source address: there is no connection entry for NAT"
-        yield Shortcoming("ops", message, "use lb_kind DR or TUN, or remove ops")
+        yield UnsupportedFeature("ops", message, "use lb_kind DR or TUN, or remove ops")
 
 
-def _of_forwarding(service: VirtualServer, able: Capabilities) -> Iterator[Shortcoming]:
-    name, plane = service.name, f"data plane '{able.name}'"
-    for tunnel in sorted({_tunnel_of(server) for server in service.possible_servers if not _can_wrap(able, server)}):
-        kinds = " ".join(sorted(able.tunnels))
+def _check_forwarding(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
+    name, plane = service.name, f"data plane '{capabilities.name}'"
+    for tunnel in sorted(
+        {_tunnel_of(server) for server in service.possible_servers if not _supports_tunnel(capabilities, server)}
+    ):
+        kinds = " ".join(sorted(capabilities.tunnels))
         message = f"{name}: {plane} does not support tunnel type {tunnel}: its servers are ignored"
-        yield Shortcoming("lb_kind", message, f"supported types: {kinds}, without checksums" if kinds else "use NAT or DR")
-    if not able.translates_versions and service.translates_versions:
+        yield UnsupportedFeature("lb_kind", message, f"supported types: {kinds}, without checksums" if kinds else "use NAT or DR")
+    if not capabilities.translates_versions and service.translates_versions:
         message = f"{name}: {plane} does not translate between IPv4 and IPv6: servers of the other IP version are not used"
-        yield Shortcoming("lb_kind", message, "use data_plane auto, or lb_kind TUN")
+        yield UnsupportedFeature("lb_kind", message, "use data_plane auto, or lb_kind TUN")
     methods = {server.forwarding for server in service.possible_servers}
     if service.sorry_forwarding is not None:
         methods.add(service.sorry_forwarding)
-    for kind in sorted(methods - able.forwarding):
+    for kind in sorted(methods - capabilities.forwarding):
         message = f"{name}: {plane} does not support lb_kind {kind.value}"
         if kind is Forwarding.FULLNAT:  # unsupported by IPVS; the proxy does not support DR and TUN
-            yield Shortcoming("lb_kind", f"{message}: its servers are ignored", "use data_plane auto")
+            yield UnsupportedFeature("lb_kind", f"{message}: its servers are ignored", "use data_plane auto")
         else:
             hint = "servers see this node's address; use proxy_protocol to pass the client's address"
-            yield Shortcoming("lb_kind", f"{message}: it terminates connections", hint)
+            yield UnsupportedFeature("lb_kind", f"{message}: it terminates connections", hint)
 
 
-def _of_settings(settings: GlobalDefs, able: Capabilities) -> Iterator[Shortcoming]:
-    plane = f"data plane '{able.name}'"
+def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
+    plane = f"data plane '{capabilities.name}'"
     for sysctl in settings.lvs_sysctls:
-        if sysctl.name not in able.sysctls:
-            hint = f"supported settings: {' '.join(sorted(able.sysctls))}" if able.sysctls else "remove it"
-            yield Shortcoming("lvs_sysctls", f"{plane} does not support the setting '{sysctl.name}'", hint)
+        if sysctl.name not in capabilities.sysctls:
+            hint = f"supported settings: {' '.join(sorted(capabilities.sysctls))}" if capabilities.sysctls else "remove it"
+            yield UnsupportedFeature("lvs_sysctls", f"{plane} does not support the setting '{sysctl.name}'", hint)
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
-        if file and not able.shield:
+        if file and not capabilities.flood_protection:
             message = f"{plane} does not support deny and allow lists: {keyword} has no effect"
-            yield Shortcoming(keyword, message, "use the host's firewall instead")
-    if settings.lvs_sync_daemon is not None and not able.keeps_connections:
+            yield UnsupportedFeature(keyword, message, "use the host's firewall instead")
+    if settings.lvs_sync_daemon is not None and not capabilities.connection_sync:
         message = f"connection sync has no effect: {plane} cannot transfer connections to another node"
-        yield Shortcoming("lvs_sync_daemon", message, "clients must reconnect after a failover")
+        yield UnsupportedFeature("lvs_sync_daemon", message, "clients must reconnect after a failover")
 
 
-def _can_wrap(able: Capabilities, server: RealServer) -> bool:
-    if server.forwarding is not Forwarding.TUN or Forwarding.TUN not in able.forwarding:
+def _supports_tunnel(capabilities: Capabilities, server: RealServer) -> bool:
+    if server.forwarding is not Forwarding.TUN or Forwarding.TUN not in capabilities.forwarding:
         return True  # missing tunnel support is reported separately
-    return server.tunnel.kind in able.tunnels and server.tunnel.checksum in able.tunnel_checksums
+    return server.tunnel.kind in capabilities.tunnels and server.tunnel.checksum in capabilities.tunnel_checksums
 
 
 def _tunnel_of(server: RealServer) -> str:

@@ -8,14 +8,14 @@ from typing import Final
 from relevo.model import Forwarding, PlaneTimeouts, Protocol, Sysctl
 from relevo.model.service_table import PlaneSettings, SyncState, SyncTask
 from relevo.planes.interface import Capabilities
-from relevo.planes.no_access_lists import NoLists
+from relevo.planes.no_access_lists import NoAccessLists
 from relevo.schedulers import SCHEDULERS
 
-IDLE: Final = PlaneTimeouts(tcp_s=900, tcp_fin_s=900, udp_s=300)
+DEFAULT_TIMEOUTS: Final = PlaneTimeouts(tcp_s=900, tcp_fin_s=900, udp_s=300)
 """IPVS's timeouts, except for half-closed connections: a client that waits for a slow response must not be reset."""
 
 
-def capabilities_of_user_space(name: str) -> Capabilities:
+def user_space_capabilities(name: str) -> Capabilities:
     """Return the features of a data plane built on ``table.py``."""
     return Capabilities(
         name=name,
@@ -27,12 +27,12 @@ def capabilities_of_user_space(name: str) -> Capabilities:
         marks=False,
         one_packet=False,
         tunnels=frozenset(),
-        keeps_connections=False,
-        timeouts=IDLE,
+        connection_sync=False,
+        timeouts=DEFAULT_TIMEOUTS,
     )
 
 
-class UserSpace(NoLists):
+class UserSpacePlane(NoAccessLists):
     """Base class of the user-space data planes. ``relevo check`` reports the settings that they ignore."""
 
     def prepare(self, owner: tuple[int, int]) -> None:

@@ -1,6 +1,6 @@
 """Health probes of real servers: one module for each kind of checker, and the engine that runs thousands of probes.
 
-A checker is an ``Exchange``, which implements a protocol without I/O. A ``Conversation`` runs it on a socket, and the ``Engine``
+A checker is an ``Exchange``, which implements a protocol without I/O. A ``ProbeSocket`` runs it on a socket, and the ``Engine``
 polls all sockets and enforces the timeouts. Server replies are untrusted input, so every probe is limited in bytes and in time.
 """
 
@@ -8,6 +8,6 @@ from __future__ import annotations
 
 from relevo.probes import agent, dns, http, ping, smtp, tcp, udp  # noqa: F401 - they register their exchanges
 from relevo.probes.engine import Engine, run_probe
-from relevo.probes.probe_protocol import kinds
+from relevo.probes.probe_protocol import supported_checks
 
-__all__ = ["Engine", "kinds", "run_probe"]
+__all__ = ["Engine", "run_probe", "supported_checks"]

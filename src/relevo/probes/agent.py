@@ -15,7 +15,7 @@ from typing import Final
 
 from relevo.fsm.check import Failure, Result, Weight
 from relevo.model.checks import AgentCheck
-from relevo.probes.probe_protocol import Exchange, Opening, Step, exchange_for
+from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, exchange_for
 
 MAX_LINE: Final = 1024
 """Maximum line length in bytes. HAProxy's buffer holds 16 KiB, but only a few words are used."""
@@ -28,11 +28,11 @@ _PERCENTAGE: Final = re.compile(r"[0-9]{1,3}%")
 class AgentExchange(Exchange[AgentCheck]):
     """Sends the configured string, if any, and reads one line."""
 
-    plain = Opening(server_first=True)
+    default_options = SocketOptions(server_first=True)
 
     def __init__(self, check: AgentCheck) -> None:
         super().__init__(check)
-        self._seen = b""
+        self._buffer = b""
 
     def opened(self) -> Step:
         """Send the configured string."""
@@ -40,21 +40,21 @@ class AgentExchange(Exchange[AgentCheck]):
 
     def received(self, data: bytes) -> Step:
         """Process the next part of the line."""
-        self._seen += data
+        self._buffer += data
         # The first CR or LF ends the line, as for HAProxy.
-        line, end, _ = self._seen.replace(b"\r", b"\n").lstrip(b"\n").partition(b"\n")
+        line, end, _ = self._buffer.replace(b"\r", b"\n").lstrip(b"\n").partition(b"\n")
         if end:
-            return read_line(line.decode("ascii", "replace"))
-        if len(self._seen) > MAX_LINE:
+            return parse_reply(line.decode("ascii", "replace"))
+        if len(self._buffer) > MAX_LINE:
             return Result(Failure.TOO_LARGE, f"more than {MAX_LINE} bytes")
         return b""
 
     def closed(self) -> Step:
         """Accept a line without a terminator."""
-        return read_line(self._seen.decode("ascii", "replace")) if self._seen.strip() else super().closed()
+        return parse_reply(self._buffer.decode("ascii", "replace")) if self._buffer.strip() else super().closed()
 
 
-def read_line(line: str) -> Result:
+def parse_reply(line: str) -> Result:
     """Parse an agent's reply. If words contradict each other, the most restrictive one wins."""
     state, _, reason = line.partition("#")
     words = state.lower().replace(",", " ").split()

@@ -6,7 +6,7 @@ import secrets
 
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import DnsCheck
-from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
+from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, Transport, exchange_for
 from relevo.wire import dns
 
 
@@ -14,7 +14,7 @@ from relevo.wire import dns
 class DnsExchange(Exchange[DnsCheck]):
     """Passes on a response with RCODE 0. Datagrams that do not match the query are ignored."""
 
-    plain = Opening(Transport.DATAGRAM)
+    default_options = SocketOptions(Transport.DATAGRAM)
 
     def __init__(self, check: DnsCheck) -> None:
         super().__init__(check)

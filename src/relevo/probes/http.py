@@ -28,8 +28,8 @@ from relevo.fsm.check import Failure, Result
 from relevo.host import pcre
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.model.checks import SUCCESS
-from relevo.non_utf8 import bytes_of
-from relevo.probes.probe_protocol import READ_SIZE, Exchange, Opening, Step, exchange_for
+from relevo.non_utf8 import encode_lossless
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, exchange_for
 
 MAX_HEADERS: Final = 65_536
 """Maximum size of the status line and headers in bytes: eight times Apache's limit."""
@@ -44,12 +44,12 @@ _INTERIM = re.compile(rb"\AHTTP/\d\.\d 1(?!01)\d\d(?!\d)")
 _END_OF_HEAD = re.compile(rb"\r?\n\r?\n")
 
 
-class Page(msgspec.Struct):
+class ProbeResponse(msgspec.Struct):
     """A response: its status and, if the body was read, the body's MD5 digest and its first ``MAX_SEARCHED`` bytes."""
 
     status: int
     digest: str = ""
-    beginning: bytes = b""
+    body_prefix: bytes = b""
 
 
 class BadResponse(Exception):
@@ -69,21 +69,21 @@ class HttpExchange(Exchange[HttpCheck]):
         self._number = number
         self._url = check.urls[number]
         self._host = self._url.virtualhost or check.virtualhost
-        self.page: Page | None = None
+        self.response: ProbeResponse | None = None
         """The response, once it is complete."""
         self._reader: _StrictReader | _LenientReader = _LenientReader(None)
         if self._url.digest or self._url.regex:
-            self._reader = _StrictReader(_Body(keeps=bool(self._url.regex)))
+            self._reader = _StrictReader(_Body(keep_prefix=bool(self._url.regex)))
 
     @property
-    def opening(self) -> Opening:
+    def socket_options(self) -> SocketOptions:
         """Whether to use TLS, and with which server name."""
         check = self.check
         if not check.tls:
-            return self.plain
+            return self.default_options
         # keepalived sends the name only with `enable_sni`. Verifying a certificate needs the name in any case.
         name = (check.sni_name or _name_of(self._host)) if check.verify or check.enable_sni else ""
-        return Opening(tls=True, server_name=name, verify=check.verify)
+        return SocketOptions(tls=True, server_name=name, verify=check.verify)
 
     def opened(self) -> Step:
         """Return the request."""
@@ -92,50 +92,50 @@ class HttpExchange(Exchange[HttpCheck]):
     def received(self, data: bytes) -> Step:
         """Process the next bytes of the response; empty bytes mean its end."""
         try:
-            self.page = self._read(data)
+            self.response = self._read(data)
         except BadResponse as error:
             return error.result
-        if self.page is None:
+        if self.response is None:
             return b""
-        verdict = judge(self._url, self.page)
-        if verdict.passed and self._number + 1 < len(self.check.urls):
+        result = check_response(self._url, self.response)
+        if result.passed and self._number + 1 < len(self.check.urls):
             return HttpExchange(self.check, self._number + 1)
-        return verdict
+        return result
 
     def closed(self) -> Step:
         """Process the end of the connection."""
         return self.received(b"")
 
-    def _read(self, data: bytes) -> Page | None:
-        page = self._reader.feed(data)
+    def _read(self, data: bytes) -> ProbeResponse | None:
+        response = self._reader.feed(data)
         if isinstance(self._reader, _LenientReader) or not self._reader.invalid:
-            return page
+            return response
         # h11 rejects a whole response for one malformed header, but a server that passes with keepalived must pass here.
         received = bytes(self._reader.received)
         self._reader = _LenientReader(self._reader.body)
-        page = self._reader.feed(received)
-        if page is None and not data:  # the connection has ended: pass that on to the new reader
+        response = self._reader.feed(received)
+        if response is None and not data:  # the connection has ended: pass that on to the new reader
             return self._reader.feed(b"")
-        return page
+        return response
 
 
-def judge(url: Url, page: Page) -> Result:
+def check_response(url: Url, response: ProbeResponse) -> Result:
     """Compare a response with its ``url`` block. If that has neither status codes nor a digest, ``SUCCESS`` is expected."""
     ranges = url.status_codes or (() if url.digest else (SUCCESS,))
-    if ranges and not any(low <= page.status <= high for low, high in ranges):
+    if ranges and not any(low <= response.status <= high for low, high in ranges):
         declared = " ".join(str(low) if low == high else f"{low}-{high}" for low, high in ranges)
-        return Result(Failure.STATUS, f"{page.status} for {url.path}, expected {declared}")
-    if url.digest and page.digest != url.digest:
-        return Result(Failure.DIGEST, f"{page.digest} for {url.path}, expected {url.digest}")
-    if url.regex and (problem := _search(url, page.beginning)):
+        return Result(Failure.STATUS, f"{response.status} for {url.path}, expected {declared}")
+    if url.digest and response.digest != url.digest:
+        return Result(Failure.DIGEST, f"{response.digest} for {url.path}, expected {url.digest}")
+    if url.regex and (problem := _search(url, response.body_prefix)):
         return Result(Failure.REGEX, f"{url.path} {problem}")
-    return Result(detail=f"status {page.status}")
+    return Result(detail=f"status {response.status}")
 
 
-def _search(url: Url, beginning: bytes) -> str:
+def _search(url: Url, body_prefix: bytes) -> str:
     """Apply ``regex`` to a body; return why the check fails, or an empty string."""
     try:
-        offset = pcre.pattern(url.regex, url.regex_options).search(beginning, url.regex_min_offset)
+        offset = pcre.pattern(url.regex, url.regex_options).search(body_prefix, url.regex_min_offset)
     except HostError as error:
         return str(error)
     matches = offset is not None and (not url.regex_max_offset or offset < url.regex_max_offset)
@@ -152,7 +152,7 @@ def _request(check: HttpCheck, url: Url, host: str) -> bytes:
     ]
     if check.http_protocol != "1.0":  # 1.0C is keepalived's name for 1.0 with this line
         lines.append("Connection: close")
-    return bytes_of("\r\n".join(lines) + "\r\n\r\n")
+    return encode_lossless("\r\n".join(lines) + "\r\n\r\n")
 
 
 def _host_header(target: Endpoint, tls: bool) -> str:
@@ -169,12 +169,12 @@ def _name_of(host: str) -> str:
 
 
 class _Body:
-    """Hashes a body piece by piece, up to ``MAX_BODY``. With ``keeps``, it also stores the beginning."""
+    """Hashes a body piece by piece, up to ``MAX_BODY``. With ``keep_prefix``, it also stores the beginning."""
 
-    def __init__(self, *, keeps: bool) -> None:
+    def __init__(self, *, keep_prefix: bool) -> None:
         self._md5 = hashlib.md5(usedforsecurity=False)  # else a system in FIPS mode refuses it
         self._size = 0
-        self._kept = bytearray() if keeps else None
+        self._kept = bytearray() if keep_prefix else None
 
     def add(self, data: bytes | bytearray) -> None:
         """Add bytes; ``BadResponse`` if there are too many."""
@@ -185,9 +185,9 @@ class _Body:
         if self._kept is not None and len(self._kept) < MAX_SEARCHED:
             self._kept += data[: MAX_SEARCHED - len(self._kept)]
 
-    def complete(self, status: int) -> Page:
+    def complete(self, status: int) -> ProbeResponse:
         """Return the finished response."""
-        return Page(status, self._md5.hexdigest(), bytes(self._kept or b""))
+        return ProbeResponse(status, self._md5.hexdigest(), bytes(self._kept or b""))
 
 
 _REQUEST: Final = h11.Request(method="GET", target="/", headers=[("Host", "probe")])
@@ -206,7 +206,7 @@ class _StrictReader:
         self._connection.send(_REQUEST)
         self._connection.send(h11.EndOfMessage())
 
-    def feed(self, data: bytes) -> Page | None:
+    def feed(self, data: bytes) -> ProbeResponse | None:
         """Process the next bytes, empty at the end; return the response once it is complete, or raise ``BadResponse``."""
         if not self._status:
             self.received += data
@@ -215,16 +215,16 @@ class _StrictReader:
         try:
             self._connection.receive_data(data)
             while (event := self._connection.next_event()) is not h11.NEED_DATA:
-                page = self._take(event)
-                if page is not None:
-                    return page
+                response = self._handle_event(event)
+                if response is not None:
+                    return response
         except h11.RemoteProtocolError:
             if self._status:
                 raise BadResponse(Failure.PROTOCOL, "invalid body framing") from None
             self.invalid = True
         return None
 
-    def _take(self, event: object) -> Page | None:
+    def _handle_event(self, event: object) -> ProbeResponse | None:
         match event:  # an InformationalResponse is skipped: the final response follows
             case h11.Response(status_code=status):
                 self._status = status
@@ -244,7 +244,7 @@ class _LenientReader:
         self._searched = 0
         self._status = 0
 
-    def feed(self, data: bytes) -> Page | None:
+    def feed(self, data: bytes) -> ProbeResponse | None:
         """Process the next bytes, empty at the end; return the response once it is complete, or raise ``BadResponse``."""
         if not self._status:
             self._head += data
@@ -258,7 +258,7 @@ class _LenientReader:
         else:
             part = data
         if self._body is None:
-            return Page(self._status)
+            return ProbeResponse(self._status)
         self._body.add(part)
         return None if data else self._body.complete(self._status)
 

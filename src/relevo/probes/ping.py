@@ -8,7 +8,7 @@ from typing import Final
 
 from relevo.fsm.check import Result
 from relevo.model.checks import PingCheck
-from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
+from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, Transport, exchange_for
 
 _HEADER: Final = struct.Struct("!BBHHH")
 """Type, code, checksum, identifier and sequence number. The kernel sets the checksum and the identifier."""
@@ -23,7 +23,7 @@ PAYLOAD: Final = 24
 class PingExchange(Exchange[PingCheck]):
     """Passes on the reply to its request. The kernel delivers only replies with this socket's identifier."""
 
-    plain = Opening(Transport.ECHO)
+    default_options = SocketOptions(Transport.ECHO)
 
     def __init__(self, check: PingCheck) -> None:
         super().__init__(check)

@@ -1,8 +1,8 @@
 """The protocol side of a probe, without I/O: an ``Exchange`` receives socket events and returns the next step.
 
-A ``Conversation`` opens the socket that ``opening`` describes, and calls ``opened``, ``received``, ``closed`` or ``expired``.
-Each returns bytes to send (empty to keep waiting), a ``Result``, or the next exchange, which has its own connection and timeout.
-For example, with a mail server:
+A ``ProbeSocket`` opens the socket that ``socket_options`` describes, and calls ``opened``, ``received``, ``closed`` or
+``expired``. Each returns bytes to send (empty to keep waiting), a ``Result``, or the next exchange, which has its own connection
+and timeout. For example, with a mail server:
 
     opened()                      ─▶  b""
     received(b"220 mail\\r\\n")     ─▶  b"HELO director\\r\\n"
@@ -39,11 +39,11 @@ class Transport(enum.Enum):
     """Echo requests and replies. The kernel sets the identifier and the checksum, and requires no privilege (icmp(7))."""
 
 
-class Opening(msgspec.Struct, frozen=True):
+class SocketOptions(msgspec.Struct, frozen=True):
     """The socket that an exchange needs. With ``tls`` it is encrypted; ``server_name`` is sent as SNI unless it is empty.
 
     With ``verify`` the certificate must be valid, and match that name if there is one. ``server_first`` means that the server
-    sends first, so the TCP handshake must complete without delay. With ``unseen`` a reset replaces the final ACK of the
+    sends first, so the TCP handshake must complete without delay. With ``half_open`` a reset replaces the final ACK of the
     handshake, so that the server application never sees the connection.
     """
 
@@ -52,21 +52,21 @@ class Opening(msgspec.Struct, frozen=True):
     server_name: str = ""
     verify: bool = False
     server_first: bool = False
-    unseen: bool = False
+    half_open: bool = False
 
 
 class Exchange(Generic[C]):
     """An exchange for ``check``. This base class passes as soon as the socket is open."""
 
-    plain: ClassVar[Opening] = Opening()
+    default_options: ClassVar[SocketOptions] = SocketOptions()
 
     def __init__(self, check: C) -> None:
         self.check = check
 
     @property
-    def opening(self) -> Opening:
+    def socket_options(self) -> SocketOptions:
         """Return the socket that this exchange needs."""
-        return self.plain
+        return self.default_options
 
     def opened(self) -> Step:
         """Return the first step, once the connection is open and any TLS handshake is complete."""
@@ -102,11 +102,11 @@ def exchange_for(kind: type) -> Callable[[E], E]:
     return register
 
 
-def begin(check: NetworkCheck) -> Exchange[Any]:
+def create_exchange(check: NetworkCheck) -> Exchange[Any]:
     """Return the exchange, or the first of several, that runs ``check`` once."""
     return _EXCHANGES[type(check)](check)
 
 
-def kinds() -> frozenset[type]:
+def supported_checks() -> frozenset[type]:
     """Return the types of the checks that have an exchange."""
     return frozenset(_EXCHANGES)

@@ -1,6 +1,7 @@
 """The socket side of one health probe: it connects, adds the PROXY header, does TLS, and carries the bytes of an ``Exchange``.
 
-The exchange is the protocol, such as HTTP, and has no socket. The engine calls ``Conversation.on`` for each epoll event:
+The exchange is the protocol, such as HTTP, and has no socket. The engine calls ``ProbeSocket.handle_events`` for each epoll
+event:
 
     epoll      socket                                               exchange
     ─────      ──────                                               ────────
@@ -24,8 +25,8 @@ from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
 from relevo.model.checks import NetworkCheck
-from relevo.probes.probe_protocol import READ_SIZE, Exchange, Opening, Step, Transport
-from relevo.probes.tls import Tls, TlsContexts
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, SocketOptions, Step, Transport
+from relevo.probes.tls import TlsConnection, TlsContexts
 from relevo.wire.proxy_protocol import header
 
 MAX_DATAGRAM: Final = 65_536
@@ -40,36 +41,48 @@ Outcome = Result | Exchange[Any] | None
 K = TypeVar("K")
 
 
-class Conversation(Generic[K]):
+class ProbeSocket(Generic[K]):
     """One exchange on its non-blocking socket. The engine reads and sets the public attributes."""
 
     __slots__ = (
-        "_connecting", "_contexts", "_sock", "_tls", "_unsent", "allowed_again", "certificate", "descriptor", "ended", "ends_at",
-        "exchange", "has_more", "interest", "key",
+        "_connecting",
+        "_contexts",
+        "_sock",
+        "_tls",
+        "_unsent",
+        "certificate",
+        "deadline",
+        "descriptor",
+        "ended",
+        "exchange",
+        "has_more",
+        "interest",
+        "key",
+        "timeout_extended",
     )  # fmt: skip
 
     def __init__(
-        self, key: K, exchange: Exchange[Any], ends_at: float, contexts: TlsContexts, certificate: Certificate | None
+        self, key: K, exchange: Exchange[Any], deadline: float, contexts: TlsContexts, certificate: Certificate | None
     ) -> None:
         self._contexts = contexts
         self.certificate = certificate  # the server certificate that expires first among those seen so far
         self.key = key
         self.exchange = exchange
-        self.ends_at = ends_at  # the time at which the probe times out
+        self.deadline = deadline  # the time at which the probe times out
         self.descriptor = -1
         self.interest = _OUT  # the epoll events to wait for: a socket becomes writable when it is connected
         self.ended = False
         self.has_more = False  # the last read has filled the buffer, so more may be waiting
-        self.allowed_again = False  # the engine has already extended the timeout once
+        self.timeout_extended = False  # the engine has already extended the timeout once
         self._connecting = True
         self._sock: socket.SocketType | None = None
         self._unsent = b""
-        self._tls: Tls | None = None
+        self._tls: TlsConnection | None = None
 
     def open(self) -> None:
         """Open the socket and begin to connect; ``OSError`` on failure."""
         check: NetworkCheck = self.exchange.check
-        self._sock = sock = _socket(self.exchange.opening, ":" in check.connect.address)
+        self._sock = sock = _socket(self.exchange.socket_options, ":" in check.connect.address)
         self.descriptor = sock.fileno()
         if check.fwmark:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, check.fwmark)
@@ -88,7 +101,7 @@ class Conversation(Generic[K]):
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))
 
-    def on(self, events: int) -> Outcome:
+    def handle_events(self, events: int) -> Outcome:
         """Handle epoll events; ``OSError`` if the connection fails."""
         if self._connecting:
             return self._connected(events)  # if data is readable too, epoll reports that again: it is level-triggered
@@ -113,13 +126,13 @@ class Conversation(Generic[K]):
                 raise OSError(error, os.strerror(error))
         self._connecting = False
         self.interest = _IN
-        opening = self.exchange.opening
+        options = self.exchange.socket_options
         if self.exchange.check.proxy_protocol:  # before TLS begins: the header is not encrypted
-            self._send_proxy_header(stream=opening.transport is Transport.STREAM)
-        if opening.tls:
-            context = self._contexts.context(verify=opening.verify, named=bool(opening.server_name))
-            self._tls = Tls(context, opening.server_name)
-            return self._shake_hands()
+            self._send_proxy_header(stream=options.transport is Transport.STREAM)
+        if options.tls:
+            context = self._contexts.context(verify=options.verify, check_name=bool(options.server_name))
+            self._tls = TlsConnection(context, options.server_name)
+            return self._handshake()
         return self._advance(self.exchange.opened())
 
     def _send_proxy_header(self, *, stream: bool) -> None:
@@ -137,7 +150,7 @@ class Conversation(Generic[K]):
 
     def _receive(self) -> Outcome:
         assert self._sock is not None
-        stream = self.exchange.opening.transport is Transport.STREAM
+        stream = self.exchange.socket_options.transport is Transport.STREAM
         try:
             data = self._sock.recv(READ_SIZE if stream else MAX_DATAGRAM)
         except BlockingIOError:
@@ -154,7 +167,7 @@ class Conversation(Generic[K]):
         assert self._tls is not None
         self._tls.feed(data)
         if not self._tls.ready:
-            return self._shake_hands()
+            return self._handshake()
         while plaintext := self._tls.read():  # read everything: epoll does not see the bytes that TLS has buffered
             outcome = self._advance(self.exchange.received(plaintext))
             if outcome is not None:
@@ -165,9 +178,9 @@ class Conversation(Generic[K]):
         self._send(b"")
         return None
 
-    def _shake_hands(self) -> Outcome:
+    def _handshake(self) -> Outcome:
         assert self._tls is not None
-        ready = self._tls.shake_hands()
+        ready = self._tls.handshake()
         self._send(b"")
         if not ready:
             return None
@@ -204,24 +217,24 @@ _STREAM, _DATAGRAM = socket.SOCK_STREAM | socket.SOCK_NONBLOCK, socket.SOCK_DGRA
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 
 
-def _socket(opening: Opening, ipv6: bool) -> socket.SocketType:
+def _socket(options: SocketOptions, ipv6: bool) -> socket.SocketType:
     """Open a raw ``SocketType``, without the Python wrapper ``socket.socket``: thousands are opened per second."""
     family = socket.AF_INET6 if ipv6 else socket.AF_INET
-    if opening.transport is Transport.DATAGRAM:
+    if options.transport is Transport.DATAGRAM:
         return socket.SocketType(family, _DATAGRAM)
-    if opening.transport is Transport.ECHO:
+    if options.transport is Transport.ECHO:
         return socket.SocketType(family, _DATAGRAM, socket.IPPROTO_ICMPV6 if ipv6 else socket.IPPROTO_ICMP)
     sock = socket.SocketType(family, _STREAM)
-    if not opening.server_first:
+    if not options.server_first:
         # Delay the final ACK of the handshake, so that the request or the FIN carries it, which saves a packet. Not if the server
         # sends first, because it would see the connection 0.2 s late (TCP_DELACK_MAX).
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-    if opening.unseen:
+    if options.half_open:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     return sock
 
 
-_LACKING: Final = {
+_RESOURCE_ERRORS: Final = {
     errno.EADDRNOTAVAIL: "no free local port, or the source address is not on this node",
     errno.EAGAIN: "no free local port on this node",  # for a datagram socket
     errno.EADDRINUSE: "the bind_port is already in use",
@@ -237,7 +250,7 @@ _LOCAL: Final = (errno.ENETUNREACH, errno.ENETDOWN)
 _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.EHOSTDOWN)
 
 
-def failed(error: OSError) -> Result:
+def connection_error_result(error: OSError) -> Result:
     """Return the result of a connection that failed."""
     match error:  # Python picks the subclass by errno: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
         case ConnectionRefusedError():
@@ -256,11 +269,11 @@ def failed(error: OSError) -> Result:
             return Result(Failure.LOCAL, error.strerror or str(error))
 
 
-def cannot_ask(error: OSError, exchange: Exchange[Any]) -> Result:
+def open_error_result(error: OSError, exchange: Exchange[Any]) -> Result:
     """Return the result of a probe whose socket could not be opened."""
-    if isinstance(error, PermissionError) and exchange.opening.transport is Transport.ECHO:
-        return Result.not_asked("net.ipv4.ping_group_range does not allow echo requests")
+    if isinstance(error, PermissionError) and exchange.socket_options.transport is Transport.ECHO:
+        return Result.not_run("net.ipv4.ping_group_range does not allow echo requests")
     if isinstance(error, PermissionError) and exchange.check.fwmark:
-        return Result.not_asked("fwmark requires CAP_NET_ADMIN, which is not available with this data plane")
-    lacking = _LACKING.get(error.errno or 0)
-    return Result.not_asked(lacking) if lacking else failed(error)
+        return Result.not_run("fwmark requires CAP_NET_ADMIN, which is not available with this data plane")
+    message = _RESOURCE_ERRORS.get(error.errno or 0)
+    return Result.not_run(message) if message else connection_error_result(error)

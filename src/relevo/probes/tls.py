@@ -1,7 +1,8 @@
 """TLS for health probes.
 
-``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured CAs and client certificate. ``Tls``
-is one connection. It works on memory buffers, so the caller keeps its non-blocking socket and moves the bytes itself.
+``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured CAs and client certificate.
+``TlsConnection`` is one connection. It works on memory buffers, so the caller keeps its non-blocking socket and moves the bytes
+itself.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from relevo.host.files.tls_files import TlsFiles
-from relevo.host.sockets.openssl import policy_of_checks
+from relevo.host.sockets.openssl import health_check_policy
 from relevo.model.certificate import Certificate
 from relevo.probes.probe_protocol import READ_SIZE
 from relevo.wire.certificate import decode
@@ -34,36 +35,36 @@ class TlsContexts:
         self.problems = list(files.problems)
         self._files = files
         self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, named)
-        self._can_verify = bool(files.authorities)
+        self._can_verify = bool(files.ca_certificates)
         if files != NO_FILES:
-            self.context(verify=True, named=True)  # so that problems are known before a check needs it
+            self.context(verify=True, check_name=True)  # so that problems are known before a check needs it
 
-    def context(self, *, verify: bool, named: bool) -> ssl.SSLContext:
-        """Return a context. With ``verify`` it checks the server's certificate, and with ``named`` also the name in it."""
+    def context(self, *, verify: bool, check_name: bool) -> ssl.SSLContext:
+        """Return a context. With ``verify`` it checks the server's certificate, and with ``check_name`` also the name in it."""
         verify = verify and self._can_verify
-        named = named and verify
-        if (verify, named) not in self._contexts:
-            self._contexts[verify, named] = self._make(verify, named)
-        return self._contexts[verify, named]
+        check_name = check_name and verify
+        if (verify, check_name) not in self._contexts:
+            self._contexts[verify, check_name] = self._make(verify, check_name)
+        return self._contexts[verify, check_name]
 
-    def _make(self, verify: bool, named: bool) -> ssl.SSLContext:
+    def _make(self, verify: bool, check_name: bool) -> ssl.SSLContext:
         # Not `create_default_context`: since Python 3.13 it rejects CAs without key identifiers, which curl accepts.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        policy_of_checks().apply(context)
-        context.check_hostname = named  # before `verify_mode`: Python rejects CERT_NONE while host names are checked
+        health_check_policy().apply(context)
+        context.check_hostname = check_name  # before `verify_mode`: Python rejects CERT_NONE while host names are checked
         context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
         if self._files.certificate:
             self._load_client_certificate(context)
         if verify:
-            self._load_authorities(context)
+            self._load_cas(context)
         return context
 
-    def _load_authorities(self, context: ssl.SSLContext) -> None:
+    def _load_cas(self, context: ssl.SSLContext) -> None:
         try:
             # Passed as text, because bytes are parsed as DER. It must be ASCII, but comments between certificates may not be.
-            context.load_verify_locations(cadata=self._files.authorities.decode("ascii", "ignore"))
+            context.load_verify_locations(cadata=self._files.ca_certificates.decode("ascii", "ignore"))
         except (ssl.SSLError, ValueError, TypeError) as error:
-            self._note(f"cannot load ca: {_reason(error)}; server certificates are not verified")
+            self._add_problem(f"cannot load ca: {_reason(error)}; server certificates are not verified")
             self._can_verify = context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
 
@@ -81,12 +82,12 @@ class TlsContexts:
             certificate, key = (f"/proc/self/fd/{reader}" for reader in readers)
             context.load_cert_chain(certificate, key, password=self._files.password)
         except (OSError, ValueError) as error:  # an SSLError is an OSError
-            self._note(f"cannot load certificate: {_reason(error)}; checks send no client certificate")
+            self._add_problem(f"cannot load certificate: {_reason(error)}; checks send no client certificate")
         finally:
             for reader in readers:
                 os.close(reader)
 
-    def _note(self, problem: str) -> None:
+    def _add_problem(self, problem: str) -> None:
         if problem not in self.problems:
             self.problems.append(problem)
 
@@ -101,7 +102,7 @@ _certificates: WeakValueDictionary[bytes, Certificate] = WeakValueDictionary()
 """Parsed certificates by their digests. An entry lives as long as the result of some check refers to it."""
 
 
-def read_once(data: bytes) -> Certificate | None:
+def parse_certificate(data: bytes) -> Certificate | None:
     """Parse a DER certificate; ``None`` if it is malformed. It is cached: a thousand servers may send it every second."""
     digest = sha256(data).digest()
     certificate = _certificates.get(digest)
@@ -113,7 +114,7 @@ def read_once(data: bytes) -> Certificate | None:
     return certificate
 
 
-class Tls:
+class TlsConnection:
     """One TLS connection. Pass received bytes to ``feed``, and send the result of ``write``, also during the handshake."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str) -> None:
@@ -129,7 +130,7 @@ class Tls:
         else:
             self._incoming.write_eof()
 
-    def shake_hands(self) -> bool:
+    def handshake(self) -> bool:
         """Continue the handshake; return whether it is complete. Raises ``SSLError`` if it fails."""
         try:
             self._object.do_handshake()
@@ -141,8 +142,8 @@ class Tls:
     @property
     def certificate(self) -> Certificate | None:
         """The certificate that the server presented, whether it is valid or not."""
-        shown = self._object.getpeercert(binary_form=True)
-        return read_once(shown) if shown else None
+        der = self._object.getpeercert(binary_form=True)
+        return parse_certificate(der) if der else None
 
     def read(self) -> bytes:
         """Return the next decrypted bytes; empty if more must be fed, or if the connection has ``ended``."""

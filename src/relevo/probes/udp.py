@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from relevo.fsm.check import Failure, Result
 from relevo.model.checks import UdpCheck
-from relevo.probes.probe_protocol import Exchange, Opening, Step, Transport, exchange_for
+from relevo.probes.probe_protocol import Exchange, SocketOptions, Step, Transport, exchange_for
 
 MAX_QUOTED = 32
 """Number of bytes of an unexpected reply that are quoted in the reason."""
@@ -14,7 +14,7 @@ MAX_QUOTED = 32
 class UdpExchange(Exchange[UdpCheck]):
     """Passes if no ICMP error arrives before the timeout, unless a reply is required."""
 
-    plain = Opening(Transport.DATAGRAM)
+    default_options = SocketOptions(Transport.DATAGRAM)
 
     def opened(self) -> Step:
         """Send the payload."""

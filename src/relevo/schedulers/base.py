@@ -23,7 +23,7 @@ class Candidate(Protocol):
     overloaded: bool
 
     @property
-    def place(self) -> tuple[int, int]:
+    def hash_key(self) -> tuple[int, int]:
         """The server's identity in consistent hashing: its address folded to 32 bits, and its port."""
 
 

@@ -60,12 +60,12 @@ def _round(v0: int, v1: int, v2: int, v3: int) -> tuple[int, int, int, int]:
     return v0, v1, v2, v3
 
 
-def hashed(key: int, value: int) -> int:
+def kernel_hash(key: int, value: int) -> int:
     """Return the kernel's hash of a 32-bit number."""
     return siphash13(key, key, (value & 0xFFFFFFFF).to_bytes(4, "little")) & 0xFFFFFFFF
 
 
-def turns(weights: Sequence[int]) -> list[int]:
+def slots_per_turn(weights: Sequence[int]) -> list[int]:
     """Return how many slots each server claims per turn: its weight divided by the greatest common divisor, at most 63.
 
     ``weights`` are the last non-zero weights, so that a quiesced server keeps its slots and other clients do not move.
@@ -76,24 +76,24 @@ def turns(weights: Sequence[int]) -> list[int]:
     return [max(1, weight // divisor >> shift) if weight else 0 for weight in weights]
 
 
-def fill(places: Sequence[tuple[int, int]], weights: Sequence[int], size: int = DEFAULT_SIZE) -> list[int]:
+def fill(hash_keys: Sequence[tuple[int, int]], weights: Sequence[int], size: int = DEFAULT_SIZE) -> list[int]:
     """Return the table: a server index for each of the ``size`` (a prime) slots, or -1 everywhere if all weights are 0.
 
-    ``places`` are the servers' folded addresses and ports, newest first, which is the order in which the kernel assigns slots.
+    ``hash_keys`` are the servers' folded addresses and ports, newest first, which is the order in which the kernel assigns slots.
     """
     table = [-1] * size
-    claims = turns(weights)
+    claims = slots_per_turn(weights)
     if not any(claims):
         return table
-    orders = []
-    for address, port in places:
+    permutations = []
+    for address, port in hash_keys:
         number = address + port
         # The skip is never 0 and the size is prime, so each permutation contains every slot.
-        orders.append([hashed(KEY_1, number) % size, hashed(KEY_2, number) % (size - 1) + 1])
+        permutations.append([kernel_hash(KEY_1, number) % size, kernel_hash(KEY_2, number) % (size - 1) + 1])
     free = size
     while True:
-        for server, order in enumerate(orders):
-            slot, skip = order
+        for server, permutation in enumerate(permutations):
+            slot, skip = permutation
             for _ in range(claims[server]):
                 while table[slot] >= 0:
                     slot = (slot + skip) % size
@@ -101,4 +101,4 @@ def fill(places: Sequence[tuple[int, int]], weights: Sequence[int], size: int = 
                 free -= 1
                 if not free:
                     return table
-            order[0] = slot
+            permutation[0] = slot

@@ -22,12 +22,12 @@ class MaglevHash(Scheduler):
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
         """Rebuild the table if servers or weights have changed."""
-        staying = [server for server in servers if server is not removed]
-        weights = {id(server): server.weight or self._last_weights.get(id(server), 0) for server in staying}
-        if staying == self._servers and weights == self._last_weights:
+        remaining = [server for server in servers if server is not removed]
+        weights = {id(server): server.weight or self._last_weights.get(id(server), 0) for server in remaining}
+        if remaining == self._servers and weights == self._last_weights:
             return  # building the table takes 0.1 s
-        self._servers, self._last_weights = staying, weights
-        self._table = maglev.fill([server.place for server in staying], list(weights.values()), self.size)
+        self._servers, self._last_weights = remaining, weights
+        self._table = maglev.fill([server.hash_key for server in remaining], list(weights.values()), self.size)
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         """Look up the client's slot."""
@@ -35,7 +35,7 @@ class MaglevHash(Scheduler):
             return None
         size = len(self._table)
         value = client + (port if "mh-port" in self.flags else 0)
-        first = maglev.hashed(maglev.KEY_1, value) % size
+        first = maglev.kernel_hash(maglev.KEY_1, value) % size
         server = self._servers[self._table[first]]
         if eligible(server):
             return server
@@ -43,7 +43,7 @@ class MaglevHash(Scheduler):
         if "mh-fallback" not in self.flags or not any(map(eligible, self._servers)):
             return None
         for tried in range(size):  # as in the kernel, each attempt adds a different offset
-            slot = maglev.hashed(maglev.KEY_1, value + (tried + first) % size) % size
+            slot = maglev.kernel_hash(maglev.KEY_1, value + (tried + first) % size) % size
             server = self._servers[self._table[slot]]
             if eligible(server):
                 return server

@@ -22,14 +22,14 @@ def moved_share(scheduler: str, before: Sequence[ServerEntry], after: Sequence[S
     are refused, and do not move.
     """
     if scheduler == "sh":
-        former, present = _source_hash(before), _source_hash(after)
+        previous, current = _source_hash(before), _source_hash(after)
     else:
         weights = {server.endpoint: server.weight for server in before}
-        former = _maglev(before, weights)
-        present = _maglev(after, {server.endpoint: server.weight or weights.get(server.endpoint, 0) for server in after})
-    if not former or not present:  # all clients move, or none if there are no servers before and after
-        return float(bool(former) or bool(present))
-    return sum(one != other for one, other in zip(former, present, strict=True)) / len(present)
+        previous = _maglev(before, weights)
+        current = _maglev(after, {server.endpoint: server.weight or weights.get(server.endpoint, 0) for server in after})
+    if not previous or not current:  # all clients move, or none if there are no servers before and after
+        return float(bool(previous) or bool(current))
+    return sum(one != other for one, other in zip(previous, current, strict=True)) / len(current)
 
 
 def _source_hash(servers: Sequence[ServerEntry]) -> list[Endpoint]:
@@ -39,7 +39,7 @@ def _source_hash(servers: Sequence[ServerEntry]) -> list[Endpoint]:
 def _maglev(servers: Sequence[ServerEntry], weights: dict[Endpoint, int]) -> list[Endpoint]:
     if not servers:
         return []
-    places = [(fold(int(ip_address(server.endpoint.address))), server.endpoint.port) for server in servers]
+    hash_keys = [(fold(int(ip_address(server.endpoint.address))), server.endpoint.port) for server in servers]
     # The kernel's small table is accurate enough for an estimate, and is built sixteen times as fast.
-    slots = maglev.fill(places, [weights[server.endpoint] for server in servers], maglev.KERNEL_SIZE)
+    slots = maglev.fill(hash_keys, [weights[server.endpoint] for server in servers], maglev.KERNEL_SIZE)
     return [servers[index].endpoint for index in slots] if slots[0] >= 0 else []

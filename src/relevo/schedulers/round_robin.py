@@ -37,5 +37,5 @@ class RoundRobin(Scheduler):
         return None
 
 
-def _index(servers: Sequence[Candidate], sought: Candidate | None) -> int:
-    return next((index for index, server in enumerate(servers) if server is sought), -1)
+def _index(servers: Sequence[Candidate], target: Candidate | None) -> int:
+    return next((index for index, server in enumerate(servers) if server is target), -1)

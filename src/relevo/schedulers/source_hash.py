@@ -45,8 +45,8 @@ class SourceHash(Scheduler):
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
         """Rebuild the table."""
-        staying = [server for server in servers if server is not removed]
-        self._buckets = [staying[index] for index in fill([server.weight for server in staying])]
+        remaining = [server for server in servers if server is not removed]
+        self._buckets = [remaining[index] for index in fill([server.weight for server in remaining])]
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         """Look up the client's bucket."""

@@ -7,7 +7,7 @@ decoded and validated as on a real network. Simulating ten seconds takes a few m
     for number, priority in enumerate((150, 100), 1):
         host = Host(f"lb{number}", simulation)
         link = host.kernel.add_link("eth0")
-        host.kernel.add(SetAddress(link.index, f"10.0.0.{number}", 24))
+        host.kernel.add(InterfaceAddress(link.index, f"10.0.0.{number}", 24))
         host.attach("eth0", "lan")                       # connect the cable
         host.start(configuration_with(priority))
     simulation.run(until=10.0)                           # lb1 is master

@@ -2,7 +2,7 @@
 
 1. Remove the settings that are not simulated from each configuration.
 2. Group the instances of different nodes into virtual routers, and reject nodes that share none.
-3. Assign links and local addresses to each node (``wire``).
+3. Assign links and local addresses to each node (``assign_links``).
 
 Every assumption made here must be reported to the user in ``worst_case.not_known``.
 """
@@ -19,26 +19,26 @@ from relevo.errors import ConfigurationError
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.auth_hmac import MIN_KEY
 from relevo.model.configuration import StaticNetwork
-from relevo.node.vrrp.inputs import World
+from relevo.node.vrrp.inputs import NetworkState
 from relevo.node.vrrp.links import links_to_observe
-from relevo.sim.cluster import Cluster, Node, Port, VirtualRouter
+from relevo.sim.cluster import Cluster, Interface, Node, VirtualRouter
 
 _NEVER_S: Final = 1e12  # longer than any scenario
 
 
-def cluster_of(files: Mapping[str, Configuration]) -> Cluster:
+def build_cluster(files: Mapping[str, Configuration]) -> Cluster:
     """Return the cluster for these configurations, keyed by node name. Raise ``ConfigurationError`` if they do not form one."""
     if len(files) < 2:
         hint = "give one file per node; relevo pair FILE prints the configuration of the second node"
         raise ConfigurationError("a cluster needs at least two nodes", hint=hint)
-    files = {node: _simulated_part(configuration) for node, configuration in files.items()}
+    files = {node: _simulated_subset(configuration) for node, configuration in files.items()}
     routers = _shared_routers(files)
-    _refuse_outsiders(files, routers)
-    nodes = wire(files, routers)
+    _reject_unrelated_nodes(files, routers)
+    nodes = assign_links(files, routers)
     return Cluster({name: _with_gateways_as_witnesses(node) for name, node in nodes.items()}, routers)
 
 
-def _simulated_part(configuration: Configuration) -> Configuration:
+def _simulated_subset(configuration: Configuration) -> Configuration:
     """Remove routes, rules and virtual servers. Replace the key files, which exist only on the real nodes, by one shared key."""
     configuration = configuration.with_advert_keys(dict.fromkeys(configuration.advert_key_files(), bytes(MIN_KEY)))
     return replace(
@@ -77,7 +77,7 @@ def _belongs(instance: VrrpInstance, router: VirtualRouter) -> bool:
     return not instance.addresses and instance.virtual_router_id in router_ids
 
 
-def _refuse_outsiders(files: Mapping[str, Configuration], routers: tuple[VirtualRouter, ...]) -> None:
+def _reject_unrelated_nodes(files: Mapping[str, Configuration], routers: tuple[VirtualRouter, ...]) -> None:
     # Report files without VRRP first. Their peer has no shared router either, but is not the cause.
     for node, configuration in files.items():
         if not configuration.vrrp_instances:
@@ -94,7 +94,7 @@ def _with_gateways_as_witnesses(node: Node) -> Node:
     file = node.configuration
     if not file.directors.witnesses:
         return node
-    gateways = tuple(port.gateway for port in node.ports.values() if port.gateway)
+    gateways = tuple(port.gateway for port in node.interfaces.values() if port.gateway)
     global_defs = replace(file.global_defs, directors=replace(file.global_defs.directors, witnesses=gateways))
     return replace(node, configuration=replace(file, global_defs=global_defs))
 
@@ -107,19 +107,19 @@ def _with_gateways_as_witnesses(node: Node) -> Node:
 #     198.18.0.2/24   fe80::1:2/64   2001:db8:1::2/64      and the gateway 198.18.0.254
 
 
-_BEATS_LINK: Final = "directors"  # also the name of its segment
+_HEARTBEATS_LINK: Final = "directors"  # also the name of its segment
 
 
-def wire(files: Mapping[str, Configuration], routers: Collection[VirtualRouter]) -> dict[str, Node]:
+def assign_links(files: Mapping[str, Configuration], routers: Collection[VirtualRouter]) -> dict[str, Node]:
     """Return the nodes with their links. Raise ``ConfigurationError`` if an instance has no interface."""
     nodes: dict[str, Node] = {}
     taken: set[str] = set()  # a `unicast_src_ip` that appears in several files belongs to the first node
     for number, (name, configuration) in enumerate(files.items(), 1):
-        nodes[name] = Node(configuration, _ports(name, number, configuration, routers, taken))
+        nodes[name] = Node(configuration, _interfaces(name, number, configuration, routers, taken))
         taken.update(instance.source_address for instance in configuration.vrrp_instances)
     for router in routers:
         for name, instance in router.instances.items():
-            if instance.interface not in nodes[name].ports:
+            if instance.interface not in nodes[name].interfaces:
                 message = f"{name}: cannot determine the network of {instance.name}: it has no host interface"
                 raise ConfigurationError(message, hint="set interface to the one that carries its adverts")
     _assign_directors(nodes.values())
@@ -131,9 +131,11 @@ def routers_on(node: str, link: str, routers: Iterable[VirtualRouter]) -> list[V
     return [router for router in routers if node in router.instances and router.instances[node].interface == link]
 
 
-def _ports(node: str, number: int, file: Configuration, routers: Collection[VirtualRouter], taken: set[str]) -> dict[str, Port]:
-    """Return a ``Port`` for each link in a node's file. ``number`` is the host part of its generated addresses."""
-    links = sorted(link for link, is_virtual in links_to_observe(file, World()).items() if not is_virtual)
+def _interfaces(
+    node: str, number: int, file: Configuration, routers: Collection[VirtualRouter], taken: set[str]
+) -> dict[str, Interface]:
+    """Return a ``Interface`` for each link in a node's file. ``number`` is the host part of its generated addresses."""
+    links = sorted(link for link, is_virtual in links_to_observe(file, NetworkState()).items() if not is_virtual)
     segments = sorted({router.segment for router in routers})
     ports = {}
     for position, link in enumerate(links):
@@ -145,7 +147,7 @@ def _ports(node: str, number: int, file: Configuration, routers: Collection[Virt
         known += [_addresses_from_peers(router).get(node, "") for router in on_link]
         own = [address for address in known if address and address not in taken]
         own += [f"198.18.{subnet}.{number}", f"fe80::{subnet + 1}:{number}", f"2001:db8:{subnet + 1}::{number}"]
-        ports[link] = Port(segment, tuple(map(_with_length, dict.fromkeys(own))), gateway=f"198.18.{subnet}.254")
+        ports[link] = Interface(segment, tuple(map(_with_prefix_length, dict.fromkeys(own))), gateway=f"198.18.{subnet}.254")
     return ports
 
 
@@ -166,25 +168,25 @@ def _addresses_from_peers(router: VirtualRouter) -> dict[str, str]:
 
 def _assign_directors(nodes: Collection[Node]) -> None:
     """Give each node an address from ``directors`` unless it has one. Every file lists all, so assign them in file order."""
-    taken = {address for node in nodes for port in node.ports.values() for address, _ in port.addresses}
+    taken = {address for node in nodes for port in node.interfaces.values() for address, _ in port.addresses}
     for node in nodes:
         free = [address for address in node.configuration.directors.addresses if address not in taken]
-        if free and not node.link_of_beats():
+        if free and not node.heartbeat_link():
             taken.add(free[0])
             link = _link_for(free[0], node.configuration)
-            port = node.ports.get(link, Port(_BEATS_LINK, ()))
-            node.ports[link] = replace(port, addresses=(*port.addresses, _with_length(free[0])))
+            port = node.interfaces.get(link, Interface(_HEARTBEATS_LINK, ()))
+            node.interfaces[link] = replace(port, addresses=(*port.addresses, _with_prefix_length(free[0])))
 
 
 def _link_for(address: str, configuration: Configuration) -> str:
     """Return the link that has a VIP in the subnet of ``address``, or else a dedicated heartbeat link."""
-    network = ip_network(_with_length(address), strict=False)
+    network = ip_network(_with_prefix_length(address), strict=False)
     for instance in configuration.vrrp_instances:
         if any(ip_address(virtual.address) in network for virtual in instance.addresses):
             return instance.interface
-    return _BEATS_LINK
+    return _HEARTBEATS_LINK
 
 
-def _with_length(address: str) -> tuple[str, int]:
+def _with_prefix_length(address: str) -> tuple[str, int]:
     """Add the usual prefix length, as the files give local addresses without one."""
     return address, 64 if ":" in address else 24

@@ -1,8 +1,8 @@
 """Describes a simulated cluster: its nodes with their links, and the virtual routers that they share.
 
-``cluster_of`` builds it from one configuration per node, and a ``Stage`` runs it on simulated hosts:
+``build_cluster`` builds it from one configuration per node, and a ``Stage`` runs it on simulated hosts:
 
-    cluster = cluster_of({"lb1": first, "lb2": second})
+    cluster = build_cluster({"lb1": first, "lb2": second})
     cluster.routers[0].instances["lb2"]   # lb2's instance of the first virtual router
     cluster.nodes["lb2"].ports["eth0"]    # the segment of that link, and lb2's local addresses on it
 """
@@ -12,7 +12,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Configuration, TrackerKind, VrrpInstance
-from relevo.node.vrrp.tracker_values import SourceKey, declared_sources
+from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers
 
 
 class Cluster(msgspec.Struct, frozen=True):
@@ -32,7 +32,7 @@ class Cluster(msgspec.Struct, frozen=True):
 
     def nodes_by_address(self) -> dict[str, str]:
         """Map each local address to the name of its node."""
-        ports = [(name, port) for name, node in self.nodes.items() for port in node.ports.values()]
+        ports = [(name, port) for name, node in self.nodes.items() for port in node.interfaces.values()]
         return {address: name for name, port in ports for address, _ in port.addresses}
 
 
@@ -45,7 +45,7 @@ class VirtualRouter(msgspec.Struct, frozen=True):
     instances: dict[str, VrrpInstance]
 
 
-class Port(msgspec.Struct, frozen=True):
+class Interface(msgspec.Struct, frozen=True):
     """A link of a node, plugged into a LAN segment."""
 
     segment: str
@@ -57,23 +57,23 @@ class Node(msgspec.Struct, frozen=True):
     """A director: its configuration, and its links by name."""
 
     configuration: Configuration
-    ports: dict[str, Port]
+    interfaces: dict[str, Interface]
 
-    def link_of_beats(self) -> str:
+    def heartbeat_link(self) -> str:
         """Return the link that carries the heartbeats, whose address is listed in ``directors``; empty if there is none."""
-        for link, port in self.ports.items():
+        for link, port in self.interfaces.items():
             if any(address in self.configuration.directors.addresses for address, _ in port.addresses):
                 return link
         return ""
 
     def trackers(self) -> dict[str, SourceKey]:
         """Return the trackers that can fail, by their names in ``Event.subject``."""
-        return {f"{kind} {name}": (kind, name) for kind, name in sorted(declared_sources(self.configuration))}
+        return {f"{kind} {name}": (kind, name) for kind, name in sorted(declared_trackers(self.configuration))}
 
     def tracker_value(self, tracker: SourceKey, *, fails: bool) -> int:
         """Return the value, 0 or 1, that a tracker reports while it is failing or healthy."""
-        zero_is_well = tracker[0] is TrackerKind.FILE  # the other kinds report 1 for "up"
+        zero_is_healthy = tracker[0] is TrackerKind.FILE  # the other kinds report 1 for "up"
         uses = (use for instance in self.configuration.vrrp_instances for use in instance.tracked)
         if any((use.kind, use.name) == tracker and use.reverse and not use.weight for use in uses):
-            zero_is_well = not zero_is_well  # with `weight 0 reverse`, "up" is the fault
-        return int(fails if zero_is_well else not fails)
+            zero_is_healthy = not zero_is_healthy  # with `weight 0 reverse`, "up" is the fault
+        return int(fails if zero_is_healthy else not fails)

@@ -31,19 +31,19 @@ SYNC_S: Final = 1.0
 
 
 class Event(msgspec.Struct, frozen=True):
-    """From ``at`` on, these ``directors`` are active and these servers are ``down``. ``what`` names the event in the outcome."""
+    """From ``at`` on, these ``directors`` are active and these servers are ``down``. ``name`` names the event in the outcome."""
 
     at: float
-    what: str
+    name: str
     directors: tuple[int, ...]
     down: frozenset[int] = frozenset()
 
 
-class Outcome(msgspec.Struct):
+class FlowCounts(msgspec.Struct):
     """Connection counts by event name. Connections whose own server fails are not counted."""
 
     flows: int = 0
-    crossings: Counter[str] = msgspec.field(default_factory=Counter)
+    open_at_event: Counter[str] = msgspec.field(default_factory=Counter)
     """Connections that were open at the event."""
     moved: Counter[str] = msgspec.field(default_factory=Counter)
     """Connections that moved to another director."""
@@ -60,7 +60,7 @@ class Fabric:
         endpoints = [((10 << 24) + number + 1, 80) for number in range(servers)]  # 10.0.0.1:80 and so on
         self.size = size
         self.table = maglev.fill(endpoints, [1] * servers, size)
-        self._first = [maglev.hashed(maglev.KEY_1, client) % size for client in range(CLIENTS)]  # each client's slot
+        self._first = [maglev.kernel_hash(maglev.KEY_1, client) % size for client in range(CLIENTS)]  # each client's slot
 
     def server_of(self, client: int, down: frozenset[int]) -> int:
         """Return a client's server. If that is down, further slots are tried (``mh-fallback``)."""
@@ -68,22 +68,22 @@ class Fabric:
         server = self.table[first]
         offset = 0
         while server in down:  # as ip_vs_mh_get_fallback: hash again, so that one server's clients spread over all others
-            server = self.table[maglev.hashed(maglev.KEY_1, client + (offset + first) % self.size) % self.size]
+            server = self.table[maglev.kernel_hash(maglev.KEY_1, client + (offset + first) % self.size) % self.size]
             offset += 1
         return server
 
 
-def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, seed: int) -> Outcome:
+def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, seed: int) -> FlowCounts:
     """Open ``flows`` connections at random times, with a mean length of ``duration_s``; return their counts.
 
     The first event is the initial state. The same ``seed`` gives the same connections.
     """
-    draw, outcome = random.Random(seed), Outcome(flows=flows)  # noqa: S311 - a simulation that can be repeated
+    rng, outcome = random.Random(seed), FlowCounts(flows=flows)  # noqa: S311 - a simulation that can be repeated
     begin, end = events[0].at, events[-1].at + duration_s
     for _ in range(flows):
-        opened = draw.uniform(begin, end)
-        closed = opened + draw.expovariate(1 / duration_s)
-        router_hash, client = draw.random(), draw.randrange(CLIENTS)  # the router's hash is independent of the table's
+        opened = rng.uniform(begin, end)
+        closed = opened + rng.expovariate(1 / duration_s)
+        router_hash, client = rng.random(), rng.randrange(CLIENTS)  # the router's hash is independent of the table's
         present = next(event for event in reversed(events) if event.at <= opened)
         director = _director(present, router_hash)
         server = fabric.server_of(client, present.down)
@@ -92,14 +92,14 @@ def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, 
                 continue
             if server in event.down:
                 break  # its own server has failed
-            outcome.crossings[event.what] += 1
+            outcome.open_at_event[event.name] += 1
             previous, director = director, _director(event, router_hash)
             if director == previous:
                 continue  # the director has it in its connection table
-            outcome.moved[event.what] += 1
+            outcome.moved[event.name] += 1
             if fabric.server_of(client, event.down) != server:
-                outcome.broken[event.what] += 1
-                outcome.broken_synced[event.what] += event.at - opened < SYNC_S  # too young to have been synchronised
+                outcome.broken[event.name] += 1
+                outcome.broken_synced[event.name] += event.at - opened < SYNC_S  # too young to have been synchronised
                 break
     return outcome
 

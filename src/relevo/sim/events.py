@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 
-class Trouble(enum.StrEnum):
+class Fault(enum.StrEnum):
     """Kinds of faults. The values appear in JSON and must not change."""
 
     CRASH = "crash"
@@ -49,44 +49,44 @@ class Trouble(enum.StrEnum):
     DUPLICATES = "duplicates"
 
 
-OF_DAEMON: Final = frozenset(
-    (Trouble.CRASH, Trouble.KILL, Trouble.STOP, Trouble.PAUSE, Trouble.RELOAD, Trouble.EDIT, Trouble.HAND_OVER)
-)
+DAEMON_FAULTS: Final = frozenset((Fault.CRASH, Fault.KILL, Fault.STOP, Fault.PAUSE, Fault.RELOAD, Fault.EDIT, Fault.HAND_OVER))
 """Faults of the daemon. A node has at most one at a time."""
-OF_PACKETS: Final = frozenset(
-    (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.FILTER, Trouble.LOSS, Trouble.DELAY, Trouble.DUPLICATES)
+PACKET_FAULTS: Final = frozenset(
+    (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.FILTER, Fault.LOSS, Fault.DELAY, Fault.DUPLICATES)
 )
 """Faults of a link that are not reported to its node."""
 
 
-class Words(NamedTuple):
+class FaultTexts(NamedTuple):
     """Texts for a fault. ``beginning`` and ``end`` follow the node name, and may refer to ``subject`` and ``amount``."""
 
-    in_general: str
+    summary: str
     beginning: str
     end: str
 
 
-WORDS: Final = {
-    Trouble.CRASH: Words("a host crashes", "host crashes", "host has rebooted"),
-    Trouble.KILL: Words("a daemon is killed", "daemon is killed, VIPs remain", "daemon starts"),
-    Trouble.STOP: Words("a daemon is stopped", "daemon is stopped", "daemon starts"),
-    Trouble.PAUSE: Words("a host is paused", "host is paused", "host resumes"),
-    Trouble.RELOAD: Words("a daemon reloads", "configuration is reloaded", ""),
-    Trouble.EDIT: Words("a priority changes", "reloads with priority {amount:g}", "reloads with its previous priority"),
-    Trouble.HAND_OVER: Words("relevo failover is run", "relevo failover", "relevo failover --back"),
-    Trouble.CHECK_FAILS: Words("a tracker fails", "{subject} fails", "{subject} recovers"),
-    Trouble.CLOCK: Words("a clock is stepped", "clock is stepped by {amount:+g} s", "clock is corrected"),
-    Trouble.ADDRESS_REMOVED: Words("a VIP is removed", "another program removes {subject}", ""),
-    Trouble.ADDRESS_CLAIMED: Words("another host claims a VIP", "another host on its LAN announces {subject}", ""),
-    Trouble.LINK_DOWN: Words("a link goes down", "{subject} goes down", "{subject} is up again"),
-    Trouble.CUT: Words("a link drops all packets", "{subject} drops all packets, with carrier", "{subject} works again"),
-    Trouble.CUT_IN: Words("a link cannot receive", "{subject} drops incoming packets", "{subject} receives again"),
-    Trouble.CUT_OUT: Words("a link cannot send", "{subject} drops outgoing packets", "{subject} sends again"),
-    Trouble.FILTER: Words("a firewall drops VRRP", "VRRP is blocked on {subject}", "VRRP is unblocked on {subject}"),
-    Trouble.LOSS: Words("packets are lost", "{subject} loses {amount:.0%} of its packets", "{subject} stops losing packets"),
-    Trouble.DELAY: Words("packets are delayed", "{subject} delays packets by {amount:g} s", "{subject} stops delaying packets"),
-    Trouble.DUPLICATES: Words("packets are duplicated", "{subject} duplicates packets", "{subject} stops duplicating packets"),
+FAULT_TEXTS: Final = {
+    Fault.CRASH: FaultTexts("a host crashes", "host crashes", "host has rebooted"),
+    Fault.KILL: FaultTexts("a daemon is killed", "daemon is killed, VIPs remain", "daemon starts"),
+    Fault.STOP: FaultTexts("a daemon is stopped", "daemon is stopped", "daemon starts"),
+    Fault.PAUSE: FaultTexts("a host is paused", "host is paused", "host resumes"),
+    Fault.RELOAD: FaultTexts("a daemon reloads", "configuration is reloaded", ""),
+    Fault.EDIT: FaultTexts("a priority changes", "reloads with priority {amount:g}", "reloads with its previous priority"),
+    Fault.HAND_OVER: FaultTexts("relevo failover is run", "relevo failover", "relevo failover --back"),
+    Fault.CHECK_FAILS: FaultTexts("a tracker fails", "{subject} fails", "{subject} recovers"),
+    Fault.CLOCK: FaultTexts("a clock is stepped", "clock is stepped by {amount:+g} s", "clock is corrected"),
+    Fault.ADDRESS_REMOVED: FaultTexts("a VIP is removed", "another program removes {subject}", ""),
+    Fault.ADDRESS_CLAIMED: FaultTexts("another host claims a VIP", "another host on its LAN announces {subject}", ""),
+    Fault.LINK_DOWN: FaultTexts("a link goes down", "{subject} goes down", "{subject} is up again"),
+    Fault.CUT: FaultTexts("a link drops all packets", "{subject} drops all packets, with carrier", "{subject} works again"),
+    Fault.CUT_IN: FaultTexts("a link cannot receive", "{subject} drops incoming packets", "{subject} receives again"),
+    Fault.CUT_OUT: FaultTexts("a link cannot send", "{subject} drops outgoing packets", "{subject} sends again"),
+    Fault.FILTER: FaultTexts("a firewall drops VRRP", "VRRP is blocked on {subject}", "VRRP is unblocked on {subject}"),
+    Fault.LOSS: FaultTexts("packets are lost", "{subject} loses {amount:.0%} of its packets", "{subject} stops losing packets"),
+    Fault.DELAY: FaultTexts(
+        "packets are delayed", "{subject} delays packets by {amount:g} s", "{subject} stops delaying packets"
+    ),
+    Fault.DUPLICATES: FaultTexts("packets are duplicated", "{subject} duplicates packets", "{subject} stops duplicating packets"),
 }
 
 
@@ -94,13 +94,13 @@ class Event(msgspec.Struct, frozen=True):
     """A fault on ``node`` that starts at second ``at``. ``subject`` is a link, a tracker or a VIP."""
 
     at: float
-    trouble: Trouble
+    trouble: Fault
     node: str
     lasts_s: float = 0.0
     subject: str = ""
     amount: float = 0.0
 
-    def words(self, *, begins: bool) -> str:
+    def describe(self, *, begins: bool) -> str:
         """Return the text for the start or the end of the event. An instantaneous event has no text for its end."""
-        words = WORDS[self.trouble]
+        words = FAULT_TEXTS[self.trouble]
         return (words.beginning if begins else words.end).format(subject=self.subject, amount=self.amount)

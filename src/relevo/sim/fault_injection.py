@@ -1,9 +1,10 @@
-"""Runs a cluster on simulated hosts. A ``Stage`` injects faults and provides the ground truth for the invariant checker.
+"""Runs a cluster on simulated hosts. A ``SimulatedCluster`` injects faults and provides the ground truth for the invariant
+checker.
 
-    stage = Stage(cluster, seed)
+    stage = SimulatedCluster(cluster, seed)
     for host in stage.hosts.values():
         stage.start(host)
-    stage.act(Event(0.0, Trouble.CRASH, "lb1"), begins=True)
+    stage.apply(Event(0.0, Trouble.CRASH, "lb1"), begins=True)
     stage.simulation.run(until=10.0)
     stage.masters(cluster.routers[0])                        # ["lb2"]
 
@@ -21,30 +22,30 @@ from msgspec.structs import replace
 from relevo.fsm.vrrp import State, VrrpMachine
 from relevo.model import Configuration
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.node.vrrp.engine import Director, startup_hold_s
-from relevo.node.vrrp.inputs import HandOverRequested, NeighboursListed, Observation, SetAddress, Synced
+from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
+from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed, Observation, Synced
 from relevo.sim.cluster import Cluster, VirtualRouter
-from relevo.sim.events import OF_DAEMON, OF_PACKETS, Event, Trouble
+from relevo.sim.events import DAEMON_FAULTS, PACKET_FAULTS, Event, Fault
 from relevo.sim.host import Host
 from relevo.sim.kernel import Kernel
 from relevo.sim.lan import NEIGHBOURS, Simulation
 
 EPOCH_S: Final = 1.8e9
 """Initial wall-clock time. Authenticated packets carry a timestamp."""
-STRANGER: Final = "stranger"
+FOREIGN_HOST: Final = "stranger"
 """Name of the host outside the cluster that claims a VIP."""
 
 
-class Stage:
-    """The hosts of a cluster, not yet started. ``troubles`` lists the active faults."""
+class SimulatedCluster:
+    """The hosts of a cluster, not yet started. ``active_faults`` lists the active faults."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster = cluster
         self.simulation = Simulation(seed)
         self.hosts = {name: Host(name, self.simulation) for name in cluster.nodes}
-        self.troubles: list[Event] = []
-        self._stranger = Host(STRANGER, Simulation())  # it only sends
-        self._moving: set[tuple[str, str]] = set()  # (node, VIP), unless the VIP is also a local address of the node
+        self.active_faults: list[Event] = []
+        self._foreign_host = Host(FOREIGN_HOST, Simulation())  # it only sends
+        self._floating: set[tuple[str, str]] = set()  # (node, VIP), unless the VIP is also a local address of the node
         for name, host in self.hosts.items():
             node = cluster.nodes[name]
             host.clock_s = EPOCH_S
@@ -52,7 +53,7 @@ class Stage:
             self._reset_network(host)
             for router in cluster.routers:
                 if router.address and not host.has(router.address):
-                    self._moving.add((name, router.address))
+                    self._floating.add((name, router.address))
 
     # -- events ------------------------------------------------------------------------------------------------
 
@@ -63,15 +64,15 @@ class Stage:
         host.start(configuration, hold_s=startup_hold_s(configuration, uptime_s))
         host.observe_source(Synced(synced=True))
 
-    def act(self, event: Event, *, begins: bool) -> None:
+    def apply(self, event: Event, *, begins: bool) -> None:
         """Start or end a fault."""
         if begins:
-            self.troubles.append(event)
+            self.active_faults.append(event)
         else:
-            self.troubles.remove(event)
-        if event.trouble in OF_DAEMON:
+            self.active_faults.remove(event)
+        if event.trouble in DAEMON_FAULTS:
             self._on_daemon(event, begins)
-        elif event.trouble in OF_PACKETS:
+        elif event.trouble in PACKET_FAULTS:
             self._on_packets(event, begins)
         else:
             self._on_host(event, begins)
@@ -79,58 +80,58 @@ class Stage:
     def _on_daemon(self, event: Event, begins: bool) -> None:
         host, configuration = self.hosts[event.node], self.cluster.nodes[event.node].configuration
         match event.trouble, begins:
-            case Trouble.CRASH, True:
+            case Fault.CRASH, True:
                 host.crash()
                 self._reset_network(host)
-            case Trouble.KILL, True:
+            case Fault.KILL, True:
                 host.crash()
-            case Trouble.STOP, True:
+            case Fault.STOP, True:
                 host.stop()
-            case Trouble.CRASH | Trouble.KILL | Trouble.STOP, False:
+            case Fault.CRASH | Fault.KILL | Fault.STOP, False:
                 host.stop()  # a daemon that is still waiting for the new master must exit first
-                self.start(host, booted=event.trouble is Trouble.CRASH)
-            case Trouble.PAUSE, True:
+                self.start(host, booted=event.trouble is Fault.CRASH)
+            case Fault.PAUSE, True:
                 host.paused_at = self.simulation.now
-            case Trouble.PAUSE, False:
-                host.go_on()
-            case (Trouble.RELOAD, True) | (Trouble.EDIT, False):
+            case Fault.PAUSE, False:
+                host.unpause()
+            case (Fault.RELOAD, True) | (Fault.EDIT, False):
                 host.reload(configuration)
-            case Trouble.EDIT, True:
+            case Fault.EDIT, True:
                 host.reload(_with_priority(configuration, int(event.amount)))
-            case Trouble.HAND_OVER, _:
+            case Fault.HAND_OVER, _:
                 _run_failover(host, configuration, back=not begins)
 
     def _on_host(self, event: Event, begins: bool) -> None:
         host, node = self.hosts[event.node], self.cluster.nodes[event.node]
         match event.trouble, begins:
-            case Trouble.CHECK_FAILS, _:
+            case Fault.CHECK_FAILS, _:
                 tracker = node.trackers()[event.subject]
                 kind, name = tracker
                 host.observe_source(Observation(kind, node.tracker_value(tracker, fails=begins), name))
-            case Trouble.CLOCK, _:
+            case Fault.CLOCK, _:
                 host.clock_s = EPOCH_S + (event.amount if begins else 0.0)
-            case Trouble.ADDRESS_REMOVED, True:
+            case Fault.ADDRESS_REMOVED, True:
                 _remove_address(host.kernel, event.subject)
                 host.observe()
-            case Trouble.ADDRESS_CLAIMED, True:
+            case Fault.ADDRESS_CLAIMED, True:
                 router = next(router for router in self.cluster.routers if router.address == event.subject)
-                self.simulation.announce(self._stranger, router.segment, event.subject)
-            case Trouble.LINK_DOWN, _:
+                self.simulation.announce(self._foreign_host, router.segment, event.subject)
+            case Fault.LINK_DOWN, _:
                 host.kernel.set_up(event.subject, not begins)
                 host.observe()
 
     def _on_packets(self, event: Event, begins: bool) -> None:
-        lan = self.simulation.segment(self.cluster.nodes[event.node].ports[event.subject].segment)
-        if event.trouble in (Trouble.LOSS, Trouble.DELAY):
-            amounts = lan.losses if event.trouble is Trouble.LOSS else lan.delays_s
+        lan = self.simulation.segment(self.cluster.nodes[event.node].interfaces[event.subject].segment)
+        if event.trouble in (Fault.LOSS, Fault.DELAY):
+            amounts = lan.losses if event.trouble is Fault.LOSS else lan.delays_s
             amounts[event.node] = event.amount if begins else 0.0
             return
         affected_nodes = {
-            Trouble.CUT: lan.cut,
-            Trouble.CUT_IN: lan.cut_in,
-            Trouble.CUT_OUT: lan.cut_out,
-            Trouble.FILTER: lan.deaf,
-            Trouble.DUPLICATES: lan.doubled,
+            Fault.CUT: lan.cut,
+            Fault.CUT_IN: lan.cut_in,
+            Fault.CUT_OUT: lan.cut_out,
+            Fault.FILTER: lan.vrrp_blocked,
+            Fault.DUPLICATES: lan.duplicating,
         }[event.trouble]
         if begins:
             affected_nodes.add(event.node)
@@ -140,32 +141,32 @@ class Stage:
     def _reset_network(self, host: Host) -> None:
         """Give a host the links and addresses that it has after a boot. A link that is down stays down."""
         host.kernel = Kernel()
-        pulled = [event.subject for event in self.troubles if (event.trouble, event.node) == (Trouble.LINK_DOWN, host.name)]
-        for name, port in self.cluster.nodes[host.name].ports.items():
-            link = host.kernel.add_link(name, up=name not in pulled)
+        down = [event.subject for event in self.active_faults if (event.trouble, event.node) == (Fault.LINK_DOWN, host.name)]
+        for name, port in self.cluster.nodes[host.name].interfaces.items():
+            link = host.kernel.add_link(name, up=name not in down)
             host.attach(name, port.segment)
             if port.gateway:
                 host.neighbours[name] = NeighboursListed(name, (port.gateway,), ())
                 self.simulation.segment(port.segment).gateways.add(port.gateway)
             for address, prefix_length in port.addresses:
-                host.kernel.add(SetAddress(link.index, address, prefix_length))
+                host.kernel.add(InterfaceAddress(link.index, address, prefix_length))
 
     # -- ground truth ------------------------------------------------------------------------------------------
 
-    def has_trouble(self, node: str, *kinds: Trouble) -> bool:
+    def has_fault(self, node: str, *kinds: Fault) -> bool:
         """Whether a node has an active fault of one of these kinds."""
-        return any(event.node == node and event.trouble in kinds for event in self.troubles)
+        return any(event.node == node and event.trouble in kinds for event in self.active_faults)
 
-    def director(self, node: str) -> Director | None:
+    def engine(self, node: str) -> VrrpEngine | None:
         """Return a node's VRRP engine; ``None`` while its daemon is not running or is paused."""
         host = self.hosts[node]
         if host.director is None or host.director.finished or host.paused_at is not None:
             return None
         return host.director
 
-    def machine(self, node: str, router: VirtualRouter) -> VrrpMachine | None:
+    def state_machine(self, node: str, router: VirtualRouter) -> VrrpMachine | None:
         """Return a node's state machine for a router; ``None`` without a ``director``."""
-        director = self.director(node)
+        director = self.engine(node)
         return None if director is None else director.routers[router.instances[node].name].machine
 
     def masters(self, router: VirtualRouter) -> list[str]:
@@ -173,52 +174,54 @@ class Stage:
         return [node for node in router.instances if self._claims(node, router)]
 
     def _claims(self, node: str, router: VirtualRouter) -> bool:
-        machine = self.machine(node, router)
+        machine = self.state_machine(node, router)
         return machine is not None and machine.has_addresses
 
-    def holds(self, node: str, router: VirtualRouter) -> bool:
+    def has_vip(self, node: str, router: VirtualRouter) -> bool:
         """Whether a node has a router's VIP. If the VIP is also its local address, its VRRP state decides."""
-        if (node, router.address) in self._moving:
+        if (node, router.address) in self._floating:
             return self.hosts[node].has(router.address)
         return self._claims(node, router)
 
-    def is_plugged(self, node: str, router: VirtualRouter) -> bool:
+    def has_carrier(self, node: str, router: VirtualRouter) -> bool:
         """Whether the link of a node's instance has a carrier."""
         return self.hosts[node].kernel.links[router.instances[node].interface].up
 
-    def has_clients(self, node: str, router: VirtualRouter) -> bool:
+    def reaches_clients(self, node: str, router: VirtualRouter) -> bool:
         """Whether packets pass in both directions between a node and the clients of a router."""
         lan = self.simulation.segment(router.segment)
-        return self.is_plugged(node, router) and lan.joins(node, NEIGHBOURS) and lan.joins(NEIGHBOURS, node)
+        return self.has_carrier(node, router) and lan.connects(node, NEIGHBOURS) and lan.connects(NEIGHBOURS, node)
 
-    def reaches(self, sender: str, receiver: str, router: VirtualRouter, *, surely: bool) -> bool:
-        """Whether adverts from one node reach another. With ``surely``, none may be lost or rejected for its timestamp."""
+    def adverts_reach(self, sender: str, receiver: str, router: VirtualRouter, *, reliably: bool) -> bool:
+        """Whether adverts from one node reach another. With ``reliably``, none may be lost or rejected for its timestamp."""
         lan = self.simulation.segment(router.segment)
-        if not (self.is_plugged(sender, router) and self.is_plugged(receiver, router) and lan.carries_adverts(sender, receiver)):
+        if not (
+            self.has_carrier(sender, router) and self.has_carrier(receiver, router) and lan.carries_adverts(sender, receiver)
+        ):
             return False
-        if not surely:
+        if not reliably:
             return True
         clocks_differ = self.hosts[sender].clock_s != self.hosts[receiver].clock_s
         may_be_refused = clocks_differ and router.instances[receiver].auth_hmac is not None
         return not may_be_refused and not lan.losses.get(sender)
 
-    def beats_reach(self, sender: str, receiver: str, *, surely: bool) -> bool:
-        """Whether heartbeats from one node reach another. With ``surely``, none may be lost."""
-        links = {node: self.cluster.nodes[node].link_of_beats() for node in (sender, receiver)}
+    def heartbeats_reach(self, sender: str, receiver: str, *, reliably: bool) -> bool:
+        """Whether heartbeats from one node reach another. With ``reliably``, none may be lost."""
+        links = {node: self.cluster.nodes[node].heartbeat_link() for node in (sender, receiver)}
         if not all(link and self.hosts[node].kernel.links[link].up for node, link in links.items()):
             return False
-        lan = self.simulation.segment(self.cluster.nodes[sender].ports[links[sender]].segment)
-        return lan.joins(sender, receiver) and not (surely and lan.losses.get(sender))
+        lan = self.simulation.segment(self.cluster.nodes[sender].interfaces[links[sender]].segment)
+        return lan.connects(sender, receiver) and not (reliably and lan.losses.get(sender))
 
     def is_candidate(self, node: str, router: VirtualRouter) -> bool:
         """Whether a node could be master. The FAULT state rules that out only while an injected fault explains it."""
-        machine = self.machine(node, router)
-        if machine is None or self.has_trouble(node, Trouble.STOP):
+        machine = self.state_machine(node, router)
+        if machine is None or self.has_fault(node, Fault.STOP):
             return False
-        causes = [Trouble.LINK_DOWN, Trouble.CHECK_FAILS]
+        causes = [Fault.LINK_DOWN, Fault.CHECK_FAILS]
         if self.cluster.nodes[node].configuration.directors.yields_without_proof:
-            causes += (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.LOSS)
-        return machine.state is not State.FAULT or not self.has_trouble(node, *causes)
+            causes += (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.LOSS)
+        return machine.state is not State.FAULT or not self.has_fault(node, *causes)
 
     def group(self, node: str, router: VirtualRouter) -> list[VirtualRouter]:
         """Return the routers in the same sync group on a node, including ``router`` itself."""
@@ -232,7 +235,7 @@ def _run_failover(host: Host, configuration: Configuration, *, back: bool) -> No
     """Run ``relevo failover`` for every instance. Without ``--back`` the command rejects an instance that is not master."""
     for instance in configuration.vrrp_instances:
         if back or (host.director and host.director.routers[instance.name].machine.state is State.MASTER):
-            host.observe_source(HandOverRequested(instance.name, back=back))
+            host.observe_source(FailoverRequested(instance.name, back=back))
 
 
 def _with_priority(configuration: Configuration, priority: int) -> Configuration:

@@ -19,24 +19,24 @@ import msgspec
 from relevo.config import compile_text
 from relevo.model.auth_hmac import MIN_KEY
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.sim.build_cluster import cluster_of
+from relevo.sim.build_cluster import build_cluster
 from relevo.sim.cluster import Cluster
-from relevo.sim.events import OF_DAEMON, OF_PACKETS, Event, Trouble
+from relevo.sim.events import DAEMON_FAULTS, PACKET_FAULTS, Event, Fault
 
-HISTORY_S: Final = 36_000.0
+SCENARIO_S: Final = 36_000.0
 """Length of one scenario: ten hours."""
 INCIDENTS: Final = 5
 """Incidents per scenario. An incident is one event, or several within seconds that hit the timers started by the first."""
-TROUBLE_S: Final = (0.1, 3600.0)
-LOSS_S: Final = (5.0, 30.0)
+FAULT_DURATION_S: Final = (0.1, 3600.0)
+LOSS_DURATION_S: Final = (5.0, 30.0)
 """Ranges of fault durations. Packet loss must affect several adverts, and its time cannot be skipped."""
 _AMOUNTS: Final = {  # the values of ``Event.amount``
-    Trouble.EDIT: (20, 110, 220),  # below, between and above the usual priorities
-    Trouble.CLOCK: (-86_400, -3, 3, 86_400),
-    Trouble.LOSS: (0.1, 0.3, 0.6),
-    Trouble.DELAY: (0.005, 0.02, 0.05),  # the invariant checker allows for the longest (``_ON_THE_WAY_S``)
+    Fault.EDIT: (20, 110, 220),  # below, between and above the usual priorities
+    Fault.CLOCK: (-86_400, -3, 3, 86_400),
+    Fault.LOSS: (0.1, 0.3, 0.6),
+    Fault.DELAY: (0.005, 0.02, 0.05),  # the invariant checker allows for the longest (``_ROUND_TRIP_S``)
 }
-_WEIGHTS: Final = {Trouble.CRASH: 3, Trouble.STOP: 2, Trouble.PAUSE: 2, Trouble.LINK_DOWN: 2, Trouble.CHECK_FAILS: 2}
+_WEIGHTS: Final = {Fault.CRASH: 3, Fault.STOP: 2, Fault.PAUSE: 2, Fault.LINK_DOWN: 2, Fault.CHECK_FAILS: 2}
 """Relative probabilities of these faults; all others have 1."""
 
 
@@ -44,74 +44,75 @@ def random_events(
     cluster: Cluster,
     seed: int,
     *,
-    seconds: float = HISTORY_S,
+    seconds: float = SCENARIO_S,
     incidents: int = INCIDENTS,
-    troubles: Collection[Trouble] = tuple(Trouble),
+    faults: Collection[Fault] = tuple(Fault),
 ) -> tuple[Event, ...]:
     """Return events sorted by start time. All end within ``seconds``, and none overlaps another of its kind."""
-    draw = Random(f"events {seed}")  # noqa: S311 - reproducible on purpose
-    possible = [trouble for trouble in Trouble if trouble in troubles]
-    weights = [_WEIGHTS.get(trouble, 1) for trouble in possible]
+    rng = Random(f"events {seed}")  # noqa: S311 - reproducible on purpose
+    possible = [fault for fault in Fault if fault in faults]
+    weights = [_WEIGHTS.get(fault, 1) for fault in possible]
     events: list[Event] = []
     for _ in range(incidents):
-        at, size = draw.uniform(0, 0.9 * seconds), draw.choice((1, 1, 1, 2, 2, 3, 5))
-        for trouble in draw.choices(possible, weights, k=size):
-            event = _event(draw, cluster, trouble, round(at, 3), seconds - at) if at < seconds - 1 else None
-            if event is not None and not any(_clash(event, other) for other in events):
+        at, size = rng.uniform(0, 0.9 * seconds), rng.choice((1, 1, 1, 2, 2, 3, 5))
+        for fault in rng.choices(possible, weights, k=size):
+            event = _event(rng, cluster, fault, round(at, 3), seconds - at) if at < seconds - 1 else None
+            if event is not None and not any(_conflict(event, other) for other in events):
                 events.append(event)
-            at += _any_scale(draw, 0.01, 10.0)
+            at += _log_uniform(rng, 0.01, 10.0)
     return tuple(sorted(events, key=lambda event: event.at))
 
 
-def _event(draw: Random, cluster: Cluster, trouble: Trouble, at: float, left_s: float) -> Event | None:
+def _event(rng: Random, cluster: Cluster, fault: Fault, at: float, left_s: float) -> Event | None:
     """Return an event on a random node; ``None`` if the fault does not apply to that node."""
-    name = draw.choice(list(cluster.nodes))
+    name = rng.choice(list(cluster.nodes))
     node, subjects = cluster.nodes[name], [""]
-    if trouble in OF_PACKETS or trouble is Trouble.LINK_DOWN:
-        subjects = list(node.ports)
-    elif trouble is Trouble.CHECK_FAILS:
+    if fault in PACKET_FAULTS or fault is Fault.LINK_DOWN:
+        subjects = list(node.interfaces)
+    elif fault is Fault.CHECK_FAILS:
         subjects = list(node.trackers())
-    elif trouble in (Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED):
+    elif fault in (Fault.ADDRESS_REMOVED, Fault.ADDRESS_CLAIMED):
         subjects = [router.address for router in cluster.routers if router.address and name in router.instances]
     if not subjects:
         return None
-    least_s, most_s = (min(left_s, limit) for limit in (LOSS_S if trouble is Trouble.LOSS else TROUBLE_S))
-    lasts_s = round(_any_scale(draw, least_s, most_s), 3)
-    if trouble in (Trouble.RELOAD, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED):  # instantaneous, no repair
+    min_s, max_s = (min(left_s, limit) for limit in (LOSS_DURATION_S if fault is Fault.LOSS else FAULT_DURATION_S))
+    lasts_s = round(_log_uniform(rng, min_s, max_s), 3)
+    if fault in (Fault.RELOAD, Fault.ADDRESS_REMOVED, Fault.ADDRESS_CLAIMED):  # instantaneous, no repair
         lasts_s = 0.0
-    return Event(at, trouble, name, lasts_s, draw.choice(subjects), draw.choice(_AMOUNTS.get(trouble, (0,))))
+    return Event(at, fault, name, lasts_s, rng.choice(subjects), rng.choice(_AMOUNTS.get(fault, (0,))))
 
 
-def _any_scale(draw: Random, least: float, most: float) -> float:
+def _log_uniform(rng: Random, low: float, high: float) -> float:
     """Return a log-uniformly distributed number."""
-    return math.exp(draw.uniform(math.log(least), math.log(most)))
+    return math.exp(rng.uniform(math.log(low), math.log(high)))
 
 
-def _clash(one: Event, other: Event) -> bool:
+def _conflict(one: Event, other: Event) -> bool:
     """Whether two events conflict, because the repair of one would also end the other."""
-    same_kind = (one.trouble, one.subject) == (other.trouble, other.subject) or {one.trouble, other.trouble} <= OF_DAEMON
+    same_kind = (one.trouble, one.subject) == (other.trouble, other.subject) or {one.trouble, other.trouble} <= DAEMON_FAULTS
     overlap = one.at <= other.at + other.lasts_s and other.at <= one.at + one.lasts_s
     return one.node == other.node and same_kind and overlap
 
 
-def random_cluster(seed: int, *, ours: bool = False, beats: bool = False) -> Cluster:
+def random_cluster(seed: int, *, extensions: bool = False, heartbeats: bool = False) -> Cluster:
     """Return the cluster of ``random_files``."""
-    files = random_files(seed, ours=ours, beats=beats)
-    return cluster_of({node: compile_text(text, node).configuration for node, text in files.items()})
+    files = random_files(seed, extensions=extensions, heartbeats=heartbeats)
+    return build_cluster({node: compile_text(text, node).configuration for node, text in files.items()})
 
 
-def random_files(seed: int, folder: str = "/run", *, ours: bool = False, beats: bool = False) -> dict[str, str]:
-    """Return consistent files for two or three nodes, by name. They track files such as ``lb1.check`` in ``folder``.
+def random_files(seed: int, directory: str = "/run", *, extensions: bool = False, heartbeats: bool = False) -> dict[str, str]:
+    """Return consistent files for two or three nodes, by name. They track files such as ``lb1.check`` in ``directory``.
 
-    With ``ours`` the files may also have keywords that keepalived 2.2.7 does not support; with ``beats`` they have ``directors``.
+    With ``extensions`` the files may also have keywords that keepalived 2.2.7 does not support; with ``heartbeats`` they have
+    ``directors``.
     """
-    draw = Random(f"cluster {seed}")  # noqa: S311 - reproducible on purpose
-    design = _design(draw)
+    rng = Random(f"cluster {seed}")  # noqa: S311 - reproducible on purpose
+    design = _design(rng)
     # Draw these last, so that a seed gives the same base cluster with and without them.
-    if ours:
-        _add_our_keywords(draw, design)
-    directors = _directors(draw, design.nodes) if beats else []
-    return {f"lb{node}": _file(design, node, folder, directors) for node in design.nodes}
+    if extensions:
+        _add_extensions(rng, design)
+    directors = _directors(rng, design.nodes) if heartbeats else []
+    return {f"lb{node}": _file(design, node, directory, directors) for node in design.nodes}
 
 
 class _Design(msgspec.Struct):
@@ -129,73 +130,73 @@ class _Design(msgspec.Struct):
     dual_stack: bool = False
 
 
-def _design(draw: Random) -> _Design:
+def _design(rng: Random) -> _Design:
     """Generate a random cluster. Each choice is restricted to values that are compatible with the earlier ones."""
-    nodes = range(1, draw.choice((2, 2, 3)) + 1)
-    priorities = draw.choice(((150, 100, 50), (150, 100, 50), (100, 101, 99), (100, 100, 100), (1, 254, 128), (255, 100, 50)))
+    nodes = range(1, rng.choice((2, 2, 3)) + 1)
+    priorities = rng.choice(((150, 100, 50), (150, 100, 50), (100, 101, 99), (100, 100, 100), (1, 254, 128), (255, 100, 50)))
     has_owner = PRIORITY_OWNER in priorities
-    version = draw.choice((2, 3))
-    ipv6 = version == 3 and draw.random() < 0.3
-    unicast = draw.random() < 0.3
-    links = draw.choice(((0,), (0,), (0,), (0, 0), (0, 1), (0, 1)))
-    grouped = len(links) > 1 and draw.random() < 0.7
+    version = rng.choice((2, 3))
+    ipv6 = version == 3 and rng.random() < 0.3
+    unicast = rng.random() < 0.3
+    links = rng.choice(((0,), (0,), (0,), (0, 0), (0, 1), (0, 1)))
+    grouped = len(links) > 1 and rng.random() < 0.7
     # Sync group members and owners cannot have a weight.
-    weight = draw.choice((None, 0) if grouped or has_owner else (None, 0, -60))
-    preemption = "" if has_owner else draw.choice(("", "", "nopreempt", "preempt_delay 5"))  # an owner always preempts
-    declared_master = not preemption and draw.random() < 0.5
-    interval_s = draw.choice((1, 1, 2) if version == 2 else (1, 1, 0.5, 2))  # version 2 has whole seconds only
+    weight = rng.choice((None, 0) if grouped or has_owner else (None, 0, -60))
+    preemption = "" if has_owner else rng.choice(("", "", "nopreempt", "preempt_delay 5"))  # an owner always preempts
+    declared_master = not preemption and rng.random() < 0.5
+    interval_s = rng.choice((1, 1, 2) if version == 2 else (1, 1, 0.5, 2))  # version 2 has whole seconds only
     lines = [f"version {version}", f"advert_int {interval_s}", preemption]
-    if not unicast and draw.random() < 0.25:
+    if not unicast and rng.random() < 0.25:
         lines.append("use_vmac")
-    if version == 2 and draw.random() < 0.4:  # version 3 has no passwords
-        lines.append(_list("authentication", "auth_type PASS", "auth_pass secret"))
+    if version == 2 and rng.random() < 0.4:  # version 3 has no passwords
+        lines.append(_nested_block("authentication", "auth_type PASS", "auth_pass secret"))
     if weight is not None:
-        lines.append(_list("track_file", f"check weight {weight}"))
+        lines.append(_nested_block("track_file", f"check weight {weight}"))
     return _Design(nodes, priorities, links, ipv6, unicast, grouped, weight, declared_master, lines)
 
 
-def _add_our_keywords(draw: Random, design: _Design) -> None:
-    if draw.random() < 0.2:
+def _add_extensions(rng: Random, design: _Design) -> None:
+    if rng.random() < 0.2:
         design.dual_stack = True
         design.lines.append("dual_stack")
-    if design.weight and draw.random() < 0.5:
+    if design.weight and rng.random() < 0.5:
         design.lines.append("preempt_failing_master")
-    if not any("authentication" in line for line in design.lines) and draw.random() < 0.15:
-        design.lines.append(_list("auth_hmac", f"key 1 {'k' * MIN_KEY}", "active_key 1"))
+    if not any("authentication" in line for line in design.lines) and rng.random() < 0.15:
+        design.lines.append(_nested_block("auth_hmac", f"key 1 {'k' * MIN_KEY}", "active_key 1"))
 
 
-def _directors(draw: Random, nodes: range) -> list[str]:
-    network = draw.choice(("198.18.0", "198.19.0"))  # the subnet of the first link, or a dedicated one
+def _directors(rng: Random, nodes: range) -> list[str]:
+    network = rng.choice(("198.18.0", "198.19.0"))  # the subnet of the first link, or a dedicated one
     lines = [f"directors {' '.join(f'{network}.{node}' for node in nodes)}"]
-    lines += draw.choice(([], [], ["witness 198.18.0.254"], ["witness 198.18.0.254", "no_quorum_policy yield"]))
-    if draw.random() < 0.8:
+    lines += rng.choice(([], [], ["witness 198.18.0.254"], ["witness 198.18.0.254", "no_quorum_policy yield"]))
+    if rng.random() < 0.8:
         lines.append("directors_key file:/etc/relevo/directors.key")
     return lines
 
 
-def _file(design: _Design, node: int, folder: str, directors: list[str]) -> str:
+def _file(design: _Design, node: int, directory: str, directors: list[str]) -> str:
     blocks = [_block("global_defs", f"router_id lb{node}", *directors)]
     if design.weight is not None:
-        blocks.append(_block("track_file check", f"file {folder}/lb{node}.check", "init_file 0"))
+        blocks.append(_block("track_file check", f"file {directory}/lb{node}.check", "init_file 0"))
     if design.grouped:
-        blocks.append(_block("vrrp_sync_group G", _list("group", "VI_1", "VI_2")))
+        blocks.append(_block("vrrp_sync_group G", _nested_block("group", "VI_1", "VI_2")))
     blocks += [_instance(design, node, index) for index in range(len(design.links))]
     return "".join(blocks)
 
 
 def _instance(design: _Design, node: int, index: int) -> str:
     link = design.links[index]
-    turn = 0 if design.grouped else index  # independent instances prefer different nodes
-    priority = design.priorities[(node - 1 + turn) % len(design.nodes)]
+    rotation = 0 if design.grouped else index  # independent instances prefer different nodes
+    priority = design.priorities[(node - 1 + rotation) % len(design.nodes)]
     is_master = priority == PRIORITY_OWNER or (design.declared_master and priority == max(design.priorities))
     state = "MASTER" if is_master else "BACKUP"
     lines = [f"state {state}", f"interface eth{link}", f"virtual_router_id {51 + index}", f"priority {priority}", *design.lines]
     if design.unicast:
         peers = [_address(link, peer, design.ipv6) for peer in design.nodes if peer != node]
-        lines += [f"unicast_src_ip {_address(link, node, design.ipv6)}", _list("unicast_peer", *peers)]
+        lines += [f"unicast_src_ip {_address(link, node, design.ipv6)}", _nested_block("unicast_peer", *peers)]
     families = (design.ipv6, not design.ipv6) if design.dual_stack else (design.ipv6,)
     virtual = [f"{_address(link, 100 + index, ipv6)}/{64 if ipv6 else 24}" for ipv6 in families]
-    return _block(f"vrrp_instance VI_{index + 1}", *lines, _list("virtual_ipaddress", *virtual))
+    return _block(f"vrrp_instance VI_{index + 1}", *lines, _nested_block("virtual_ipaddress", *virtual))
 
 
 def _address(link: int, host: int, ipv6: bool) -> str:
@@ -207,6 +208,6 @@ def _block(head: str, *lines: str) -> str:
     return f"{head} {{\n" + "".join(f"    {line}\n" for line in lines if line) + "}\n"
 
 
-def _list(keyword: str, *items: str) -> str:
+def _nested_block(keyword: str, *items: str) -> str:
     """Return a nested block as one line entry of its parent."""
     return _block(keyword, *items).rstrip().replace("\n", "\n    ")

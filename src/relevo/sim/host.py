@@ -1,15 +1,15 @@
-"""Runs a real ``Director`` on a simulated host (``host_network``), in virtual time.
+"""Runs a real ``VrrpEngine`` on a simulated host (``host_network``), in virtual time.
 
     host = Host("a", simulation)
     index = host.kernel.add_link("eth0").index
-    host.kernel.add(SetAddress(index, "10.0.0.1", 24))
+    host.kernel.add(InterfaceAddress(index, "10.0.0.1", 24))
     host.attach("eth0", "lan")
     host.start(configuration)
     simulation.run(5.0)
     assert host.events[-1].state == "MASTER"
 
 This class replaces ``relevo.daemon.vrrp.worker``. Both must execute each effect in the same way and reply with the same input,
-because the engine is tested with this driver but runs with that one. A new effect therefore needs a case in ``_carry_out``.
+because the engine is tested with this driver but runs with that one. A new effect therefore needs a case in ``_execute_effect``.
 Effects without a case, such as those of BFD, are silently ignored.
 """
 
@@ -23,44 +23,44 @@ from msgspec.structs import replace
 from relevo.daemon.vrrp.worker import STALL_S, wake_time
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Release
+from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Configuration
 from relevo.model.condition import Condition
 from relevo.model.plan import Step
-from relevo.node.plan.vrrp import DirectorBefore, director_steps, rehearse_director
-from relevo.node.problem_registry import Ledger
+from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
+from relevo.node.problem_registry import ProblemRegistry
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
+from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
-from relevo.node.vrrp.engine import Director
-from relevo.node.vrrp.inputs import AddressKey, Input, Observation, World
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.inputs import AddressKey, Input, NetworkState, Observation
 from relevo.node.vrrp.links import links_to_observe
 from relevo.node.vrrp.tracker_values import SourceKey
-from relevo.sim.heartbeats import Beats
-from relevo.sim.host_network import Station
+from relevo.sim.heartbeats import HeartbeatChannel
+from relevo.sim.host_network import HostNetwork
 from relevo.sim.lan import Simulation
 
-DONE: Final = ("", "File exists")
+SUCCESS_RESULTS: Final = ("", "File exists")
 """Results of an add operation after which the address or route is present."""
 
-_REFUSALS: Final = (
-    inputs.PortFailed,
+_FAILURES: Final = (
+    inputs.SocketFailed,
     inputs.SendFailed,
-    inputs.OperationFailed,
+    inputs.AddressOperationFailed,
     inputs.RouteFailed,
     inputs.LinkFailed,
 )
 
 
-class Host(Station):
+class Host(HostNetwork):
     """One simulated node. Its lists record the VRRP engine's effects, oldest first; tests may read and clear them."""
 
     def __init__(self, name: str, simulation: Simulation) -> None:
         super().__init__(name, simulation)
-        self.beats = Beats(name, simulation, self._segment_with, self._give)
-        self.director: Director | None = None  # ``None`` before the start and after a crash
-        self.recorder: DirectorRecorder  # every call to the engine goes through it
+        self.heartbeats = HeartbeatChannel(name, simulation, self._segment_with, self._send_input)
+        self.director: VrrpEngine | None = None  # ``None`` before the start and after a crash
+        self.recorder: VrrpRecorder  # every call to the engine goes through it
 
         # Recorded effects.
         self.log: list[Log] = []
@@ -78,12 +78,12 @@ class Host(Station):
         self.clock_s = 0.0  # offset of its wall clock from the simulation time
         self.listener: Callable[[do.Effect], None] = lambda effect: None  # called after each effect is executed
 
-        self._ledger = Ledger()  # turns problems into log lines, as in the supervisor
+        self._problems = ProblemRegistry()  # turns problems into log lines, as in the supervisor
         self._woke_at = 0.0  # when the engine was last called
         self._due: float | None = None  # the engine's deadline, cached as it is read far more often than it changes
-        self._watched: frozenset[str] = frozenset()  # the addresses of ``HearClaims``
+        self._watched: frozenset[str] = frozenset()  # the addresses of ``WatchAddresses``
         self._executed: list[do.Effect] | None = None  # the effects so far, while a reload runs
-        self._refused = False  # whether the kernel has rejected one of them
+        self._failed = False  # whether the kernel has rejected one of them
         simulation.hosts[name] = self
 
     # -- control ------------------------------------------------------------------------------------------------
@@ -107,9 +107,9 @@ class Host(Station):
         """
         self.crash()
         self._watched = frozenset()
-        start = DirectorStart(
+        start = VrrpStart(
             configuration=configuration,
-            world=self.look(configuration),
+            world=self.network_state(configuration),
             masters=resume,
             handed_over=handed_over,
             placed=frozenset(placed),
@@ -117,70 +117,72 @@ class Host(Station):
             observed=tuple(Observation(kind, value, name) for (kind, name), value in self.sources.items()),
             hold_s=hold_s,
         )
-        self.recorder = DirectorRecorder(start, self.recording, utc=lambda: self.simulation.now + self.clock_s)
-        self.director = self.recorder.director
-        self._match_beats(configuration)
+        self.recorder = VrrpRecorder(start, self.recording, utc=lambda: self.simulation.now + self.clock_s)
+        self.director = self.recorder.engine
+        self._configure_heartbeats(configuration)
         self._execute(self.recorder.start(self.simulation.now))
 
     def plan(self, configuration: Configuration) -> list[Step]:
         """Return the steps that a reload would take."""
         if self.director is None:
             return []
-        return rehearse_director(self.director, inputs.Configure(configuration, self.look(configuration)), self.simulation.now)
+        return dry_run_vrrp(
+            self.director, inputs.Configure(configuration, self.network_state(configuration)), self.simulation.now
+        )
 
     def reload(self, configuration: Configuration) -> list[Step] | None:
         """Reload the configuration; return the steps taken, or ``None`` if the kernel rejected one of them."""
         if self.director is None:
             return []
-        self._match_beats(configuration)
-        before = DirectorBefore(self.director)
-        self._executed, self._refused = [], False
-        self._give(inputs.Configure(configuration, self.look(configuration)))
+        self._configure_heartbeats(configuration)
+        before = EngineBefore(self.director)
+        self._executed, self._failed = [], False
+        self._send_input(inputs.Configure(configuration, self.network_state(configuration)))
         executed, self._executed = self._executed, None
-        steps = None if self._refused else director_steps(before, executed, self.director)
+        steps = None if self._failed else vrrp_steps(before, executed, self.director)
         self.observe()  # the kernel's notification arrives after the reload
         return steps
 
-    def _match_beats(self, configuration: Configuration) -> None:
+    def _configure_heartbeats(self, configuration: Configuration) -> None:
         directors = configuration.directors
         own = next((address for address in directors.addresses if self._link_with(address) is not None), "")
-        self.beats.configure(directors, own)
+        self.heartbeats.configure(directors, own)
 
-    def look(self, configuration: Configuration) -> World:
+    def network_state(self, configuration: Configuration) -> NetworkState:
         """Return the network state as the worker reads it: only the links that are configured or that the engine has created."""
-        world = self.kernel.world()
-        names = links_to_observe(configuration, self.director.world if self.director is not None else World())
-        return replace(world, links={name: link for name, link in world.links.items() if name in names})
+        network = self.kernel.network_state()
+        names = links_to_observe(configuration, self.director.network if self.director is not None else NetworkState())
+        return replace(network, links={name: link for name, link in network.links.items() if name in names})
 
     def observe(self) -> None:
         """Pass the network state to the engine, as a netlink notification would. Call this after changing ``kernel``."""
         self.kernel.drop_routes()
         if self.director is not None:
-            self._give(inputs.NetworkObserved(self.look(self.director.configuration)))
+            self._send_input(inputs.NetworkObserved(self.network_state(self.director.configuration)))
 
-    def observe_source(self, observed: Observation | inputs.PlaneReady | inputs.Synced | inputs.HandOverRequested) -> None:
+    def observe_source(self, observed: Observation | inputs.PlaneReady | inputs.Synced | inputs.FailoverRequested) -> None:
         """Pass a supervisor message to the engine: a tracker value, the data plane state, or a failover request."""
         if isinstance(observed, Observation):
             self.sources[observed.kind, observed.name] = observed.value
-        self._give(observed)
+        self._send_input(observed)
 
     def stop(self) -> None:
         """Stop gracefully."""
-        self._give(inputs.StopRequested())
+        self._send_input(inputs.StopRequested())
 
     def crash(self) -> None:
         """Kill the engine. Its sockets close, its addresses stay on the links, and no peer is notified."""
         self.director = None
-        self._close(*self._ports, *self._senders)
-        self.beats.crash()
+        self._close(*self._sockets, *self._senders)
+        self.heartbeats.crash()
 
-    def go_on(self) -> None:
+    def unpause(self) -> None:
         """End a pause. The engine receives the changes since then, and a stall report if a worker would detect the stall."""
         paused_at, self.paused_at = self.paused_at, None
         woke_at, due, now = self._woke_at, self.deadline(), self.simulation.now  # before the inputs below change them
         self.observe()
         for (kind, name), value in self.sources.items():
-            self._give(Observation(kind, value, name))
+            self._send_input(Observation(kind, value, name))
         if paused_at is None or due is None:
             return
         # A worker repeatedly sleeps for half the time to its deadline, and detects a stall when it wakes late. The simulation
@@ -188,12 +190,12 @@ class Host(Station):
         while woke_at < wake_time(woke_at, due) < paused_at:
             woke_at = wake_time(woke_at, due)
         if now - wake_time(woke_at, due) > STALL_S:
-            self._give(inputs.StoodStill(now - woke_at))
+            self._send_input(inputs.Stalled(now - woke_at))
 
     def conditions(self) -> list[Condition]:
         """Return the engine's active problems."""
-        self.log += self._ledger.expire(self.simulation.now)
-        return self._ledger.present()
+        self.log += self._problems.expire(self.simulation.now)
+        return self._problems.active()
 
     # -- called by the simulation -------------------------------------------------------------------------------
 
@@ -201,35 +203,35 @@ class Host(Station):
         """Return when ``expire`` must be called."""
         if self.director is None or self.paused_at is not None:
             return None
-        return self._due if self.beats.heartbeat is None else earliest((self._due, self.beats.deadline()))
+        return self._due if self.heartbeats.heartbeat is None else earliest((self._due, self.heartbeats.deadline()))
 
     def expire(self) -> None:
         """Process the engine's timers that are due."""
         if self.director is None or self.paused_at is not None:
             return
-        if (due := self.beats.deadline()) is not None and due <= self.simulation.now:
+        if (due := self.heartbeats.deadline()) is not None and due <= self.simulation.now:
             self._woke_at = self.simulation.now
-            self.beats.expire()
+            self.heartbeats.expire()
         if self._due is not None and self._due <= self.simulation.now:
             self._execute(self.recorder.expire(self.simulation.now))
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
         """Pass a packet to the engine, once for every matching socket."""
         for packet in self._read(segment, source, destination, payload):
-            self._give(packet)
+            self._send_input(packet)
 
-    def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
+    def receive_arp(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
         """Deliver another host's gratuitous ARP or ARP reply for an address to every link on the segment."""
         if address not in self._watched:  # the filter of the worker's packet sockets
             return
-        hardware_address = sender.encode().ljust(6, b"\0")[:6]  # any value that is unique per host
+        mac_address = sender.encode().ljust(6, b"\0")[:6]  # any value that is unique per host
         for link in self.kernel.links.values():
             if link.up and self._segment(link) == segment:
-                self._give(inputs.AddressClaimed(address, link.name, hardware_address, announced))
+                self._send_input(inputs.AddressClaimed(address, link.name, mac_address, announced))
 
     # -- executing effects --------------------------------------------------------------------------------------
 
-    def _give(self, observed: Input) -> None:
+    def _send_input(self, observed: Input) -> None:
         """Pass an input to the engine. While it is dead or paused, the input is dropped, not queued."""
         if self.director is not None and self.paused_at is None:
             self._execute(self.recorder.receive(observed, self.simulation.now))
@@ -243,24 +245,24 @@ class Host(Station):
         replies: list[Input] = []
         before = list(self.kernel.addresses), dict(self.kernel.links), list(self.kernel.entries)
         for effect in effects:
-            if (reply := self._carry_out(effect)) is not None:
+            if (reply := self._execute_effect(effect)) is not None:
                 replies.append(reply)
             self.listener(effect)
-        self._refused |= any(isinstance(reply, _REFUSALS) for reply in replies)
+        self._failed |= any(isinstance(reply, _FAILURES) for reply in replies)
         if replies and self.director is not None:
             self._execute(self.recorder.receive_all(replies, self.simulation.now))
         # The kernel reports only changes. This ends the recursion, as a network in the desired state causes no effects.
         if self._executed is None and (self.kernel.addresses, self.kernel.links, self.kernel.entries) != before:
             self.observe()
 
-    def _carry_out(self, effect: do.Effect) -> Input | None:
+    def _execute_effect(self, effect: do.Effect) -> Input | None:
         """Execute one effect and return its reply. A successful network change has no reply."""
         match effect:
-            case do.OpenPort() | do.ClosePort() | do.LimitSenders() | do.SendPacket():
+            case do.OpenSocket() | do.CloseSocket() | do.LimitSenders() | do.SendPacket():
                 return self._use_socket(effect)
             case do.AddAddress() | do.TryAddress() | do.RemoveAddress() | do.AddRoute() | do.RemoveRoute():
                 return self._change_network(effect)
-            case do.AddLink() | do.RaiseLink() | do.LowerLink() | do.RemoveLink():
+            case do.AddLink() | do.SetLinkUp() | do.SetLinkDown() | do.RemoveLink():
                 return self._change_link(effect)
             case do.Confirm():
                 return inputs.Confirmed()
@@ -268,19 +270,19 @@ class Host(Station):
                 return self.neighbours.get(link.name) or inputs.NeighboursListed(link.name, (), ())
             case do.Fence(address=address):
                 return inputs.Fenced(address, self.fence(address))
-            case do.Announce() | do.AskWhoHas() | do.HearClaims():
-                self._speak_arp(effect)
-            case do.SayStances(stances=stances):
-                self.beats.tell(stances)
+            case do.SendGarp() | do.ProbeAddress() | do.WatchAddresses():
+                self._handle_arp(effect)
+            case do.PublishInstanceStatus(stances=stances):
+                self.heartbeats.set_statuses(stances)
             case _:
                 self._record(effect)
         return None
 
-    def _use_socket(self, effect: do.OpenPort | do.ClosePort | do.LimitSenders | do.SendPacket) -> Input | None:
+    def _use_socket(self, effect: do.OpenSocket | do.CloseSocket | do.LimitSenders | do.SendPacket) -> Input | None:
         match effect:
-            case do.OpenPort(router=router, spec=spec):
+            case do.OpenSocket(router=router, spec=spec):
                 return self._open(router, spec)
-            case do.ClosePort(router=router):
+            case do.CloseSocket(router=router):
                 self._close(router)
             case do.LimitSenders(router=router, senders=senders):
                 self._senders[router] = senders
@@ -296,42 +298,42 @@ class Host(Station):
             case do.TryAddress(address=address):
                 error = self.kernel.add(address)
                 self.kernel.remove(address)
-                return inputs.OperationFailed(address, adding=True, reason=error) if error else None
+                return inputs.AddressOperationFailed(address, adding=True, reason=error) if error else None
             case do.AddAddress(address=address):
                 self.operations.append((self.simulation.now, effect))
                 error = self.kernel.add(address, marked=True)
-                return None if error in DONE else inputs.OperationFailed(address, adding=True, reason=error)
+                return None if error in SUCCESS_RESULTS else inputs.AddressOperationFailed(address, adding=True, reason=error)
             case do.RemoveAddress(address=address, survivors=survivors):
                 self.operations.append((self.simulation.now, effect))
                 self.kernel.remove(address, survivors)  # a missing address is not an error
             case do.AddRoute(entry=entry):
                 error = self.kernel.add_route(entry)
-                return None if error in DONE else inputs.RouteFailed(entry, adding=True, reason=error)
+                return None if error in SUCCESS_RESULTS else inputs.RouteFailed(entry, adding=True, reason=error)
             case do.RemoveRoute(entry=entry):
                 self.kernel.remove_route(entry)
         return None
 
-    def _change_link(self, effect: do.AddLink | do.RaiseLink | do.LowerLink | do.RemoveLink) -> Input | None:
+    def _change_link(self, effect: do.AddLink | do.SetLinkUp | do.SetLinkDown | do.RemoveLink) -> Input | None:
         match effect:
             case do.AddLink(link=link, base=base):
-                error, name = self.kernel.make(link, base), link.name
+                error, name = self.kernel.add_virtual_link(link, base), link.name
             case do.RemoveLink(name=name):
                 self.kernel.remove_link(name)
                 error = ""
-            case do.RaiseLink(name=name) | do.LowerLink(name=name):
-                error = self.kernel.raise_link(name, up=isinstance(effect, do.RaiseLink))
-        return inputs.LinkFailed(name, error, raising=isinstance(effect, do.RaiseLink)) if error else None
+            case do.SetLinkUp(name=name) | do.SetLinkDown(name=name):
+                error = self.kernel.set_admin_state(name, up=isinstance(effect, do.SetLinkUp))
+        return inputs.LinkFailed(name, error, raising=isinstance(effect, do.SetLinkUp)) if error else None
 
-    def _speak_arp(self, effect: do.Announce | do.AskWhoHas | do.HearClaims) -> None:
+    def _handle_arp(self, effect: do.SendGarp | do.ProbeAddress | do.WatchAddresses) -> None:
         match effect:
-            case do.Announce(link=link, address=address):
+            case do.SendGarp(link=link, address=address):
                 self.announced.append((self.simulation.now, link.name, address))
                 if (segment := self._segment_at(link.name)) is not None:
                     self.simulation.announce(self, segment, address)
-            case do.AskWhoHas(link=link, address=address):
+            case do.ProbeAddress(link=link, address=address):
                 if (segment := self._segment_at(link.name)) is not None:
-                    self.simulation.ask(self, segment, address)
-            case do.HearClaims(addresses=addresses):
+                    self.simulation.send_arp_request(self, segment, address)
+            case do.WatchAddresses(addresses=addresses):
                 self._watched = addresses
 
     def _record(self, effect: do.Effect) -> None:
@@ -341,8 +343,8 @@ class Host(Station):
                 self.sessions.append(effect)
             case Log():
                 self.log.append(effect)
-            case Hold() | Release():
-                self.log += self._ledger.receive("director", effect, self.simulation.now)
+            case RaiseProblem() | ClearProblem():
+                self.log += self._problems.receive("director", effect, self.simulation.now)
             case do.InstanceChanged() | do.InstanceContested() | do.GroupChanged():
                 self.events.append(effect)
             case do.LocalAddresses():

@@ -11,15 +11,15 @@ from collections.abc import Iterator
 
 from relevo.model.link import Link
 from relevo.node.flood_guard import SAMPLE
-from relevo.node.vrrp.effects import PortSpec, SendPacket
-from relevo.node.vrrp.inputs import PacketReceived, PortFailed, PortOpened, is_local_everywhere
+from relevo.node.vrrp.effects import SendPacket, SocketSpec
+from relevo.node.vrrp.inputs import PacketReceived, SocketFailed, SocketOpened, is_loopback_address
 from relevo.sim.kernel import Kernel
 from relevo.sim.lan import Member, Simulation
 from relevo.wire import ah
 from relevo.wire.vrrp import TTL, Envelope
 
 
-class Station(Member):
+class HostNetwork(Member):
     """Tests may set ``firewall`` and ``paused_at``, and change or replace ``kernel``, between simulation steps."""
 
     def __init__(self, name: str, simulation: Simulation) -> None:
@@ -29,7 +29,7 @@ class Station(Member):
         self.firewall = False  # whether its firewall rejects outgoing adverts
         self.paused_at: float | None = None  # start of a pause of the whole host, during which even its kernel does not respond
         self._cables: dict[str, str] = {}  # link → LAN segment
-        self._ports: dict[str, PortSpec] = {}  # router → its open socket
+        self._sockets: dict[str, SocketSpec] = {}  # router → its open socket
         self._senders: dict[str, tuple[str, ...] | None] = {}  # router → senders that its filter accepts during a flood
         self._filtered: Counter[str] = Counter()  # router → number of packets from other senders
 
@@ -42,9 +42,9 @@ class Station(Member):
 
     def has(self, address: str) -> bool:
         """Whether an address is local to this host, with or without a carrier."""
-        return self.paused_at is None and (self._link_with(address) is not None or is_local_everywhere(address))
+        return self.paused_at is None and (self._link_with(address) is not None or is_loopback_address(address))
 
-    def answers(self, address: str) -> bool:
+    def answers_arp(self, address: str) -> bool:
         """Whether the host answers ARP for an address, which requires a carrier."""
         return self._segment_with(address) is not None
 
@@ -71,20 +71,20 @@ class Station(Member):
 
     # -- sockets ------------------------------------------------------------------------------------------------
 
-    def _open(self, router: str, spec: PortSpec) -> PortOpened | PortFailed:
+    def _open(self, router: str, spec: SocketSpec) -> SocketOpened | SocketFailed:
         if not spec.borrowed and not self.has(spec.source):
-            return PortFailed(router, f"cannot bind {spec.source}: Cannot assign requested address")
-        self._ports[router] = spec
-        return PortOpened(router)
+            return SocketFailed(router, f"cannot bind {spec.source}: Cannot assign requested address")
+        self._sockets[router] = spec
+        return SocketOpened(router)
 
     def _close(self, *routers: str) -> None:
         for router in routers:
-            self._ports.pop(router, None)
+            self._sockets.pop(router, None)
             self._senders.pop(router, None)  # the filter belongs to the socket
 
     def _send(self, packet: SendPacket) -> str:
         """Send an advert; return an empty string, or the error of sendto(2)."""
-        spec = self._ports.get(packet.router)
+        spec = self._sockets.get(packet.router)
         if spec is None:
             return ""
         if self.firewall:
@@ -93,7 +93,7 @@ class Station(Member):
             return "Cannot assign requested address"
         outgoing = spec.sender or spec.link or self._link_with(spec.source)
         if outgoing is None:  # UDP on the loopback
-            self.simulation.carry(self, "", packet.destination, spec.source, packet.payload)
+            self.simulation.send_advert(self, "", packet.destination, spec.source, packet.payload)
             return ""
         link = self.kernel.links.get(outgoing.name)
         if link is None or link.index != outgoing.index:
@@ -101,12 +101,12 @@ class Station(Member):
         if not link.raised:
             return "Network is down"
         if link.up:  # without a carrier, Linux accepts the packet and drops it
-            self.simulation.carry(self, self._segment(link), packet.destination, spec.source, packet.payload)
+            self.simulation.send_advert(self, self._segment(link), packet.destination, spec.source, packet.payload)
         return ""
 
     def _read(self, segment: str, source: str, destination: str, payload: bytes) -> Iterator[PacketReceived]:
         """Yield a packet once for each socket that receives it."""
-        for router, spec in list(self._ports.items()):  # copy: the engine may open or close sockets in response
+        for router, spec in list(self._sockets.items()):  # copy: the engine may open or close sockets in response
             if not self._passes_filter(router, source) or not self._receives(spec, segment, source, destination):
                 continue
             if spec.ah:
@@ -123,7 +123,7 @@ class Station(Member):
         self._filtered[router] += 1
         return self._filtered[router] % SAMPLE == 0
 
-    def _receives(self, spec: PortSpec, segment: str, source: str, destination: str) -> bool:
+    def _receives(self, spec: SocketSpec, segment: str, source: str, destination: str) -> bool:
         if (":" in source) is not (":" in spec.source):  # another IP version
             return False
         if spec.link is None:  # UDP

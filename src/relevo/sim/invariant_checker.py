@@ -23,14 +23,14 @@ from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.engine import startup_hold_s
 from relevo.sim import invariants
 from relevo.sim.cluster import Cluster, VirtualRouter
-from relevo.sim.events import Event, Trouble
-from relevo.sim.fault_injection import Stage
+from relevo.sim.events import Event, Fault
+from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.invariants import Invariant, Violation
 from relevo.sim.lan import LATENCY_S
 
-_HARMLESS: Final = (Trouble.RELOAD, Trouble.DUPLICATES, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED)
+_HARMLESS: Final = (Fault.RELOAD, Fault.DUPLICATES, Fault.ADDRESS_REMOVED, Fault.ADDRESS_CLAIMED)
 """Faults that must not change any state in a settled cluster."""
-_MISLEADING: Final = (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.LOSS, Trouble.LINK_DOWN, Trouble.ADDRESS_CLAIMED)
+_ARP_FAULTS: Final = (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.LOSS, Fault.LINK_DOWN, Fault.ADDRESS_CLAIMED)
 """Faults that may leave wrong ARP entries: gratuitous ARPs are lost, or a foreign one is answered up to ten minutes later."""
 
 
@@ -42,25 +42,25 @@ class _Breach(NamedTuple):
     limit_s: float
 
 
-class Judge:
-    """Checks the invariants on a ``Stage``; ``violation`` is the first violation."""
+class InvariantChecker:
+    """Checks the invariants on a ``SimulatedCluster``; ``violation`` is the first violation."""
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, sim: SimulatedCluster) -> None:
         self.violation: Violation | None = None
-        self.limits = limits_of(stage.cluster)
-        self._stage = stage
+        self.limits = limits_of(sim.cluster)
+        self._sim = sim
         # ONE_MASTER and A_MASTER: a time limit starts at the later of these two times.
         self._breached_since: dict[_Breach, float] = {}
         self._event_at = -math.inf
         # CAUSE: the time of the last event that may change a state, and whether the cluster has settled since.
         self._cause_at = -math.inf
-        self._is_calm = False
+        self._is_settled = False
         # SCRIPTS: by node, the last state that each instance's notify scripts received.
-        self._told: dict[str, dict[str, str]] = {node: {} for node in stage.hosts}
+        self._notified: dict[str, dict[str, str]] = {node: {} for node in sim.hosts}
         # NEIGHBOURS: whether such a fault has occurred since the ARP caches were last correct.
-        self._neighbours_excused = False
+        self._stale_arp_allowed = False
 
-    def violate(self, invariant: Invariant, now: float, text: str) -> None:
+    def record_violation(self, invariant: Invariant, now: float, text: str) -> None:
         """Record a violation, unless there is an earlier one."""
         self.violation = self.violation or Violation(invariant, now, text)
 
@@ -68,95 +68,101 @@ class Judge:
         """Record that a fault is about to start or end."""
         self._check_limits(now)
         self._event_at = now
-        if event.trouble in _MISLEADING:
-            self._neighbours_excused = True
-        if not (self._is_calm and self._is_harmless(event, begins=begins)):
-            self._is_calm, self._cause_at = False, now
-        if event.trouble in (Trouble.CRASH, Trouble.KILL):  # the next daemon has no record of earlier notifications
-            self._told[event.node].clear()
+        if event.trouble in _ARP_FAULTS:
+            self._stale_arp_allowed = True
+        if not (self._is_settled and self._is_harmless(event, begins=begins)):
+            self._is_settled, self._cause_at = False, now
+        if event.trouble in (Fault.CRASH, Fault.KILL):  # the next daemon has no record of earlier notifications
+            self._notified[event.node].clear()
 
-    def hear(self, node: str, router: VirtualRouter, change: InstanceChanged, now: float) -> None:
+    def on_state_change(self, node: str, router: VirtualRouter, change: InstanceChanged, now: float) -> None:
         """Check a state change at the moment when its notify scripts would start."""
-        if self._is_calm:
-            self.violate(Invariant.CAUSE, now, f"{change.name} on {node} enters {change.state} without a cause")
-        if self._told[node].get(change.name) == change.state:
-            self.violate(Invariant.SCRIPTS, now, f"the notify scripts of {change.name} on {node} receive {change.state} twice")
-        self._told[node][change.name] = change.state
-        self._violate_each(Invariant.SCRIPTS, now, invariants.misplaced_address(self._stage, node, router, change.state))
+        if self._is_settled:
+            self.record_violation(Invariant.CAUSE, now, f"{change.name} on {node} enters {change.state} without a cause")
+        if self._notified[node].get(change.name) == change.state:
+            self.record_violation(
+                Invariant.SCRIPTS, now, f"the notify scripts of {change.name} on {node} receive {change.state} twice"
+            )
+        self._notified[node][change.name] = change.state
+        self._record_violations(Invariant.SCRIPTS, now, invariants.misplaced_address(self._sim, node, router, change.state))
 
-    def look(self, now: float) -> None:
+    def check(self, now: float) -> None:
         """Check the cluster after a change."""
         self._check_limits(now)  # first: a breach that has just ended may have lasted too long
-        stage = self._stage
+        sim = self._sim
         breaches = []
-        for router in stage.cluster.routers:
-            breaches += [_Breach(Invariant.ONE_MASTER, text, self.limits.two_s) for text in invariants.two_masters(stage, router)]
-            breaches += [_Breach(Invariant.A_MASTER, text, self.limits.none_s) for text in invariants.no_master(stage, router)]
+        for router in sim.cluster.routers:
+            breaches += [
+                _Breach(Invariant.ONE_MASTER, text, self.limits.two_masters_s) for text in invariants.two_masters(sim, router)
+            ]
+            breaches += [_Breach(Invariant.A_MASTER, text, self.limits.no_master_s) for text in invariants.no_master(sim, router)]
             for node in router.instances:
-                self._violate_each(Invariant.GROUPS, now, invariants.split_group(stage, node, router))
+                self._record_violations(Invariant.GROUPS, now, invariants.split_group(sim, node, router))
                 self._check_scripts(node, router, now)
         self._breached_since = {breach: self._breached_since.get(breach, now) for breach in breaches}
 
-    def at_rest(self, now: float) -> None:
+    def on_settled(self, now: float) -> None:
         """Check a cluster that has settled."""
-        self._is_calm = True
+        self._is_settled = True
         self._check_limits(math.inf)  # a remaining breach would last for ever
         all_neighbours_right = True
-        for router in self._stage.cluster.routers:
-            self._violate_each(Invariant.PRIORITY, now, invariants.wrong_master(self._stage, router))
+        for router in self._sim.cluster.routers:
+            self._record_violations(Invariant.PRIORITY, now, invariants.wrong_master(self._sim, router))
             all_neighbours_right &= self._check_neighbours(router, now)
         if all_neighbours_right:
-            self._neighbours_excused = False
-        if any(event.trouble in _MISLEADING for event in self._stage.troubles):
-            self._neighbours_excused = True
+            self._stale_arp_allowed = False
+        if any(event.trouble in _ARP_FAULTS for event in self._sim.active_faults):
+            self._stale_arp_allowed = True
 
-    def _violate_each(self, invariant: Invariant, now: float, texts: Iterable[str]) -> None:
+    def _record_violations(self, invariant: Invariant, now: float, texts: Iterable[str]) -> None:
         for text in texts:
-            self.violate(invariant, now, text)
+            self.record_violation(invariant, now, text)
 
     def _check_limits(self, now: float) -> None:
         for breach, since in self._breached_since.items():
             due = max(since, self._event_at) + breach.limit_s
             if due < now:
-                self.violate(breach.invariant, due, breach.text)
+                self.record_violation(breach.invariant, due, breach.text)
 
     def _check_scripts(self, node: str, router: VirtualRouter, now: float) -> None:
-        machine, name = self._stage.machine(node, router), router.instances[node].name
+        machine, name = self._sim.state_machine(node, router), router.instances[node].name
         if machine is None or machine.state not in (State.MASTER, State.BACKUP, State.FAULT):
             return
-        if self._told[node].get(name) != machine.state:
-            self.violate(Invariant.SCRIPTS, now, f"the notify scripts of {name} on {node} do not receive {machine.state}")
-        self._violate_each(Invariant.SCRIPTS, now, invariants.misplaced_address(self._stage, node, router, machine.state))
+        if self._notified[node].get(name) != machine.state:
+            self.record_violation(
+                Invariant.SCRIPTS, now, f"the notify scripts of {name} on {node} do not receive {machine.state}"
+            )
+        self._record_violations(Invariant.SCRIPTS, now, invariants.misplaced_address(self._sim, node, router, machine.state))
 
     def _check_neighbours(self, router: VirtualRouter, now: float) -> bool:
         """Return whether the neighbours send to the master. Any other receiver is a violation, unless a fault explains it."""
-        if not all(map(_tells_neighbours, router.instances.values())):
+        if not all(map(_relies_on_garp, router.instances.values())):
             return True
-        masters = self._stage.masters(router)
-        holders = [node for node in router.instances if self._stage.holds(node, router)]
+        masters = self._sim.masters(router)
+        holders = [node for node in router.instances if self._sim.has_vip(node, router)]
         if len(masters) != 1 or masters != holders:
             return False  # there is no single master
-        receiver = self._stage.simulation.segment(router.segment).owners.get(router.address)
-        if receiver != masters[0] and not self._neighbours_excused:
-            self.violate(Invariant.NEIGHBOURS, now, f"clients send to {receiver}, but {masters[0]} has {router.address}")
+        receiver = self._sim.simulation.segment(router.segment).arp_cache.get(router.address)
+        if receiver != masters[0] and not self._stale_arp_allowed:
+            self.record_violation(Invariant.NEIGHBOURS, now, f"clients send to {receiver}, but {masters[0]} has {router.address}")
         return receiver == masters[0]
 
     def _is_harmless(self, event: Event, *, begins: bool) -> bool:
         """Whether an event must not cause any state change in a settled cluster."""
-        routers = [router for router in self._stage.cluster.routers if event.node in router.instances]
+        routers = [router for router in self._sim.cluster.routers if event.node in router.instances]
         match event.trouble:
-            case Trouble.PAUSE if begins:  # pausing a backup affects no other node
-                return not any(self._stage.holds(event.node, router) for router in routers)
-            case Trouble.PAUSE:  # a backup must not mistake its own pause for a master failure
+            case Fault.PAUSE if begins:  # pausing a backup affects no other node
+                return not any(self._sim.has_vip(event.node, router) for router in routers)
+            case Fault.PAUSE:  # a backup must not mistake its own pause for a master failure
                 return self._cause_at < event.at - LATENCY_S
-            case Trouble.CLOCK:  # only authenticated adverts carry a timestamp
+            case Fault.CLOCK:  # only authenticated adverts carry a timestamp
                 return not any(router.instances[event.node].auth_hmac for router in routers)
-            case Trouble.DELAY:
+            case Fault.DELAY:
                 return all(event.amount < router.instances[event.node].advert_interval_s / 2 for router in routers)
         return event.trouble in _HARMLESS
 
 
-def _tells_neighbours(instance: VrrpInstance) -> bool:
+def _relies_on_garp(instance: VrrpInstance) -> bool:
     """Whether the neighbours on an instance's segment depend on its gratuitous ARPs, and none of these is disabled."""
     if not instance.addresses or instance.addresses[0].device not in ("", instance.interface) or instance.transport.udp_port:
         return False  # the VIP is on another link, or has a virtual MAC address, which does not change
@@ -168,9 +174,9 @@ def _tells_neighbours(instance: VrrpInstance) -> bool:
 # They are computed from the configuration according to RFC 9568 §6.1, independently of the state machines under test.
 
 
-_ON_THE_WAY_S: Final = 0.1 + 3 * LATENCY_S
+_ROUND_TRIP_S: Final = 0.1 + 3 * LATENCY_S
 """Round-trip time of an advert and its response, with the longest delay that the generator injects."""
-_ASKING_S: Final = 2.0
+_PROBING_S: Final = 2.0
 """Time for the nodes to detect that a neighbour has stopped or resumed answering, and to report that to each other."""
 _LATE_MASTER_S: Final = 0.3
 """Minimum time that a backup waits for a master that has been late before, regardless of the interval."""
@@ -179,9 +185,9 @@ _LATE_MASTER_S: Final = 0.3
 class Limits(msgspec.Struct, frozen=True):
     """Seconds after the last event during which two masters, no master, and state changes are allowed."""
 
-    two_s: float
-    none_s: float
-    unrest_s: float
+    two_masters_s: float
+    no_master_s: float
+    settle_s: float
 
 
 def limits_of(cluster: Cluster) -> Limits:
@@ -196,10 +202,12 @@ def limits_of(cluster: Cluster) -> Limits:
     held_s = max(startup_hold_s(file, 0.0) for file in files)
     held_s += max((delay.up_s + delay.down_s for file in files for delay in file.link_delays), default=0.0)
 
-    none_s = max(down_s, _LATE_MASTER_S + interval_s) + held_s + _ON_THE_WAY_S
-    two_s = interval_s + _ON_THE_WAY_S  # the next advert from the preferred master ends it
+    no_master_s = max(down_s, _LATE_MASTER_S + interval_s) + held_s + _ROUND_TRIP_S
+    two_masters_s = interval_s + _ROUND_TRIP_S  # the next advert from the preferred master ends it
     if any(file.directors.addresses for file in files):
-        two_s = max(two_s, _ASKING_S)
-        none_s += _ASKING_S
+        two_masters_s = max(two_masters_s, _PROBING_S)
+        no_master_s += _PROBING_S
     waits_s = max(instance.preempt_delay_s + instance.garp.delay_s + instance.garp.lower_prio_delay_s for instance in instances)
-    return Limits(two_s, none_s, unrest_s=len(files) * (none_s + waits_s))  # at worst the nodes take over one after the other
+    return Limits(
+        two_masters_s, no_master_s, settle_s=len(files) * (no_master_s + waits_s)
+    )  # at worst the nodes take over one after the other

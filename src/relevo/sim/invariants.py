@@ -15,9 +15,9 @@ import msgspec
 from relevo.fsm.vrrp import State
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
 from relevo.sim.cluster import VirtualRouter
-from relevo.sim.events import Trouble
-from relevo.sim.fault_injection import Stage
-from relevo.wire.heartbeat import MAX_STANCES
+from relevo.sim.events import Fault
+from relevo.sim.fault_injection import SimulatedCluster
+from relevo.wire.heartbeat import MAX_INSTANCES
 
 
 class Invariant(enum.StrEnum):
@@ -51,93 +51,93 @@ class Violation(msgspec.Struct, frozen=True):
     text: str
 
 
-def two_masters(stage: Stage, router: VirtualRouter) -> Iterator[str]:
+def two_masters(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
     """``ONE_MASTER``: find the pairs of masters that can communicate."""
-    for one, other in permutations(stage.masters(router), 2):
-        if stage.reaches(one, other, router, surely=True) and stage.reaches(other, one, router, surely=True):
+    for one, other in permutations(sim.masters(router), 2):
+        if sim.adverts_reach(one, other, router, reliably=True) and sim.adverts_reach(other, one, router, reliably=True):
             yield f"{one} and {other} are both master of {router.name} although adverts pass between them"
-        elif _are_joined_by_beats(stage, one, other, router):
+        elif _are_joined_by_heartbeats(sim, one, other, router):
             yield f"{one} and {other} are both master of {router.name} although heartbeats pass between them"
 
 
-def _are_joined_by_beats(stage: Stage, one: str, other: str, router: VirtualRouter) -> bool:
-    if not (_beats_tell_of(stage, one, router) and _beats_tell_of(stage, other, router)):
+def _are_joined_by_heartbeats(sim: SimulatedCluster, one: str, other: str, router: VirtualRouter) -> bool:
+    if not (_heartbeats_cover(sim, one, router) and _heartbeats_cover(sim, other, router)):
         return False
     # If neither master reaches the clients, both may stay master (``fsm.split_brain_arbitration``).
-    if not stage.has_clients(one, router):
+    if not sim.reaches_clients(one, router):
         return False
-    if stage.simulation.segment(router.segment).losses.get(one):  # packet loss makes its ARP probes unreliable
+    if sim.simulation.segment(router.segment).losses.get(one):  # packet loss makes its ARP probes unreliable
         return False
-    return stage.beats_reach(one, other, surely=True) and stage.beats_reach(other, one, surely=True)
+    return sim.heartbeats_reach(one, other, reliably=True) and sim.heartbeats_reach(other, one, reliably=True)
 
 
-def _beats_tell_of(stage: Stage, node: str, router: VirtualRouter) -> bool:
+def _heartbeats_cover(sim: SimulatedCluster, node: str, router: VirtualRouter) -> bool:
     """Whether heartbeats cover an instance: only the first ones fit, and one with authenticated adverts requires a key."""
-    file, instance = stage.cluster.nodes[node].configuration, router.instances[node]
+    file, instance = sim.cluster.nodes[node].configuration, router.instances[node]
     has_signed_adverts = instance.auth_hmac is not None or instance.has_ah
     if has_signed_adverts and not file.directors.key_file:
         return False
-    return instance in file.vrrp_instances[:MAX_STANCES]
+    return instance in file.vrrp_instances[:MAX_INSTANCES]
 
 
-def no_master(stage: Stage, router: VirtualRouter) -> Iterator[str]:
+def no_master(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
     """``A_MASTER``: find the nodes that could be master and have no master to defer to."""
-    masters = stage.masters(router)
+    masters = sim.masters(router)
     for node in router.instances:
-        if node in masters or not stage.is_candidate(node, router):
+        if node in masters or not sim.is_candidate(node, router):
             continue
-        members = stage.group(node, router)  # a group stays backup while any of its members has a master
-        if not any(_may_defer(stage, node, master, member) for member in members for master in stage.masters(member)):
+        members = sim.group(node, router)  # a group stays backup while any of its members has a master
+        if not any(_may_defer(sim, node, master, member) for member in members for master in sim.masters(member)):
             yield f"{node} does not take over {router.name} although it detects no master"
 
 
-def _may_defer(stage: Stage, node: str, master: str, router: VirtualRouter) -> bool:
+def _may_defer(sim: SimulatedCluster, node: str, master: str, router: VirtualRouter) -> bool:
     """Whether a node detects a master: by adverts or, unless that cuts off the clients, by gratuitous ARPs or heartbeats."""
-    if stage.reaches(master, node, router, surely=False):
+    if sim.adverts_reach(master, node, router, reliably=False):
         return True
-    if not stage.cluster.nodes[node].link_of_beats():
+    if not sim.cluster.nodes[node].heartbeat_link():
         return False
-    if stage.has_clients(node, router) and not stage.has_clients(master, router):
+    if sim.reaches_clients(node, router) and not sim.reaches_clients(master, router):
         return False
-    hears_announcements = stage.simulation.segment(router.segment).joins(master, node)
+    receives_garp = sim.simulation.segment(router.segment).connects(master, node)
     # Heartbeats from any peer are sufficient, because a third node reports the master that it detects.
-    hears_beats = any(stage.beats_reach(other, node, surely=False) for other in router.instances if other != node)
-    return hears_announcements or hears_beats
+    receives_heartbeats = any(sim.heartbeats_reach(other, node, reliably=False) for other in router.instances if other != node)
+    return receives_garp or receives_heartbeats
 
 
-def split_group(stage: Stage, node: str, router: VirtualRouter) -> Iterator[str]:
+def split_group(sim: SimulatedCluster, node: str, router: VirtualRouter) -> Iterator[str]:
     """``GROUPS``: check that the members of a router's sync group agree on a node."""
-    machines = (stage.machine(node, member) for member in stage.group(node, router))
+    machines = (sim.state_machine(node, member) for member in sim.group(node, router))
     states = {machine.state for machine in machines if machine is not None}
     if State.MASTER in states and states & {State.BACKUP, State.FAULT}:
         yield f"only some members of the sync group of {router.instances[node].name} on {node} are master"
 
 
-def misplaced_address(stage: Stage, node: str, router: VirtualRouter, told: str) -> Iterator[str]:
+def misplaced_address(sim: SimulatedCluster, node: str, router: VirtualRouter, notified_state: str) -> Iterator[str]:
     """``SCRIPTS``: check that the presence of a node's VIP matches the state reported to its scripts."""
-    if stage.holds(node, router) is not (told == State.MASTER):
-        yield f"{router.name} on {node} is reported as {told}, but its VIP does not match that state"
+    if sim.has_vip(node, router) is not (notified_state == State.MASTER):
+        yield f"{router.name} on {node} is reported as {notified_state}, but its VIP does not match that state"
 
 
-def wrong_master(stage: Stage, router: VirtualRouter) -> Iterator[str]:
+def wrong_master(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
     """``PRIORITY``: find the backups that should have preempted the only master, in every member of their group."""
-    masters = stage.masters(router)
+    masters = sim.masters(router)
     if len(masters) != 1:
         return
     for node in router.instances:
-        if all(_should_preempt(stage, node, masters[0], member) for member in stage.group(node, router)):
+        if all(_should_preempt(sim, node, masters[0], member) for member in sim.group(node, router)):
             yield f"{node} does not preempt {masters[0]} in {router.name} although it has a higher priority"
 
 
-def _should_preempt(stage: Stage, node: str, master: str, router: VirtualRouter) -> bool:
-    ours = stage.machine(node, router)
-    theirs = stage.machine(master, router) if master in router.instances else None
-    if not ours or not theirs or ours.state is not State.BACKUP or stage.has_trouble(node, Trouble.HAND_OVER):
+def _should_preempt(sim: SimulatedCluster, node: str, master: str, router: VirtualRouter) -> bool:
+    ours = sim.state_machine(node, router)
+    theirs = sim.state_machine(master, router) if master in router.instances else None
+    if not ours or not theirs or ours.state is not State.BACKUP or sim.has_fault(node, Fault.HAND_OVER):
         return False
-    if stage.cluster.nodes[node].link_of_beats():
-        if ours.preemption.suppressed and not stage.beats_reach(master, node, surely=True):
+    if sim.cluster.nodes[node].heartbeat_link():
+        if ours.preemption.suppressed and not sim.heartbeats_reach(master, node, reliably=True):
             return False  # it has released its group, and only heartbeats can undo that
-        if not (stage.has_clients(node, router) and stage.has_clients(master, router)):
+        if not (sim.reaches_clients(node, router) and sim.reaches_clients(master, router)):
             return False  # client connectivity takes precedence over priority
     replaces_failing = ours.instance.preempt_failing_master and theirs.priority == PRIORITY_LAST_RESORT
     return (ours.instance.preempt or replaces_failing) and ours.priority > theirs.priority

@@ -2,8 +2,8 @@
 
     kernel = Kernel()
     eth0 = kernel.add_link("eth0")
-    kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "": success
-    kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "File exists": an error is its strerror(3) text, not an exception
+    kernel.add(InterfaceAddress(eth0.index, "10.0.0.1", 24))  # "": success
+    kernel.add(InterfaceAddress(eth0.index, "10.0.0.1", 24))  # "File exists": an error is its strerror(3) text, not an exception
 
 It models only the Linux behaviour that the VRRP engine could handle incorrectly:
 
@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from relevo.model import LinkKind, VirtualLink
 from relevo.model.link import Link
 from relevo.model.routes import Route, Rule
-from relevo.node.vrrp.inputs import ObservedAddress, SetAddress, World
-from relevo.node.vrrp.routes import is_possible, is_same
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, ObservedAddress
+from relevo.node.vrrp.routes import can_install, is_same
 from relevo.wire import rtnetlink
 
 
@@ -37,13 +37,13 @@ class Kernel:
         self.entries: list[Route | Rule] = []
         self._index = 0  # of the newest link; as in Linux, indices are not reused
 
-    def world(self) -> World:
+    def network_state(self) -> NetworkState:
         """Return the current network state, as the VRRP engine sees it."""
         routes = tuple(entry for entry in self.entries if isinstance(entry, Route))
         rules = tuple(entry for entry in self.entries if isinstance(entry, Rule))
-        return World(dict(self.links), tuple(self.addresses), routes, rules)
+        return NetworkState(dict(self.links), tuple(self.addresses), routes, rules)
 
-    def skip_to(self, other: Kernel) -> None:
+    def skip_indices_of(self, other: Kernel) -> None:
         """Make sure that new links get indices that ``other`` has never used."""
         self._index = max(self._index, other._index)
 
@@ -55,7 +55,7 @@ class Kernel:
         link = self.links[name] = Link(name, self._index, up, bytes((2, 0, 0, 0, 0, self._index & 0xFF)))
         return link
 
-    def make(self, virtual: VirtualLink, base: int) -> str:
+    def add_virtual_link(self, virtual: VirtualLink, base: int) -> str:
         """Create a macvlan or ipvlan on the link with the index ``base``, down; return the error, or an empty string."""
         if virtual.name in self.links:
             return "File exists"
@@ -76,7 +76,7 @@ class Kernel:
         )
         return ""
 
-    def raise_link(self, name: str, *, up: bool) -> str:
+    def set_admin_state(self, name: str, *, up: bool) -> str:
         """Set a macvlan or ipvlan administratively up or down; return the error, or an empty string."""
         link = self.links.get(name)
         if link is None:
@@ -114,7 +114,7 @@ class Kernel:
         if name in self.links and new not in self.links:
             self.links[new] = replace(self.links.pop(name), name=new)
 
-    def set_hardware_address(self, name: str, address: bytes) -> None:
+    def set_mac_address(self, name: str, address: bytes) -> None:
         """Change the MAC address of a link."""
         if name in self.links:
             self.links[name] = replace(self.links[name], hardware_address=address)
@@ -128,7 +128,7 @@ class Kernel:
 
     # -- addresses ----------------------------------------------------------------------------------------------
 
-    def add(self, address: SetAddress, *, marked: bool = False) -> str:
+    def add(self, address: InterfaceAddress, *, marked: bool = False) -> str:
         """Add an address; return the error, or an empty string."""
         if self.link_at(address.index) is None:
             return "No such device"
@@ -138,7 +138,7 @@ class Kernel:
         self.addresses.append(ObservedAddress(address, secondary, marked=marked))
         return ""
 
-    def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> str:
+    def remove(self, address: InterfaceAddress, survivors: tuple[InterfaceAddress, ...] = ()) -> str:
         """Remove an address; return the error, or an empty string.
 
         The secondary addresses of a primary one are removed too, except the ``survivors``. The first survivor becomes primary.
@@ -169,7 +169,7 @@ class Kernel:
         """Add a route or rule; return the error, or an empty string."""
         if any(is_same(entry, present) for present in self.entries):
             return "File exists"
-        if isinstance(entry, Route) and not is_possible(entry, self.world()):
+        if isinstance(entry, Route) and not can_install(entry, self.network_state()):
             return "Network is unreachable"
         self.entries.append(entry)
         return ""
@@ -180,11 +180,11 @@ class Kernel:
 
     def drop_routes(self) -> None:
         """Remove the routes whose interface is down, or whose source address is gone."""
-        world = self.world()
-        self.entries = [entry for entry in self.entries if is_possible(entry, world)]
+        network = self.network_state()
+        self.entries = [entry for entry in self.entries if can_install(entry, network)]
 
 
-def _in_same_subnet(first: SetAddress, second: SetAddress) -> bool:
+def _in_same_subnet(first: InterfaceAddress, second: InterfaceAddress) -> bool:
     """Whether one address would be secondary to the other: both are IPv4, on one link, with the same prefix."""
     if first.index != second.index or ":" in first.address or ":" in second.address:
         return False

@@ -28,7 +28,7 @@ class Segment(msgspec.Struct):
     """Fraction of adverts that are lost, independently for each receiver."""
     cut: set[str] = set()
     """Names of hosts that can neither send nor receive. Their links keep the carrier."""
-    deaf: set[str] = set()
+    vrrp_blocked: set[str] = set()
     """Names of hosts whose adverts are dropped in both directions, as by a firewall. Other traffic passes, so the neighbours
     receive the gratuitous ARPs of both masters.
     """
@@ -39,20 +39,20 @@ class Segment(msgspec.Struct):
     """By host: the fraction of its outgoing packets, of any protocol, that is lost."""
     delays_s: dict[str, float] = {}
     """By host: the delay of its outgoing packets, in addition to ``LATENCY_S``."""
-    doubled: set[str] = set()
+    duplicating: set[str] = set()
     """Names of hosts whose packets arrive twice."""
     gateways: set[str] = set()
     """Addresses of neighbours that answer ARP."""
-    owners: dict[str, str] = {}
+    arp_cache: dict[str, str] = {}
     """The neighbours' ARP caches: for each address, the host that announced it last."""
 
-    def joins(self, sender: str, receiver: str) -> bool:
+    def connects(self, sender: str, receiver: str) -> bool:
         """Whether packets from one host reach another."""
         return not (sender in self.cut or sender in self.cut_out or receiver in self.cut or receiver in self.cut_in)
 
     def carries_adverts(self, sender: str, receiver: str) -> bool:
         """Whether adverts from one host reach another."""
-        return self.joins(sender, receiver) and sender not in self.deaf and receiver not in self.deaf
+        return self.connects(sender, receiver) and sender not in self.vrrp_blocked and receiver not in self.vrrp_blocked
 
 
 class Member(Protocol):
@@ -66,10 +66,10 @@ class Member(Protocol):
     def expire(self) -> None:
         """Process the timers that are due."""
 
-    def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
+    def receive_arp(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
         """Receive another host's gratuitous ARP or ARP reply for an address."""
 
-    def answers(self, address: str) -> bool:
+    def answers_arp(self, address: str) -> bool:
         """Whether the host answers ARP for an address."""
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
@@ -98,11 +98,11 @@ class Simulation:
     def send(self, lan: Segment, sender: str, receiver: str, arrive: Callable[[], None]) -> None:
         """Send one packet of any protocol. ``arrive`` is called for each copy that is delivered."""
         loss = lan.losses.get(sender)
-        if lan.joins(sender, receiver) and not (loss and self.random.random() < loss):
-            for _ in range(2 if sender in lan.doubled else 1):
+        if lan.connects(sender, receiver) and not (loss and self.random.random() < loss):
+            for _ in range(2 if sender in lan.duplicating else 1):
                 self.at(self.now + LATENCY_S + lan.delays_s.get(sender, 0.0), arrive)
 
-    def carry(self, sender: Member, segment: str, destination: str, source: str, payload: bytes) -> None:
+    def send_advert(self, sender: Member, segment: str, destination: str, source: str, payload: bytes) -> None:
         """Deliver an advert to the other hosts of a segment."""
         lan = self.segment(segment)
         for host in self._others(sender):
@@ -112,18 +112,18 @@ class Simulation:
     def announce(self, sender: Member, segment: str, address: str) -> None:
         """Send a gratuitous ARP for an address to the neighbours and the other hosts on a segment."""
         lan = self.segment(segment)
-        self.send(lan, sender.name, NEIGHBOURS, lambda: lan.owners.update({address: sender.name}))
+        self.send(lan, sender.name, NEIGHBOURS, lambda: lan.arp_cache.update({address: sender.name}))
         for host in self._others(sender):
-            self.send(lan, sender.name, host.name, partial(host.hear, segment, sender.name, address))
+            self.send(lan, sender.name, host.name, partial(host.receive_arp, segment, sender.name, address))
 
-    def ask(self, asker: Member, segment: str, address: str) -> None:
+    def send_arp_request(self, requester: Member, segment: str, address: str) -> None:
         """Send an ARP request; every other host with the address replies. The neighbours' caches are not updated."""
         lan = self.segment(segment)
-        holders = [host.name for host in self._others(asker) if host.answers(address)]
+        holders = [host.name for host in self._others(requester) if host.answers_arp(address)]
         for name in [NEIGHBOURS] if address in lan.gateways else holders:
-            answer = partial(asker.hear, segment, name, address, announced=False)
+            answer = partial(requester.receive_arp, segment, name, address, announced=False)
             # The request and the reply can each be dropped.
-            self.send(lan, asker.name, name, partial(self.send, lan, name, asker.name, answer))
+            self.send(lan, requester.name, name, partial(self.send, lan, name, requester.name, answer))
 
     def _others(self, sender: Member) -> list[Member]:
         return [host for host in self.hosts.values() if host is not sender]

@@ -1,7 +1,7 @@
 """Outages: the periods in which a virtual router has no master or two masters, from the clients' point of view.
 
-An outage is not necessarily a bug: after a crash there is no master until a backup's timer fires. ``Spells`` therefore considers
-only addresses and cables, and also records outages that the invariant checker accepts because VRRP cannot prevent them.
+An outage is not necessarily a bug: after a crash there is no master until a backup's timer fires. ``OutageTracker`` therefore
+considers only addresses and cables, and also records outages that the invariant checker accepts because VRRP cannot prevent them.
 
 A *fault* is an ``Event``, such as a crash or a cut cable. A cluster has *settled* when nothing changes without a further event.
 """
@@ -14,10 +14,10 @@ import msgspec
 
 from relevo.sim.cluster import VirtualRouter
 from relevo.sim.events import Event
-from relevo.sim.fault_injection import Stage
+from relevo.sim.fault_injection import SimulatedCluster
 
 
-class Masters(enum.StrEnum):
+class OutageKind(enum.StrEnum):
     """The kind of an outage. The values appear in JSON."""
 
     NONE = "no_master"
@@ -25,75 +25,75 @@ class Masters(enum.StrEnum):
     TWO = "two_masters"
 
 
-class Spell(msgspec.Struct):
+class Outage(msgspec.Struct):
     """A period, starting at second ``at``, in which a router does not have exactly one master."""
 
-    masters: Masters
+    kind: OutageKind
     router: str
     at: float
-    unrest_at: float
+    last_settled_at: float
     """When the cluster last settled before the outage."""
     lasts_s: float = 0.0
-    lasting: bool = False
+    until_repaired: bool = False
     """Whether the cluster settled during the outage, in which case only a repair ends it."""
     causes: tuple[Event, ...] = ()
-    """The faults between ``unrest_at`` and the end of the outage. Some may not have contributed to it."""
+    """The faults between ``last_settled_at`` and the end of the outage. Some may not have contributed to it."""
 
 
-class Spells:
-    """Records the outages on a ``Stage``; ``ended`` lists them in the order in which they ended."""
+class OutageTracker:
+    """Records the outages on a ``SimulatedCluster``; ``ended`` lists them in the order in which they ended."""
 
-    def __init__(self, stage: Stage) -> None:
-        self.ended: list[Spell] = []
-        self._stage = stage
-        self._open: dict[tuple[Masters, str], Spell] = {}  # by kind and router
-        self._rested_at = 0.0
-        self._troubles: list[Event] = []  # all faults since ``_rested_at``
+    def __init__(self, sim: SimulatedCluster) -> None:
+        self.ended: list[Outage] = []
+        self._sim = sim
+        self._open: dict[tuple[OutageKind, str], Outage] = {}  # by kind and router
+        self._settled_at = 0.0
+        self._faults: list[Event] = []  # all faults since ``_settled_at``
 
     def restart(self) -> None:
         """Discard the ended outages, and treat the cluster as last settled at second 0. Ongoing outages and faults are kept."""
         self.ended.clear()
-        self._rested_at = 0.0
+        self._settled_at = 0.0
 
-    def note_trouble(self, event: Event) -> None:
+    def record_fault(self, event: Event) -> None:
         """Record a new fault as a cause of every outage until the cluster settles again."""
-        self._troubles.append(event)
+        self._faults.append(event)
 
-    def look(self, now: float) -> None:
+    def update(self, now: float) -> None:
         """Start and end outages after a change."""
-        wrong = [(self._what_is_wrong(router), router.name) for router in self._stage.cluster.routers]
-        for spell in list(self._open.values()):
-            if (spell.masters, spell.router) not in wrong:
-                self._end(spell, now)
+        wrong = [(self._outage_kind(router), router.name) for router in self._sim.cluster.routers]
+        for outage in list(self._open.values()):
+            if (outage.kind, outage.router) not in wrong:
+                self._end(outage, now)
         for masters, router in wrong:
             if masters is not None:
-                self._open.setdefault((masters, router), Spell(masters, router, at=now, unrest_at=self._rested_at))
+                self._open.setdefault((masters, router), Outage(masters, router, at=now, last_settled_at=self._settled_at))
 
-    def at_rest(self, now: float) -> None:
+    def on_settled(self, now: float) -> None:
         """Record that the cluster has settled. Faults that have ended cannot cause later outages."""
-        for spell in self._open.values():
-            spell.lasting = True
-            spell.causes += tuple(self._troubles)
-        self._troubles = list(self._stage.troubles)
-        self._rested_at = now
+        for outage in self._open.values():
+            outage.until_repaired = True
+            outage.causes += tuple(self._faults)
+        self._faults = list(self._sim.active_faults)
+        self._settled_at = now
 
     def end_all(self, now: float) -> None:
         """End the outages that are still open at the end of a scenario."""
-        for spell in list(self._open.values()):
-            self._end(spell, now)
+        for outage in list(self._open.values()):
+            self._end(outage, now)
 
-    def _end(self, spell: Spell, now: float) -> None:
-        del self._open[spell.masters, spell.router]
-        spell.lasts_s = now - spell.at
-        spell.causes = tuple(dict.fromkeys((*spell.causes, *self._troubles)))
-        self.ended.append(spell)
+    def _end(self, outage: Outage, now: float) -> None:
+        del self._open[outage.kind, outage.router]
+        outage.lasts_s = now - outage.at
+        outage.causes = tuple(dict.fromkeys((*outage.causes, *self._faults)))
+        self.ended.append(outage)
 
-    def _what_is_wrong(self, router: VirtualRouter) -> Masters | None:
-        stage = self._stage
-        holders = [node for node in router.instances if stage.holds(node, router) and stage.is_plugged(node, router)]
+    def _outage_kind(self, router: VirtualRouter) -> OutageKind | None:
+        sim = self._sim
+        holders = [node for node in router.instances if sim.has_vip(node, router) and sim.has_carrier(node, router)]
         if len(holders) > 1:
-            return Masters.TWO
-        reached = [node for node in router.instances if stage.has_clients(node, router)]
-        if not any(node in reached for node in holders) and any(stage.is_candidate(node, router) for node in reached):
-            return Masters.NONE
+            return OutageKind.TWO
+        reached = [node for node in router.instances if sim.reaches_clients(node, router)]
+        if not any(node in reached for node in holders) and any(sim.is_candidate(node, router) for node in reached):
+            return OutageKind.NONE
         return None

@@ -21,24 +21,24 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.fsm.preemption import Waiting
+from relevo.fsm.preemption import PreemptionWait
 from relevo.fsm.vrrp import State, VrrpMachine
 from relevo.node.vrrp.effects import AddAddress, Effect, InstanceChanged, RemoveAddress
-from relevo.node.vrrp.engine import Director
+from relevo.node.vrrp.engine import VrrpEngine
 from relevo.sim.cluster import Cluster
-from relevo.sim.events import Event, Trouble
-from relevo.sim.fault_injection import Stage
-from relevo.sim.invariant_checker import Judge
+from relevo.sim.events import Event, Fault
+from relevo.sim.fault_injection import SimulatedCluster
+from relevo.sim.invariant_checker import InvariantChecker
 from relevo.sim.invariants import Invariant, Violation
-from relevo.sim.outages import Spell, Spells
+from relevo.sim.outages import Outage, OutageTracker
 
-_LONGEST_CUT: Final = 4
+_MAX_REMOVED: Final = 4
 """Maximum number of consecutive events that ``shrink`` tries to remove at once."""
 _PERIODS_TO_REPEAT: Final = 4
 """Advert periods after the last permitted change within which the phase of a cluster must repeat."""
 
 
-class Moment(msgspec.Struct, frozen=True):
+class TimelineEntry(msgspec.Struct, frozen=True):
     """A timeline entry: the start or end of an ``event``, or the new ``state`` of a node's instance of a ``router``."""
 
     at: float
@@ -49,27 +49,27 @@ class Moment(msgspec.Struct, frozen=True):
     state: str = ""
 
 
-class History(msgspec.Struct):
+class ScenarioResult(msgspec.Struct):
     """The result of a scenario. Second 0 is the time at which the cluster has settled after its start."""
 
-    moments: list[Moment]
-    spells: list[Spell]
+    timeline: list[TimelineEntry]
+    outages: list[Outage]
     violation: Violation | None
     simulated_s: float
     skipped_s: float
     """``simulated_s`` and ``skipped_s`` add up to the length of the scenario."""
 
 
-def run(cluster: Cluster, events: Sequence[Event], seed: int, *, seconds: float = 0.0, skip: bool = True) -> History:
+def run(cluster: Cluster, events: Sequence[Event], seed: int, *, seconds: float = 0.0, skip: bool = True) -> ScenarioResult:
     """Run until ``seconds``, or until the cluster has settled after the last event. ``seed`` determines the lost packets."""
-    return _Run(Stage(cluster, seed), skip=skip).through(events, seconds)
+    return _Run(SimulatedCluster(cluster, seed), skip=skip).run(events, seconds)
 
 
-def shrunk(cluster: Cluster, events: Sequence[Event], seed: int, invariant: Invariant) -> tuple[Event, ...]:
+def shrink_violation(cluster: Cluster, events: Sequence[Event], seed: int, invariant: Invariant) -> tuple[Event, ...]:
     """Return a minimal subset of the events that violates the same invariant. Another violation would be a different bug."""
 
-    def fails(part: Sequence[Event]) -> bool:
-        violation = run(cluster, part, seed).violation
+    def fails(subset: Sequence[Event]) -> bool:
+        violation = run(cluster, subset, seed).violation
         return violation is not None and violation.invariant is invariant
 
     return shrink(events, fails)
@@ -85,7 +85,7 @@ def shrink(events: Sequence[Event], fails: Callable[[Sequence[Event]], bool]) ->
 
 def _shortened(events: tuple[Event, ...]) -> Iterator[tuple[Event, ...]]:
     """Yield the scenarios with some consecutive events removed. The shortest come first, as each try costs a whole run."""
-    for count in range(_LONGEST_CUT, 0, -1):
+    for count in range(_MAX_REMOVED, 0, -1):
         for first in range(len(events) - count + 1):
             yield events[:first] + events[first + count :]
 
@@ -107,18 +107,18 @@ def _edges(events: Sequence[Event]) -> list[_Edge]:
 class _Run:
     """Runs one scenario, and passes every change to the invariant checker and the outage tracker."""
 
-    def __init__(self, stage: Stage, *, skip: bool) -> None:
-        self._stage = stage
+    def __init__(self, sim: SimulatedCluster, *, skip: bool) -> None:
+        self._sim = sim
         self._skip = skip
-        self._period_s = period_s(stage.cluster)
-        self._announcing_s = announcing_s(stage.cluster)
-        self._node_names = stage.cluster.nodes_by_address()
+        self._period_s = period_s(sim.cluster)
+        self._garp_repeat_s = garp_repeat_s(sim.cluster)
+        self._node_names = sim.cluster.nodes_by_address()
 
-        self._judge = Judge(stage)
-        self._spells = Spells(stage)
-        self._moments: list[Moment] = []
+        self._checker = InvariantChecker(sim)
+        self._outages = OutageTracker(sim)
+        self._timeline: list[TimelineEntry] = []
 
-        self._ahead_s = 0.0  # offset of ``now`` from the nodes' clock
+        self._offset_s = 0.0  # offset of ``now`` from the nodes' clock
         self._skipped_s = 0.0
         self._changed_at = 0.0  # time of the last event, address change or state change
         self._has_unseen_change = False  # set while a host executes effects, and checked afterwards
@@ -126,71 +126,73 @@ class _Run:
     @property
     def now(self) -> float:
         """Scenario time. Unlike the nodes' clock, it excludes the start-up and includes skipped time."""
-        return self._stage.simulation.now + self._ahead_s
+        return self._sim.simulation.now + self._offset_s
 
-    def through(self, events: Sequence[Event], seconds: float) -> History:
+    def run(self, events: Sequence[Event], seconds: float) -> ScenarioResult:
         try:
             self._start()
             for edge in _edges(events):
                 self._advance(edge.at)
-                if self._judge.violation is not None:
+                if self._checker.violation is not None:
                     break
-                self._act(edge.event, begins=edge.begins)
+                self._apply(edge.event, begins=edge.begins)
             self._settle(math.inf)
             self._advance(seconds)
         except Exception as error:  # report it as a violation, so that it gets a seed and a timeline and is shrunk
-            self._judge.violate(Invariant.RUNS, self.now, f"the simulation failed with {error!r}, which is a bug in Relevo")
-        self._spells.end_all(self.now)
+            self._checker.record_violation(
+                Invariant.RUNS, self.now, f"the simulation failed with {error!r}, which is a bug in Relevo"
+            )
+        self._outages.end_all(self.now)
         simulated_s = self.now - self._skipped_s
-        return History(self._moments, self._spells.ended, self._judge.violation, simulated_s, self._skipped_s)
+        return ScenarioResult(self._timeline, self._outages.ended, self._checker.violation, simulated_s, self._skipped_s)
 
     def _start(self) -> None:
-        for name, host in self._stage.hosts.items():
+        for name, host in self._sim.hosts.items():
             host.listener = partial(self._on_effect, name)
-            self._stage.start(host)
-        self._look()
+            self._sim.start(host)
+        self._check()
         self._settle(math.inf)
-        if self._judge.violation is None:  # the start-up is excluded from the scenario unless it fails
-            self._forget_start()
+        if self._checker.violation is None:  # the start-up is excluded from the scenario unless it fails
+            self._discard_startup()
 
-    def _forget_start(self) -> None:
+    def _discard_startup(self) -> None:
         """Reset the scenario time to 0, and keep only the settled state of each instance."""
-        self._ahead_s = -self._stage.simulation.now
-        self._changed_at += self._ahead_s
-        self._spells.restart()
-        last = {(moment.router, moment.node): moment for moment in self._moments}
-        self._moments = [msgspec.structs.replace(moment, at=0.0) for moment in last.values()]
+        self._offset_s = -self._sim.simulation.now
+        self._changed_at += self._offset_s
+        self._outages.restart()
+        last = {(entry.router, entry.node): entry for entry in self._timeline}
+        self._timeline = [msgspec.structs.replace(entry, at=0.0) for entry in last.values()]
 
     # -- changes -----------------------------------------------------------------------------------------------
 
-    def _act(self, event: Event, *, begins: bool) -> None:
-        self._judge.before_event(event, self.now, begins=begins)
+    def _apply(self, event: Event, *, begins: bool) -> None:
+        self._checker.before_event(event, self.now, begins=begins)
         if begins:
-            self._spells.note_trouble(event)
-        if words := event.words(begins=begins):
-            self._moments.append(Moment(self.now, event.node, words, event))
-        self._stage.act(event, begins=begins)
-        self._look()
+            self._outages.record_fault(event)
+        if words := event.describe(begins=begins):
+            self._timeline.append(TimelineEntry(self.now, event.node, words, event))
+        self._sim.apply(event, begins=begins)
+        self._check()
 
     def _on_effect(self, node: str, effect: Effect) -> None:
         if isinstance(effect, AddAddress | RemoveAddress | InstanceChanged):
             self._has_unseen_change = True
         if not isinstance(effect, InstanceChanged):
             return
-        router = self._stage.cluster.router_of(node, effect.name)
+        router = self._sim.cluster.router_of(node, effect.name)
         if router is None:  # no other node has this instance
             return
         # Show node names, because most node addresses are generated and mean nothing to the user.
         reason = " ".join(self._node_names.get(word, word) for word in str(effect.reason).split())
         text = f"{effect.name} is {effect.state}: {reason}"
-        self._moments.append(Moment(self.now, node, text, router=router.name, state=effect.state))
-        self._judge.hear(node, router, effect, self.now)
+        self._timeline.append(TimelineEntry(self.now, node, text, router=router.name, state=effect.state))
+        self._checker.on_state_change(node, router, effect, self.now)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._has_unseen_change = False
         self._changed_at = self.now
-        self._judge.look(self.now)
-        self._spells.look(self.now)
+        self._checker.check(self.now)
+        self._outages.update(self.now)
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -199,39 +201,39 @@ class _Run:
         cycle_s = self._settle(until)
         if cycle_s and self._skip:
             skipped_s = max(0.0, until - self.now) // cycle_s * cycle_s  # whole cycles preserve the phase
-            self._ahead_s += skipped_s
+            self._offset_s += skipped_s
             self._skipped_s += skipped_s
         self._simulate(until)
 
     def _settle(self, until: float) -> float | None:
         """Simulate whole periods until a phase repeats, and return the length of that cycle; ``None`` if none does in time."""
-        if any(event.trouble is Trouble.LOSS for event in self._stage.troubles):
+        if any(event.trouble is Fault.LOSS for event in self._sim.active_faults):
             return None  # with random packet loss no period predicts the next
-        limit = self.now + self._judge.limits.unrest_s + _PERIODS_TO_REPEAT * self._period_s
-        self._simulate(min(until, self._changed_at + self._announcing_s - self._period_s))
+        limit = self.now + self._checker.limits.settle_s + _PERIODS_TO_REPEAT * self._period_s
+        self._simulate(min(until, self._changed_at + self._garp_repeat_s - self._period_s))
         # The key includes the time of the last change, so that earlier phases do not match.
-        seen_at: dict[tuple[float, Phase | None], float] = {(self._changed_at, phase_of(self._stage)): self.now}
-        while self.now + self._period_s <= until and self._judge.violation is None:
+        seen_at: dict[tuple[float, Phase | None], float] = {(self._changed_at, phase_of(self._sim)): self.now}
+        while self.now + self._period_s <= until and self._checker.violation is None:
             self._simulate(self.now + self._period_s)
-            phase = phase_of(self._stage)
+            phase = phase_of(self._sim)
             repeats = phase is not None and (self._changed_at, phase) in seen_at
-            if repeats and self.now >= self._changed_at + self._announcing_s:
-                self._judge.at_rest(self.now)
-                self._spells.at_rest(self.now)
+            if repeats and self.now >= self._changed_at + self._garp_repeat_s:
+                self._checker.on_settled(self.now)
+                self._outages.on_settled(self.now)
                 return round(self.now - seen_at[self._changed_at, phase], 3)  # periods are whole milliseconds
             seen_at[self._changed_at, phase] = self.now
             if self.now > limit:
-                self._judge.look(self.now)
-                self._judge.violate(
+                self._checker.check(self.now)
+                self._checker.record_violation(
                     Invariant.SETTLES, self.now, "the cluster keeps changing state although no fault starts or ends"
                 )
         return None
 
     def _simulate(self, until: float) -> None:
-        until_on_nodes = until - self._ahead_s
-        while self._judge.violation is None and self._stage.simulation.step(until_on_nodes):
+        until_on_nodes = until - self._offset_s
+        while self._checker.violation is None and self._sim.simulation.step(until_on_nodes):
             if self._has_unseen_change:
-                self._look()
+                self._check()
 
 
 # Cycle detection, which allows idle time to be skipped.
@@ -253,8 +255,8 @@ class InstancePhase(NamedTuple):
     state: State
     priority: int
     master_address: str
-    waiting: Waiting | None
-    vouched: object  # the master that heartbeats confirm
+    waiting: PreemptionWait | None
+    confirmed_master: object  # the master that heartbeats confirm
     timer_s: float | None  # remaining time of its timer; ``None`` if no timer can change its state
     delayed_s: float | None  # elapsed part of ``preempt_delay``, while it waits for that
 
@@ -268,42 +270,47 @@ def period_s(cluster: Cluster) -> float:
     return math.lcm(*intervals_ms) / 1000
 
 
-def announcing_s(cluster: Cluster) -> float:
+def garp_repeat_s(cluster: Cluster) -> float:
     """Return how long after a change a master may still repeat its gratuitous ARPs. The phase does not include this."""
     return max(max(instance.garp.delay_s, instance.garp.lower_prio_delay_s) for instance in cluster.instances())
 
 
-def phase_of(stage: Stage) -> Phase | None:
+def phase_of(sim: SimulatedCluster) -> Phase | None:
     """Return the phase of the running daemons; ``None`` while ``interface_up_down_delays`` is delaying a link change."""
     phase: list[InstancePhase] = []
-    for node, host in stage.hosts.items():
-        director = stage.director(node)
+    for node, host in sim.hosts.items():
+        director = sim.engine(node)
         if director is None:
             continue
-        if any(link.up != host.kernel.links[name].up for name, link in director.world.links.items()):
+        if any(link.up != host.kernel.links[name].up for name, link in director.network.links.items()):
             return None
-        phase += _instance_phases(director, stage.simulation.now)
+        phase += _instance_phases(director, sim.simulation.now)
     return tuple(phase)
 
 
-def _instance_phases(director: Director, now: float) -> Iterator[InstancePhase]:
+def _instance_phases(director: VrrpEngine, now: float) -> Iterator[InstancePhase]:
     # A sync group member that has requested the MASTER state keeps requesting it, regardless of its timer.
-    asking = {name for group in director.virtual_routers.groups.machines.values() for name in group.asking}
+    requesting = {name for group in director.virtual_routers.groups.machines.values() for name in group.requesting}
     for name, router in director.routers.items():
         machine, due = router.machine, router.deadline()
         timer_s = delayed_s = None
-        if due is not None and machine.state is not State.MASTER and name not in asking and not _is_held_by_beats(machine):
+        if (
+            due is not None
+            and machine.state is not State.MASTER
+            and name not in requesting
+            and not _is_held_by_heartbeats(machine)
+        ):
             timer_s = round(due - now, _DIGITS)
-        if machine.waiting is Waiting.DELAY:  # with both a higher and a lower master, every advert restarts the delay
+        if machine.waiting is PreemptionWait.DELAY:  # with both a higher and a lower master, every advert restarts the delay
             delayed_s = round(now - (machine.preemption.lower_since or 0.0), _DIGITS)
         yield InstancePhase(
-            machine.state, machine.priority, machine.master_address, machine.waiting, machine.vouched, timer_s, delayed_s
+            machine.state, machine.priority, machine.master_address, machine.waiting, machine.confirmed_master, timer_s, delayed_s
         )
 
 
-def _is_held_by_beats(machine: VrrpMachine) -> bool:
+def _is_held_by_heartbeats(machine: VrrpMachine) -> bool:
     """Whether heartbeats prevent a backup from taking over, however often its timer fires."""
-    master = machine.vouched
+    master = machine.confirmed_master
     if not machine.defers or master is None:
         return False
     return master.firm or master.priority >= machine.priority or bool(machine.waiting)

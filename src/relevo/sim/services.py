@@ -25,26 +25,26 @@ from relevo.model.service_table import (
     ServiceState,
 )
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.effects import AbandonProbe, Effect, MatchTable, StartProbe
-from relevo.node.balancer.inputs import ProbeFinished, TableMatched, UseConfiguration
-from relevo.node.plan.balancer import BalancerBefore, balancer_steps, rehearse_balancer
+from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, StartProbe
+from relevo.node.balancer.inputs import ProbeFinished, TableReconciled, UseConfiguration
+from relevo.node.plan.balancer import BalancerBefore, balancer_steps, dry_run_balancer
 from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
 from relevo.node.recorder.ring_buffer import SIZE
 
 PROBE_S: Final = 0.02
 """Duration of a probe."""
 
-Answers = Callable[[Check], bool]
+CheckOutcome = Callable[[Check], bool]
 
 
 class ServiceHost:
-    """Drives a balancer on a virtual clock. ``answers`` returns whether the server currently passes a check.
+    """Drives a balancer on a virtual clock. ``passes`` returns whether the server currently passes a check.
 
     ``draw`` staggers the first checks; by default they all start at once. Like the kernel's, the table is shared with other
     programs, so entries that a test adds must be preserved.
     """
 
-    def __init__(self, answers: Answers, draw: Callable[[], float] = lambda: 0.0, now: float = 0.0) -> None:
+    def __init__(self, passes: CheckOutcome, draw: Callable[[], float] = lambda: 0.0, now: float = 0.0) -> None:
         self.now = now
         self.recording = bytearray(SIZE)
         start = BalancerStart(name="", started_at=0.0)
@@ -52,14 +52,14 @@ class ServiceHost:
         self.balancer = self.recorder.balancer
         self.effects: list[Effect] = []  # the balancer's outgoing messages, oldest first
         self.table: dict[object, ServiceState] = {}  # the data plane, by service key
-        self._answers = answers
+        self._passes = passes
         self._probes: list[tuple[float, int, CheckKey, Check]] = []  # a heap: end time, order, key, check
         self._order = count()
         self._operations: list[Operation] = []  # table operations since the last configuration
 
     def plan(self, configuration: Configuration) -> list[Step]:
         """Return the steps that a reload would take."""
-        return rehearse_balancer(self.balancer, configuration, list(self.table.values()), self.now, shared=True)
+        return dry_run_balancer(self.balancer, configuration, list(self.table.values()), self.now, shared=True)
 
     def configure(self, configuration: Configuration) -> list[Step]:
         """Start with a configuration, or reload one; return the steps taken."""
@@ -75,7 +75,7 @@ class ServiceHost:
             self.now = max(self.now, time)
             while self._probes and self._probes[0][0] <= self.now:
                 _, _, key, check = heapq.heappop(self._probes)
-                result = Result() if self._answers(check) else Result(Failure.REFUSED)
+                result = Result() if self._passes(check) else Result(Failure.REFUSED)
                 self._execute(self.recorder.receive(ProbeFinished(key, result), self.now))
             self._execute(self.recorder.expire(self.now))
         self.now = until
@@ -90,21 +90,21 @@ class ServiceHost:
             match effect:
                 case StartProbe(key=key, check=check):
                     heapq.heappush(self._probes, (self.now + PROBE_S, next(self._order), key, check))
-                case AbandonProbe(key=key):
+                case CancelProbe(key=key):
                     self._probes = [probe for probe in self._probes if probe[2] != key]
                     heapq.heapify(self._probes)
-                case MatchTable():
-                    self._match()
+                case ReconcileTable():
+                    self._reconcile()
                 case _:
                     self.effects.append(effect)
 
-    def _match(self) -> None:
+    def _reconcile(self) -> None:
         observed = list(self.table.values())
         operations = self.recorder.operations(observed, shared=True)
         self._operations += operations
         for operation in operations:
             self._apply(operation)
-        self.effects += self.recorder.receive(TableMatched(tuple(self.table.values()), tuple(operations)), self.now)
+        self.effects += self.recorder.receive(TableReconciled(tuple(self.table.values()), tuple(operations)), self.now)
 
     def _apply(self, operation: Operation) -> None:
         match operation:

@@ -10,22 +10,22 @@ import msgspec
 from relevo.model.bgp import BgpRoute
 
 
-class Present(msgspec.Struct, frozen=True):
+class SpeakerState(msgspec.Struct, frozen=True):
     """A speaker's state: our ``routes``, its ``neighbours`` with their session state, and the neighbours that get each prefix."""
 
     routes: frozenset[BgpRoute] = frozenset()
     neighbours: Mapping[str, bool] = {}
-    told: Mapping[str, tuple[str, ...]] = {}
+    exported_to: Mapping[str, tuple[str, ...]] = {}
 
 
 class Speaker(Protocol):
     """A routing daemon. Each call raises ``SpeakerError`` if the daemon does not respond or rejects a command."""
 
     name: str
-    odd: set[str]
+    unparsed_lines: set[str]
     """Reply lines that could not be parsed and were ignored. The caller collects them by assigning an empty set."""
 
-    def expect(self, routes: Collection[BgpRoute]) -> None:
+    def prepare(self, routes: Collection[BgpRoute]) -> None:
         """Declare routes that may be announced later, so that a speaker that needs preparation can announce them without
         delay.
         """
@@ -39,10 +39,10 @@ class Speaker(Protocol):
     async def routes(self) -> frozenset[BgpRoute]:
         """Return Relevo's routes that the daemon currently has."""
 
-    async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
+    async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
         """Return whether each neighbour is connected, and the neighbours to which each of these routes is exported."""
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until another program may have changed the announced routes, so that the caller can reconcile before its next
         poll.
         """

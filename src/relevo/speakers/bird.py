@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from relevo.errors import SpeakerError, SpeakerRefusal
-from relevo.host.files.atomic_write import write_at_once
+from relevo.host.files.atomic_write import write_atomically
 from relevo.model.bgp import BgpRoute
 from relevo.wire import bird
 
@@ -44,12 +44,12 @@ class Bird:
     name = "BIRD"
 
     def __init__(self, control: str, file: str, interface: str) -> None:
-        self.odd: set[str] = set()
-        self._control = Control(control, self._note_odd)
+        self.unparsed_lines: set[str] = set()
+        self._control = ControlClient(control, self._record_unparsed)
         self._file = file
         self._interface = interface
-        self._possible: dict[str, BgpRoute] = {}
-        self._written: bird.File | None = None
+        self._declared: dict[str, BgpRoute] = {}
+        self._written: bird.RoutesFile | None = None
         self._edited = False  # another program has changed our file, and BIRD may have read that version
         self._valid = True  # the last `configure check` has passed
         # BIRD does not number its configurations, so they are identified by their load time.
@@ -57,28 +57,28 @@ class Bird:
         self._loaded_for_us = ""  # the one loaded by our last `configure`
         self._blocked: _Blocked | None = None
 
-    def _note_odd(self, lines: set[str]) -> None:
-        self.odd |= lines
+    def _record_unparsed(self, lines: set[str]) -> None:
+        self.unparsed_lines |= lines
 
-    def expect(self, routes: Collection[BgpRoute]) -> None:
+    def prepare(self, routes: Collection[BgpRoute]) -> None:
         """Add routes that may be announced later. None is ever removed, because that would need a ``configure``."""
-        self._possible |= {route.prefix: route for route in routes}
+        self._declared |= {route.prefix: route for route in routes}
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
         """Make BIRD announce exactly these routes."""
-        await self._notice_rollback()
+        await self._detect_rollback()
         previous = self._written
-        file = self._written = bird.render_file(self._possible.values(), routes, self._interface, self._file)
+        file = self._written = bird.render_file(self._declared.values(), routes, self._interface, self._file)
         on_disk = self._write(file.text)
         if previous is not None and on_disk not in ("", previous.text):
             self._edited = True
 
         # The switches come first: they work even if bird.conf has an error, and a dead service must lose its route in any case.
         protocols = await self._control.protocols()
-        commands = bird.switch_commands(file.on, protocols)
+        commands = bird.switch_commands(file.enabled_switches, protocols)
         if commands:
-            await self._control.ask(*commands)
-            await self._filter_again(protocols)
+            await self._control.request(*commands)
+            await self._reapply_filter(protocols)
 
         if self._edited or await self._version(protocols) != file.version:
             await self._reconfigure(file.version)
@@ -86,12 +86,12 @@ class Bird:
             protocols = await self._control.protocols()
 
         # The protocols with our routes may have been disabled by hand.
-        await self._control.ask(*(f"enable {name}" for name in bird.PROTOCOLS.values() if not protocols[name].up))
+        await self._control.request(*(f"enable {name}" for name in bird.PROTOCOLS.values() if not protocols[name].up))
 
         # An error in bird.conf is harmless now, but would prevent BIRD's next start. Report it on every call until it is fixed.
         if commands or not self._valid:
             self._valid = False
-            await self._control.ask("configure check")  # raises
+            await self._control.request("configure check")  # raises
             self._valid = True
 
     def _write(self, text: str) -> str:
@@ -100,17 +100,17 @@ class Bird:
         try:
             on_disk = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
             if on_disk != text:
-                write_at_once(path, text.encode(), FILE_MODE)
+                write_atomically(path, text.encode(), FILE_MODE)
         except OSError as error:
             raise SpeakerError(f"cannot write {self._file}: {error.strerror}") from error
         return on_disk
 
-    async def _filter_again(self, protocols: Mapping[str, bird.Protocol]) -> None:
+    async def _reapply_filter(self, protocols: Mapping[str, bird.Protocol]) -> None:
         """Apply the switches immediately. BIRD would take up to a second by itself."""
         for name in protocols.keys() & set(bird.PROTOCOLS.values()):
             for command in _RELOADS:
                 with contextlib.suppress(SpeakerRefusal):  # each BIRD version supports only one of the commands
-                    await self._control.ask(f"{command} {name}")
+                    await self._control.request(f"{command} {name}")
                     break
 
     # -- BIRD's configuration ----------------------------------------------------------------------------------
@@ -121,34 +121,34 @@ class Bird:
         Not ``configure soft``: that installs new filters without applying them to existing routes, and the administrator's own
         ``configure`` would then see no change in them.
         """
-        status, unconfirmed = await self._control.ask("show status", "configure status")
-        if self._blocked is not None and self._blocked.loaded == bird.loaded_of(status):
-            raise self._refusal(self._blocked)
+        status, unconfirmed = await self._control.request("show status", "configure status")
+        if self._blocked is not None and self._blocked.loaded == bird.load_time_of(status):
+            raise self._blocked_error(self._blocked)
         if bird.is_unconfirmed(unconfirmed):
             raise SpeakerRefusal(
                 "cannot add routes until BIRD's pending configuration is confirmed ('configure confirm') or rolled back"
             )
         # Even a `configure` that fails discards the configuration for `configure undo` (sysdep/unix/main.c, `cmd_reconfig`).
         # `configure check` finds the error without that.
-        await self._control.ask("configure check")
-        (reply,) = await self._control.ask("configure")
+        await self._control.request("configure check")
+        (reply,) = await self._control.request("configure")
         if bird.is_queued(reply):
             raise SpeakerRefusal("BIRD is still applying another configuration")
         protocols = await self._control.protocols()
-        self._loaded = self._loaded_for_us = await self._control.loaded()
+        self._loaded = self._loaded_for_us = await self._control.load_time()
         if await self._version(protocols) != version:
             self._blocked = _Blocked(self._loaded, f"BIRD's configuration does not include {self._file}")
-            raise self._refusal(self._blocked)
+            raise self._blocked_error(self._blocked)
 
-    async def _notice_rollback(self) -> None:
+    async def _detect_rollback(self) -> None:
         """Stop sending ``configure`` if the administrator has rolled back to a configuration without our current routes."""
-        previous, self._loaded = self._loaded, await self._control.loaded()
+        previous, self._loaded = self._loaded, await self._control.load_time()
         if self._written is None or previous in ("", self._loaded, self._loaded_for_us):
             return
         if await self._version(await self._control.protocols()) != self._written.version:
             self._blocked = _Blocked(self._loaded, "BIRD was rolled back to a configuration without some of Relevo's routes")
 
-    def _refusal(self, blocked: _Blocked) -> SpeakerRefusal:
+    def _blocked_error(self, blocked: _Blocked) -> SpeakerRefusal:
         hint = f'add to bird.conf: include "{bird.include_pattern(self._file)}"; then run: birdc configure'
         return SpeakerRefusal(blocked.reason, hint=hint)
 
@@ -156,20 +156,20 @@ class Bird:
         """Return the version of our file that BIRD has read; empty if it has read none."""
         if not protocols.keys() >= set(bird.PROTOCOLS.values()):
             return ""
-        return bird.version_of((await self._control.ask(f"show protocols all {bird.PROTOCOLS[False]}"))[0])
+        return bird.version_of((await self._control.request(f"show protocols all {bird.PROTOCOLS[False]}"))[0])
 
     # -- status ------------------------------------------------------------------------------------------------
 
     async def routes(self) -> frozenset[BgpRoute]:
         """Return our routes in BIRD. A route that is switched off is omitted, because BIRD drops it within a second."""
-        await self._notice_rollback()
+        await self._detect_rollback()
         protocols = await self._control.protocols()
         commands = [f"show route protocol {name} all" for name in bird.PROTOCOLS.values() if name in protocols]
-        routes = frozenset(route for reply in await self._control.ask(*commands) for route in bird.routes_of(reply))
+        routes = frozenset(route for reply in await self._control.request(*commands) for route in bird.routes_of(reply))
         enabled = {name for name, protocol in protocols.items() if protocol.up}
-        return frozenset(route for route in routes if bird.switch_of(route.prefix) not in enabled)
+        return frozenset(route for route in routes if bird.off_switch(route.prefix) not in enabled)
 
-    async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
+    async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
         """Return whether each BGP neighbour is up, and the neighbours to which each of our prefixes is exported."""
         protocols = await self._control.protocols()
         neighbours = {name: protocol.up for name, protocol in protocols.items() if protocol.kind == "BGP"}
@@ -177,14 +177,14 @@ class Bird:
         exported: dict[str, tuple[str, ...]] = {}
         for ipv6 in {route.is_ipv6 for route in routes}:
             for neighbour in connected:
-                (reply,) = await self._control.ask(f"show route protocol {bird.PROTOCOLS[ipv6]} export '{neighbour}'")
+                (reply,) = await self._control.request(f"show route protocol {bird.PROTOCOLS[ipv6]} export '{neighbour}'")
                 for route in bird.routes_of(reply):
                     exported[route.prefix] = (*exported.get(route.prefix, ()), neighbour)
         return neighbours, exported
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until BIRD loads another configuration, which resets the switches to their state in the file."""
-        await self._control.changed()
+        await self._control.wait_for_change()
 
     async def close(self) -> None:
         """Do nothing: no connection stays open between commands."""
@@ -193,33 +193,33 @@ class Bird:
 # -- control socket client, like birdc ---------------------------------------------------------------------------------
 
 
-LIMIT_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
 """Timeout in seconds for all replies of one call. For ``configure``, BIRD re-reads its whole configuration."""
-GLANCE_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 """Seconds between two polls for a new configuration. BIRD applies its switches to our routes within a second."""
 _READ_SIZE: Final = 1 << 16
 
 
-class Control:
-    """A client for the socket at ``path``, with one connection per call. ``report_odd`` receives unparsable reply lines."""
+class ControlClient:
+    """A client for the socket at ``path``, with one connection per call. ``report_unparsed`` receives unparsable reply lines."""
 
-    def __init__(self, path: str, report_odd: Callable[[set[str]], None]) -> None:
+    def __init__(self, path: str, report_unparsed: Callable[[set[str]], None]) -> None:
         self._path = path
-        self._report_odd = report_odd
+        self._report_unparsed = report_unparsed
 
-    async def ask(self, *commands: str) -> list[list[bird.Line]]:
+    async def request(self, *commands: str) -> list[list[bird.Line]]:
         """Send commands; return their replies. An error reply raises ``SpeakerRefusal``, and later commands are not sent."""
         replies = []
         try:
-            async with asyncio.timeout(LIMIT_S), _connect(self._path) as connection:
+            async with asyncio.timeout(TIMEOUT_S), _connect(self._path) as connection:
                 for command in commands:
-                    reply = await connection.ask(command)
-                    self._report_odd(connection.parser.odd)
+                    reply = await connection.request(command)
+                    self._report_unparsed(connection.parser.unparsed_lines)
                     if error := bird.error_of(reply):
                         raise SpeakerRefusal(f"BIRD rejected a command: {error}")
                     replies.append(reply)
         except TimeoutError:
-            raise SpeakerError(f"BIRD did not respond within {LIMIT_S:g} s") from None
+            raise SpeakerError(f"BIRD did not respond within {TIMEOUT_S:g} s") from None
         except OSError as error:
             reason = error.strerror or os.strerror(error.errno or 0)
             hint = (
@@ -232,35 +232,35 @@ class Control:
 
     async def protocols(self) -> Mapping[str, bird.Protocol]:
         """Return BIRD's protocols by name: those that Relevo has defined, and the BGP sessions."""
-        (reply,) = await self.ask("show protocols")
+        (reply,) = await self.request("show protocols")
         return bird.protocols_of(reply)
 
-    async def loaded(self) -> str:
+    async def load_time(self) -> str:
         """Return the load time of the configuration in use. BIRD has no other way to distinguish configurations."""
-        (reply,) = await self.ask("show status")
-        return bird.loaded_of(reply)
+        (reply,) = await self.request("show status")
+        return bird.load_time_of(reply)
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until BIRD has loaded another configuration."""
         try:
             async with _connect(self._path) as connection:
-                former = ""
+                previous = ""
                 while True:
-                    loaded = bird.loaded_of(await connection.ask("show status"))
-                    if former and loaded != former:
+                    loaded = bird.load_time_of(await connection.request("show status"))
+                    if previous and loaded != previous:
                         return
-                    former = loaded
-                    await asyncio.sleep(GLANCE_S)
+                    previous = loaded
+                    await asyncio.sleep(POLL_INTERVAL_S)
         except (OSError, ValueError):
-            await asyncio.sleep(LIMIT_S)  # the caller's next ``ask`` reports the error
+            await asyncio.sleep(TIMEOUT_S)  # the caller's next ``request`` reports the error
 
 
 class _Connection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.parser = bird.Replies()
+        self.parser = bird.ReplyParser()
         self._reader, self._writer = reader, writer
 
-    async def ask(self, command: str) -> list[bird.Line]:
+    async def request(self, command: str) -> list[bird.Line]:
         self._writer.write(f"{command}\n".encode())
         return await self.read_reply()
 

@@ -26,9 +26,9 @@ _STDIN, _STDOUT = 0, 1
 def relay(path: str) -> None:
     """Relay between ExaBGP and the daemon whose socket is at ``path``, until ExaBGP exits."""
     speaker = _ExaBgpPipes()
-    pause_s = 0.0
-    while speaker.discard_replies(pause_s):
-        pause_s = RETRY_S
+    delay_s = 0.0
+    while speaker.discard_replies(delay_s):
+        delay_s = RETRY_S
         if speaker.unanswered:  # replies have no id, so a new daemon would mistake a late reply for its own
             continue
         with socket.socket(socket.AF_UNIX) as daemon, contextlib.suppress(OSError):  # the daemon is not running, or has died
@@ -66,7 +66,7 @@ class _ExaBgpPipes:
 
     def send(self, command: str) -> None:
         """Send a command, and record which route it announces or withdraws."""
-        exabgp.remember(command, self._announced)
+        exabgp.track_command(command, self._announced)
         with contextlib.suppress(OSError):  # ExaBGP has exited, which the next read detects
             os.write(_STDOUT, f"{command}\n".encode())
             self.unanswered += 1
@@ -75,7 +75,7 @@ class _ExaBgpPipes:
         """Return the next bytes of the replies; empty if ExaBGP has exited."""
         data = os.read(_STDIN, _READ_SIZE)
         *lines, self._partial_reply = (self._partial_reply + data).split(b"\n")
-        completed = sum(line.decode("utf-8", "replace").strip() in exabgp.DONE for line in lines)
+        completed = sum(line.decode("utf-8", "replace").strip() in exabgp.REPLY_ENDS for line in lines)
         self.unanswered = max(0, self.unanswered - completed)
         return data
 
@@ -86,9 +86,9 @@ class _ExaBgpPipes:
 
     def discard_replies(self, duration_s: float) -> bool:
         """Read and drop replies for ``duration_s``, while no daemon is connected; return whether ExaBGP still runs."""
-        until = time.monotonic() + duration_s
+        deadline = time.monotonic() + duration_s
         while True:
-            readable, _, _ = select.select([_STDIN], [], [], max(0.0, until - time.monotonic()))
+            readable, _, _ = select.select([_STDIN], [], [], max(0.0, deadline - time.monotonic()))
             if not readable:
                 return True
             if not self.read():

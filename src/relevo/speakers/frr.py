@@ -18,9 +18,9 @@ from relevo.errors import SpeakerError, SpeakerRefusal
 from relevo.model.bgp import BgpRoute
 from relevo.wire import frr
 
-LIMIT_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
 """Timeout of one exchange with a daemon of FRR, in seconds."""
-GLANCE_S: Final = 0.1
+POLL_INTERVAL_S: Final = 0.1
 """Seconds between two spot checks for a reload of FRR. One step of frr-reload.py, which starts a vtysh, takes longer."""
 
 
@@ -30,12 +30,12 @@ class Frr:
     name = "FRR"
 
     def __init__(self, control: str, interface: str) -> None:
-        self.odd: set[str] = set()
-        self._folder = Path(control)
+        self.unparsed_lines: set[str] = set()
+        self._directory = Path(control)
         self._interface = interface
         self._announced: frozenset[BgpRoute] | None = None  # ``None`` while ``announce`` is changing them
 
-    def expect(self, routes: Collection[BgpRoute]) -> None:
+    def prepare(self, routes: Collection[BgpRoute]) -> None:
         """Do nothing: FRR needs no preparation."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
@@ -47,17 +47,17 @@ class Frr:
         # Each set of attributes needs an entry of the route-map. A new one gets the lowest free number.
         numbers = {attributes: number for number, attributes in entries.items()}
         new_entries = []
-        for entry in frr.LAST_ENTRIES:
+        for entry in frr.PERMANENT_ENTRIES:
             if entry not in running:
                 new_entries += [entry, "exit"]
         for attributes in sorted({frr.attributes_of(route) for route in routes} - numbers.keys(), key=repr):
             taken = {*entries, *numbers.values()}  # ``numbers`` has only one of two identical entries
             numbers[attributes] = next(number for number in range(1, frr.MAX_TAGS) if number not in taken)
-            new_entries += frr.entry_of(numbers[attributes], attributes)
+            new_entries += frr.add_entry(numbers[attributes], attributes)
 
         next_hop = self._interface or "blackhole"
         statics = {route.prefix: (next_hop, numbers[frr.attributes_of(route)]) for route in routes}
-        removals, additions = frr.changes(frr.statics_in(await self._running_config(self._static_daemon())), statics)
+        removals, additions = frr.static_route_changes(frr.statics_in(await self._running_config(self._static_daemon())), statics)
         unused = entries.keys() - {number for _, number in statics.values()}
 
         # Withdraw first, because FRR may reject a route that conflicts with the administrator's blackhole route, or with our own
@@ -65,17 +65,17 @@ class Frr:
         await self._configure(self._static_daemon(), removals)
         await self._configure("bgpd", new_entries)
         await self._configure(self._static_daemon(), additions)
-        await self._configure("bgpd", [frr.without_entry(number) for number in sorted(unused)])
+        await self._configure("bgpd", [frr.remove_entry(number) for number in sorted(unused)])
         self._announced = frozenset(routes)
-        await self._refuse_own_addresses(sorted(statics))
+        await self._reject_local_addresses(sorted(statics))
 
-    async def _refuse_own_addresses(self, prefixes: Collection[str]) -> None:
+    async def _reject_local_addresses(self, prefixes: Collection[str]) -> None:
         """Raise ``SpeakerRefusal`` if a prefix is an address of this host: FRR accepts its route, but does not announce it."""
         try:
-            replies = await self._ask("zebra", *map(frr.show_zebra_routes, prefixes))
+            replies = await self._request("zebra", *map(frr.show_zebra_routes, prefixes))
             own = [prefix for prefix, reply in zip(prefixes, replies, strict=True) if frr.is_own_address(reply)]
         except (SpeakerError, ValueError):
-            return  # this is only a diagnostic: ``told`` still shows that no neighbour gets the route
+            return  # this is only a diagnostic: ``exports`` still shows that no neighbour gets the route
         if own:
             hint = "remove the address from the interface; data_plane ebpf does not need it"
             raise SpeakerRefusal(
@@ -93,22 +93,22 @@ class Frr:
                     routes.add(BgpRoute(prefix, *entries[number]))
         return frozenset(routes)
 
-    async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
+    async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
         """Return whether each neighbour is connected, and the neighbours that get each of our prefixes."""
         # Query by prefix, not by neighbour: a neighbour may get the full Internet routing table.
-        summary, *replies = await self._ask("bgpd", "show bgp summary json", *map(frr.show_bgp_route, routes))
+        summary, *replies = await self._request("bgpd", "show bgp summary json", *map(frr.show_bgp_route, routes))
         exported = {route.prefix: frr.advertised_to(reply) for route, reply in zip(routes, replies, strict=True)}
         return frr.peers_of(summary), {prefix: neighbours for prefix, neighbours in exported.items() if neighbours}
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until another program, usually frr-reload.py, removes one of our route-map entries or routes."""
         try:
-            reader, writer = await asyncio.open_unix_connection(self._folder / "bgpd.vty")
+            reader, writer = await asyncio.open_unix_connection(self._directory / "bgpd.vty")
             with contextlib.closing(writer):
                 await _command(reader, writer, "enable")
                 await self._poll_for_loss(reader, writer)
         except (OSError, ValueError):
-            await asyncio.sleep(LIMIT_S)  # the caller's next ``routes`` reports the error
+            await asyncio.sleep(TIMEOUT_S)  # the caller's next ``routes`` reports the error
 
     async def _poll_for_loss(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Repeat the spot check until an item from the previous check is missing. Changes made by ``announce`` are ignored."""
@@ -117,12 +117,12 @@ class Frr:
         while True:
             announced = self._announced
             replies = [(await _command(reader, writer, command))[0] for command in frr.spot_check(announced or ())]
-            undisturbed = announced is not None and announced is self._announced
-            seen = frr.spot_check_result(replies) if undisturbed else frozenset()
+            is_stable = announced is not None and announced is self._announced
+            seen = frr.spot_check_result(replies) if is_stable else frozenset()
             if announced is last_announced and last_seen - seen:
                 return
             last_announced, last_seen = announced, seen
-            await asyncio.sleep(GLANCE_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def close(self) -> None:
         """Do nothing: no connection stays open between commands."""
@@ -131,26 +131,26 @@ class Frr:
 
     def _static_daemon(self) -> str:
         """Return the daemon that configures static routes: mgmtd since FRR 9 (``mgmtd/mgmt_be_adapter.c``)."""
-        return "mgmtd" if (self._folder / "mgmtd.vty").exists() else "staticd"
+        return "mgmtd" if (self._directory / "mgmtd.vty").exists() else "staticd"
 
     async def _running_config(self, daemon: str) -> str:
-        (reply,) = await self._ask(daemon, "show running-config")
+        (reply,) = await self._request(daemon, "show running-config")
         return reply
 
     async def _configure(self, daemon: str, commands: Collection[str]) -> None:
         if commands:
-            await self._ask(daemon, "configure terminal", *commands, "end")
+            await self._request(daemon, "configure terminal", *commands, "end")
 
-    async def _ask(self, daemon: str, *commands: str) -> list[str]:
+    async def _request(self, daemon: str, *commands: str) -> list[str]:
         """Send commands to an FRR daemon and return the replies. A rejection is raised only after all commands have been sent."""
-        path = self._folder / f"{daemon}.vty"
+        path = self._directory / f"{daemon}.vty"
         try:
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 reader, writer = await asyncio.open_unix_connection(path)
                 with contextlib.closing(writer):
                     replies = [(command, *await _command(reader, writer, command)) for command in ("enable", *commands)]
         except TimeoutError:
-            raise SpeakerError(f"FRR's {daemon} did not respond within {LIMIT_S:g} s") from None
+            raise SpeakerError(f"FRR's {daemon} did not respond within {TIMEOUT_S:g} s") from None
         except OSError as error:
             reason = error.strerror or os.strerror(error.errno or 0)
             hint = f"check that {daemon} is enabled in /etc/frr/daemons"
@@ -165,11 +165,11 @@ class Frr:
 
 async def _command(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, command: str) -> tuple[str, bool]:
     """Send one command; return its reply and whether it has succeeded."""
-    writer.write(frr.framed(command))
+    writer.write(frr.encode_command(command))
     data = b""
-    while (reply := frr.answer_of(data)) is None:
+    while (reply := frr.parse_reply(data)) is None:
         chunk = await reader.read(1 << 16)
-        if not chunk or len(data) > frr.MAX_ANSWER:
+        if not chunk or len(data) > frr.MAX_REPLY:
             raise ValueError("the reply is incomplete or too long")
         data += chunk
     return reply

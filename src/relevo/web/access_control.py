@@ -25,29 +25,29 @@ from starlette.requests import cookie_parser
 
 COOKIE: Final = "relevo_token"
 """The cookie in which the sign-in page stores the token."""
-SAFE: Final = ("GET", "HEAD", "OPTIONS")
+SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 """Safe (read-only) methods (RFC 9110 §9.2.1)."""
-LOCAL: Final = ("localhost",)
+LOCAL_NAMES: Final = ("localhost",)
 """Host names that always refer to the browser's own host, and therefore need no ``host_name``."""
-_OF_PROXIES: Final = "Configure any reverse proxy to forward the Host header (nginx: proxy_set_header Host $host;)"
+_PROXY_HINT: Final = "Configure any reverse proxy to forward the Host header (nginx: proxy_set_header Host $host;)"
 
 
-class Right(enum.IntEnum):
+class Permission(enum.IntEnum):
     """A client's permission level. Each level includes the lower ones."""
 
-    NOTHING = 0
+    NONE = 0
     READ = 1
     WRITE = 2
 
 
-class Refusal(NamedTuple):
+class Rejection(NamedTuple):
     """The status and reason with which a request is rejected."""
 
     status: HTTPStatus
     reason: str
 
 
-class Access(NamedTuple):
+class AccessPolicy(NamedTuple):
     """The tokens (empty if not configured) and this node's host names. ``trusted`` gives the Unix socket full access."""
 
     read_token: str = ""
@@ -55,23 +55,23 @@ class Access(NamedTuple):
     host_names: tuple[str, ...] = ()
     trusted: bool = False
 
-    def right(self, headers: Mapping[str, str]) -> Right:
+    def permission(self, headers: Mapping[str, str]) -> Permission:
         """Return the permission of the client that sent a request."""
         if self.trusted:
-            return Right.WRITE
-        token = shown_token(headers).strip().encode()  # compared in constant time, so that timing does not leak it
+            return Permission.WRITE
+        token = request_token(headers).strip().encode()  # compared in constant time, so that timing does not leak it
         if self.write_token and hmac.compare_digest(token, self.write_token.encode()):
-            return Right.WRITE
+            return Permission.WRITE
         if not self.read_token or hmac.compare_digest(token, self.read_token.encode()):
-            return Right.READ
-        return Right.NOTHING
+            return Permission.READ
+        return Permission.NONE
 
-    def knows(self, token: str) -> bool:
+    def is_valid_token(self, token: str) -> bool:
         """Whether ``token`` matches a configured token."""
         known = filter(None, (self.read_token, self.write_token))
-        return any(hmac.compare_digest(token.strip().encode(), declared.encode()) for declared in known)
+        return any(hmac.compare_digest(token.strip().encode(), configured.encode()) for configured in known)
 
-    def refusal(self, method: str, headers: Mapping[str, str]) -> Refusal | None:
+    def rejection(self, method: str, headers: Mapping[str, str]) -> Rejection | None:
         """Return why a request must be rejected regardless of its token, or ``None`` if it may proceed.
 
         A malicious page can make a browser send requests here, either under its own host name that resolves to this node (DNS
@@ -79,19 +79,19 @@ class Access(NamedTuple):
         """
         host = _without_port(headers.get("host", ""))
         # An IP address cannot be rebound, but the owner of a host name controls what it resolves to.
-        if not self.trusted and not _is_address(host) and host not in (*LOCAL, *self.host_names):
+        if not self.trusted and not _is_address(host) and host not in (*LOCAL_NAMES, *self.host_names):
             unknown = "unknown host name in the Host header: add it as host_name to the web block"
-            return Refusal(HTTPStatus.MISDIRECTED_REQUEST, f"{unknown}. {_OF_PROXIES}")
-        if method in SAFE:
+            return Rejection(HTTPStatus.MISDIRECTED_REQUEST, f"{unknown}. {_PROXY_HINT}")
+        if method in SAFE_METHODS:
             return None
         # Browsers identify the sending site in Sec-Fetch-Site or Origin. Other clients send neither, and have no cookie.
         site = headers.get("sec-fetch-site", "")
         origin = headers.get("origin", "")
         if site not in ("", "same-origin", "none"):
-            return Refusal(HTTPStatus.FORBIDDEN, "cross-site request rejected")
+            return Rejection(HTTPStatus.FORBIDDEN, "cross-site request rejected")
         if origin and _without_port(origin.partition("://")[2]) != host:  # without TLS, browsers send no Sec-Fetch-Site
-            either = "the Origin and Host headers do not match: this is a cross-site request, or a proxy has rewritten Host"
-            return Refusal(HTTPStatus.FORBIDDEN, f"{either}. {_OF_PROXIES}, and add that name as host_name to the web block")
+            mismatch = "the Origin and Host headers do not match: this is a cross-site request, or a proxy has rewritten Host"
+            return Rejection(HTTPStatus.FORBIDDEN, f"{mismatch}. {_PROXY_HINT}, and add that name as host_name to the web block")
         return None
 
 
@@ -109,7 +109,7 @@ def _is_address(host: str) -> bool:
     return True
 
 
-def shown_token(headers: Mapping[str, str]) -> str:
+def request_token(headers: Mapping[str, str]) -> str:
     """Return a request's token: the ``Bearer`` token, the ``Basic`` password, or the sign-in cookie."""
     kind, _, value = headers.get("authorization", "").partition(" ")
     match kind.lower():

@@ -29,103 +29,107 @@ from relevo.api.schema import ReloadPlan
 from relevo.errors import ControlError
 from relevo.model.plan import Certainty
 from relevo.observe.explain import Sentence
-from relevo.observe.plan_text import HEADINGS, MORE, line_of, subjects_of
-from relevo.web.access_control import Right
-from relevo.web.action_forms import Form, Remains, order, what_remains
-from relevo.web.daemon_client import Daemon, Feed, ask
-from relevo.web.i18n import say, translate
-from relevo.web.layout import Frame, language_of, local, to_login, word
-from relevo.web.middleware import may, who
-from relevo.web.request_body import body_of
+from relevo.observe.plan_text import HEADINGS, MORE, format_step, format_subjects
+from relevo.web.access_control import Permission
+from relevo.web.action_forms import Form, Impact, impact_of_form, parse_form
+from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
+from relevo.web.i18n import translate, translate_message
+from relevo.web.layout import Layout, language_of, local_url, require_login, translate_for
+from relevo.web.middleware import client_description, has_permission
+from relevo.web.request_body import read_body
 
-REMEMBERED: Final = 256
+MAX_IDEMPOTENCY_KEYS: Final = 256
 """How many idempotency keys are kept, each with the result of its change."""
 OWN_FIELDS: Final = ("back", "once", "known", "sure", "reason")
 """Fields that the confirmation page sets. It passes all other fields through unchanged."""
 
 
-class Changing:
+class Actions:
     """Serves the confirmation page and applies the change."""
 
-    def __init__(self, daemon: Daemon, feed: Feed, frame: Frame) -> None:
+    def __init__(self, daemon: Daemon, cache: SnapshotCache, layout: Layout) -> None:
         self._daemon = daemon
-        self._feed = feed
-        self._frame = frame
+        self._cache = cache
+        self._layout = layout
         self._done: dict[str, asyncio.Task[bytes]] = {}  # by ``once``, the oldest first
 
     def routes(self) -> list[BaseRoute]:
         """Return the routes."""
-        return [Route("/change", self._ask), Route("/do", self._do, methods=["POST"])]
+        return [Route("/change", self._confirm), Route("/do", self._apply, methods=["POST"])]
 
-    async def _ask(self, request: Request) -> Response:
+    async def _confirm(self, request: Request) -> Response:
         """Show the confirmation page with the impact of the change."""
-        if refused := to_login(request):
-            return refused
+        if redirect := require_login(request):
+            return redirect
         form = parse_qs(request.url.query)
-        back = _way_back(request, form)
-        change = order(form)
+        back = _return_url(request, form)
+        change = parse_form(form)
         if change is None:
-            return self._frame.problem(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
+            return self._layout.error_page(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
         try:
             # Trial checks run only for users who may reload, so a read-only user cannot cause traffic to a server.
-            plan = await self._plan(form, ask_checks=may(request.scope, Right.WRITE))
-            remains = await self._remains(form, plan)
+            plan = await self._plan(form, ask_checks=has_permission(request.scope, Permission.WRITE))
+            impact = await self._impact(form, plan)
         except ControlError as error:
-            return self._frame.unreachable(request, error)
-        sentences = [say(sentence, language_of(request)) for sentence in (change.question, *remains.sentences)]
-        if _field(form, "known", remains.decisive) != remains.decisive:  # ``_do`` has sent the browser back here
-            sentences.insert(0, word(request, "The state has changed; please confirm again:"))
+            return self._layout.unreachable(request, error)
+        sentences = [translate_message(sentence, language_of(request)) for sentence in (change.prompt, *impact.sentences)]
+        if _field(form, "known", impact.fingerprint) != impact.fingerprint:  # ``_apply`` has sent the browser back here
+            sentences.insert(0, translate_for(request, "The state has changed; please confirm again:"))
         fields = [(name, value) for name, values in form.items() if name not in OWN_FIELDS for value in values]
-        fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", remains.decisive)]
+        fields += [("back", back), ("once", secrets.token_urlsafe(9)), ("known", impact.fingerprint)]
         why = _field(form, "reason") if form["do"] == ["server"] else None  # only a server override stores a reason
-        planned = {"plan": None} if plan is None else shown(plan, language_of(request))
-        return self._frame.plain(request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **planned)
+        planned = {"plan": None} if plan is None else plan_values(plan, language_of(request))
+        return self._layout.static_page(
+            request, "Change", "confirm", said=sentences, fields=fields, back=back, why=why, **planned
+        )
 
-    async def _do(self, request: Request) -> Response:
+    async def _apply(self, request: Request) -> Response:
         """Apply a confirmed change. Show the prompt again if the impact has changed since it was confirmed."""
-        form = parse_qs((await body_of(request)).decode("utf-8", "replace"))
-        back = _way_back(request, form)
-        if not may(request.scope, Right.WRITE):
-            return self._frame.problem(request, "Change", HTTPStatus.FORBIDDEN, "This action requires the write_token.", "/login")
-        change = order(form)
+        form = parse_qs((await read_body(request)).decode("utf-8", "replace"))
+        back = _return_url(request, form)
+        if not has_permission(request.scope, Permission.WRITE):
+            return self._layout.error_page(
+                request, "Change", HTTPStatus.FORBIDDEN, "This action requires the write_token.", "/login"
+            )
+        change = parse_form(form)
         if change is None:
-            return self._frame.problem(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
+            return self._layout.error_page(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
         once = _field(form, "once")
         try:
             # A second click does not repeat the prompt, although the first click has changed the impact.
-            if once not in self._done and not await self._is_agreed(form):
+            if once not in self._done and not await self._is_confirmed(form):
                 # The old ``known`` is passed on, so that the confirmation page can report that the state has changed.
                 again = [(name, value) for name, values in form.items() if name not in ("once", "sure") for value in values]
                 return RedirectResponse(f"/change?{urlencode([*again, ('back', back)])}", HTTPStatus.SEE_OTHER)
-            await self._once(once, msgspec.structs.replace(change.request, by=who(request)))
+            await self._send_once(once, msgspec.structs.replace(change.request, by=client_description(request)))
         except ControlError as error:
-            return self._frame.problem(request, "Change", HTTPStatus.CONFLICT, str(error), back)
+            return self._layout.error_page(request, "Change", HTTPStatus.CONFLICT, str(error), back)
         return RedirectResponse(back, HTTPStatus.SEE_OTHER)
 
     async def _plan(self, form: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
-        return await ask(self._daemon, schema.Plan(ask_checks=ask_checks)) if form["do"][0] == "reload" else None
+        return await send_request(self._daemon, schema.Plan(ask_checks=ask_checks)) if form["do"][0] == "reload" else None
 
-    async def _remains(self, form: Form, plan: schema.ReloadPlan | None) -> Remains:
+    async def _impact(self, form: Form, plan: schema.ReloadPlan | None) -> Impact:
         """Return the impact of a reload or a server override. Other actions remove no capacity."""
         if plan is not None:
-            return agreed_to(plan)
-        return what_remains(form, await self._feed.snapshot()) if form["do"] == ["server"] else Remains([], "")
+            return impact_of_plan(plan)
+        return impact_of_form(form, await self._cache.snapshot()) if form["do"] == ["server"] else Impact([], "")
 
-    async def _is_agreed(self, form: Form) -> bool:
+    async def _is_confirmed(self, form: Form) -> bool:
         """Whether the user has confirmed, and the confirmed impact is still current."""
         if form.get("sure") != ["yes"]:
             return False
         if "known" not in form:  # sent by a page of an older release
             return True
-        remains = await self._remains(form, await self._plan(form))
-        return form["known"] == [remains.decisive]
+        impact = await self._impact(form, await self._plan(form))
+        return form["known"] == [impact.fingerprint]
 
-    async def _once(self, key: str, request: schema.Request) -> None:
+    async def _send_once(self, key: str, request: schema.Request) -> None:
         """Send a request, unless one with this idempotency key was sent: then wait for the result of that one."""
-        task = self._done.get(key) or asyncio.ensure_future(self._daemon.ask(request))
+        task = self._done.get(key) or asyncio.ensure_future(self._daemon.request(request))
         if key:
             self._done[key] = task
-            if len(self._done) > REMEMBERED:
+            if len(self._done) > MAX_IDEMPOTENCY_KEYS:
                 del self._done[next(iter(self._done))]
         await asyncio.shield(task)  # a browser that disconnects does not cancel the change
 
@@ -134,37 +138,35 @@ def _field(form: Form, name: str, default: str = "") -> str:
     return form[name][0] if name in form else default
 
 
-def _way_back(request: Request, form: Form) -> str:
+def _return_url(request: Request, form: Form) -> str:
     """Return the URL of the page with the button. The URL is always local, regardless of the request."""
-    return local(_field(form, "back", request.headers.get("referer", "")))
+    return local_url(_field(form, "back", request.headers.get("referer", "")))
 
 
 # -- the reload plan on the confirmation page: diagnostics, then client impact, then operations --------------------------
 
 
-MOST: Final = 50
+MAX_LINES: Final = 50
 """Maximum lines in each list. ``relevo plan`` prints all of them."""
 
 
-def agreed_to(plan: ReloadPlan) -> Remains:
+def impact_of_plan(plan: ReloadPlan) -> Impact:
     """Return the impact of a reload. If the file is edited before the user confirms, the prompt is shown again."""
     sentences = []
     if plan.refused:
         sentences.append(Sentence("The reload would be rejected: {reason}", reason=plan.refused))
     elif not plan.changes:
         sentences.append(Sentence("The file matches the running configuration."))
-    return Remains(
-        sentences, blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8).hexdigest()
-    )
+    return Impact(sentences, blake2b(msgspec.json.encode((plan.refused, plan.changes, plan.findings)), digest_size=8).hexdigest())
 
 
-def shown(plan: ReloadPlan, language: str) -> dict[str, Any]:
+def plan_values(plan: ReloadPlan, language: str) -> dict[str, Any]:
     """Return the template values for a plan."""
     lines: dict[Certainty, list[str]] = {certainty: [] for certainty in Certainty}
-    lines[Certainty.HAPPENS] += [line_of(step) for step in plan.steps if step.breaks]
+    lines[Certainty.HAPPENS] += [format_step(step) for step in plan.steps if step.breaks]
     lines[Certainty.NOT_KNOWN] += plan.problems
     for consequence in plan.consequences or ():
-        subjects = subjects_of(consequence, partial(translate, language=language))
-        lines[consequence.certainty].append(f"{subjects}: {say(consequence.why, language)}")
+        subjects = format_subjects(consequence, partial(translate, language=language))
+        lines[consequence.certainty].append(f"{subjects}: {translate_message(consequence.why, language)}")
     meanings = [(HEADINGS[kind], lines[kind], "" if kind is Certainty.HARMLESS else "problems") for kind in Certainty]
-    return {"plan": plan, "meanings": meanings, "operations": list(map(line_of, plan.steps)), "most": MOST, "more": MORE}
+    return {"plan": plan, "meanings": meanings, "operations": list(map(format_step, plan.steps)), "most": MAX_LINES, "more": MORE}

@@ -1,7 +1,7 @@
 """Arguments of the HTTP API endpoints: their validation, and their conversion to daemon requests.
 
     GET /api/v1/connections?client=10.0.0.0/8&limit=5
-        Listed(client="10.0.0.0/8", limit=5)
+        ConnectionListArguments(client="10.0.0.0/8", limit=5)
         Listed.filter()              ConnectionFilter(client="10.0.0.0/8"); ValueError (status 400) for an invalid address
 
 Each class is also a schema in the OpenAPI document, so its name is public. A docstring below a field describes the field there
@@ -23,8 +23,8 @@ from relevo.api import schema
 from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.problems import Level
 from relevo.model.service_table import ConnectionFilter, Flow
-from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, Event, EventKind, concerns
-from relevo.observe.health import Verdict
+from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, Event, EventKind, matches_filter
+from relevo.observe.health import NodeHealth
 from relevo.observe.parse_time import Period, period
 from relevo.web.snapshot_cache import ServerStatus, ServiceStatus
 
@@ -33,7 +33,7 @@ MAX_EVENTS: Final = MAX_SERVER_EVENTS + MAX_OTHER_EVENTS
 _EMPTY_PERIOD: Final = Period(since_at=1.0, until_at=0.0)
 """Matches no time, because it ends before it begins."""
 _DROP_DEFAULTS: Final = {**msgspec.to_builtins(ConnectionFilter()), "all": False}
-"""The default of each argument of ``Dropped``, by name."""
+"""The default of each argument of ``ConnectionDropArguments``, by name."""
 
 _BYTE: Final = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _NETWORK: Final = rf"^{_BYTE}(\.{_BYTE}){{3}}/(3[0-2]|[12]?[0-9])$"
@@ -68,32 +68,32 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     rule: ClassVar[Mapping[str, Any]] = {}
 
 
-class Nothing(Arguments, frozen=True):
+class NoArguments(Arguments, frozen=True):
     """No arguments."""
 
 
 # -- queries ----------------------------------------------------------------------------------------------------------
 
 
-class Named(Arguments, frozen=True):
+class NameArguments(Arguments, frozen=True):
     """Arguments of ``GET /status``: the object to report on."""
 
     name: Annotated[str, Meta(max_length=256, examples=["VI_1"])] = ""
     """Name, or part of the name, of a VRRP instance, virtual server or real server. If empty, everything is reported."""
 
 
-class Health(Named, frozen=True):
+class HealthArguments(NameArguments, frozen=True):
     """Arguments of ``GET /health``: the object to evaluate, and the problem level that causes status 503."""
 
     level: Literal["warning", "critical"] = "critical"
     """The lowest problem level that causes status 503."""
 
-    def fails(self, verdict: Verdict) -> bool:
+    def fails(self, verdict: NodeHealth) -> bool:
         """Whether the response must have status 503."""
         return verdict.level in (Level.CRITICAL, self.level)
 
 
-class SomeEvents(Arguments, frozen=True):
+class EventFilterArguments(Arguments, frozen=True):
     """Arguments of ``GET /events/stream``: which events to send."""
 
     name: Annotated[str, Meta(max_length=256, examples=["VI_1"])] = ""
@@ -102,16 +102,16 @@ class SomeEvents(Arguments, frozen=True):
     """Return only events of this kind."""
 
     @property
-    def is_choosy(self) -> bool:
+    def has_filter(self) -> bool:
         """Whether a name or kind filter is set."""
         return bool(self.name or self.kind)
 
-    def concerns(self, event: Event, other_names: Collection[str] = ()) -> bool:
+    def matches(self, event: Event, other_names: Collection[str] = ()) -> bool:
         """Whether an event matches the filter. ``other_names`` are the aliases of ``name`` in events."""
-        return concerns(event, [self.name, *other_names] if self.name else (), [self.kind] if self.kind else ())
+        return matches_filter(event, [self.name, *other_names] if self.name else (), [self.kind] if self.kind else ())
 
 
-class After(SomeEvents, frozen=True):
+class EventPollArguments(EventFilterArguments, frozen=True):
     """Arguments of ``GET /events``: which events to return, and how long to wait for one."""
 
     after: Number | None = None
@@ -143,14 +143,14 @@ class After(SomeEvents, frozen=True):
             return _EMPTY_PERIOD
 
 
-class Counted(Arguments, frozen=True):
+class SummaryArguments(Arguments, frozen=True):
     """Arguments of ``GET /summary``. Without counters, the response and its ``ETag`` change only when the state changes."""
 
     counters: bool = False
     """Include the connection and byte counters, which change continuously."""
 
 
-class Paged(Counted, frozen=True):
+class PageArguments(SummaryArguments, frozen=True):
     """Pagination arguments of ``GET /services`` and ``GET /servers``."""
 
     after: Annotated[str, Meta(max_length=256)] = ""
@@ -159,7 +159,7 @@ class Paged(Counted, frozen=True):
     """Maximum number of entries per page."""
 
 
-class SomeServices(Paged, frozen=True):
+class ServiceListArguments(PageArguments, frozen=True):
     """Arguments of ``GET /services``: which virtual servers to list."""
 
     name: Annotated[str, Meta(max_length=256, examples=["192.0.2.80"])] = ""
@@ -168,7 +168,7 @@ class SomeServices(Paged, frozen=True):
     """Return only virtual servers in this state."""
 
 
-class SomeServers(Paged, frozen=True):
+class ServerListArguments(PageArguments, frozen=True):
     """Arguments of ``GET /servers``: which real servers to list."""
 
     service: Annotated[str, Meta(max_length=256, examples=["TCP 192.0.2.80:80"])] = ""
@@ -182,7 +182,7 @@ class SomeServers(Paged, frozen=True):
 # -- connections ------------------------------------------------------------------------------------------------------
 
 
-class Ends(Arguments, frozen=True):
+class ConnectionSelection(Arguments, frozen=True):
     """Filter for the connections to list or drop. A connection must match every argument."""
 
     protocol: Protocol | None = None
@@ -207,18 +207,18 @@ class Ends(Arguments, frozen=True):
     def filter(self) -> ConnectionFilter:
         """Return the filter; ``ValueError`` for an invalid address."""
         connections = ConnectionFilter(**{name: getattr(self, name) for name in ConnectionFilter.__struct_fields__})
-        connections.test()  # called only for its ValueError
+        connections.predicate()  # called only for its ValueError
         return connections
 
 
-class Listed(Ends, frozen=True):
+class ConnectionListArguments(ConnectionSelection, frozen=True):
     """Arguments of ``GET /connections``: the connections that match every argument are listed."""
 
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 1000
     """Maximum number of entries to return."""
 
 
-class Dropped(Ends, frozen=True):
+class ConnectionDropArguments(ConnectionSelection, frozen=True):
     """Arguments of ``POST /connections/drop``: the connections that match every argument are dropped."""
 
     rule = {  # at least one argument is given and differs from its default: an empty request must not drop everything
@@ -237,7 +237,7 @@ class Dropped(Ends, frozen=True):
         return connections
 
 
-class Packet(Arguments, frozen=True):
+class TraceArguments(Arguments, frozen=True):
     """Arguments of ``GET /trace``: the first packet of the connection to trace."""
 
     client: Host
@@ -257,13 +257,13 @@ class Packet(Arguments, frozen=True):
         """Return the packet's flow; ``ValueError`` if the arguments do not describe a valid packet."""
         client = Endpoint(str(ip_address(self.client)), self.client_port)
         virtual = Endpoint(str(ip_address(self.virtual)), self.virtual_port)
-        return Flow(client, virtual, self.protocol, self.mark).checked()
+        return Flow(client, virtual, self.protocol, self.mark).validated()
 
 
 # -- changes ----------------------------------------------------------------------------------------------------------
 
 
-class Handed(Arguments, frozen=True):
+class FailoverArguments(Arguments, frozen=True):
     """Arguments of ``POST /failover``: the instance to fail over to another node."""
 
     instance: Instance
@@ -272,7 +272,7 @@ class Handed(Arguments, frozen=True):
     """End the planned failover, so that this node may become master again according to its priority."""
 
 
-class Ordered(Arguments, frozen=True):
+class OverrideArguments(Arguments, frozen=True):
     """Arguments of ``POST /server``: an override for real servers, equivalent to ``relevo server``."""
 
     service: Service
@@ -292,21 +292,21 @@ class Ordered(Arguments, frozen=True):
         "then": {"properties": {"weight": {"type": "integer"}}, "required": ["weight"]},
     }
 
-    def order(self) -> schema.Server:
+    def request(self) -> schema.Server:
         """Return the request; ``ValueError`` if the mode is ``weight`` and no weight is given."""
         if self.mode is ServerMode.WEIGHT and self.weight is None:
             raise ValueError("missing argument: weight is required when mode is weight")
         return schema.Server(self.service, self.server, self.mode, self.weight or 0, self.keep, self.reason)
 
 
-class Most(Arguments, frozen=True):
+class AccessListArguments(Arguments, frozen=True):
     """Arguments of ``GET /access``: how many prefixes to return."""
 
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 100
     """Maximum number of prefixes to return. The prefixes with the most packets are returned."""
 
 
-class Changed(Arguments, frozen=True):
+class AccessChangeArguments(Arguments, frozen=True):
     """Arguments of ``POST /access``: the addresses and prefixes to deny, to allow, or to remove from the lists."""
 
     rule = {"anyOf": [{"required": [name]} for name in ("deny", "allow", "forget")]}

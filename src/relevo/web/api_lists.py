@@ -19,11 +19,11 @@ from msgspec import UNSET, UnsetType
 
 from relevo.model.problems import Level
 from relevo.observe.explain import state_of_server, state_of_service, worst_check
-from relevo.observe.health import verdict
-from relevo.observe.service_names import is_named, is_part, is_same, names_of_server, names_of_service
+from relevo.observe.health import health_of
+from relevo.observe.service_names import is_named, is_same, is_substring, names_of_server, names_of_service
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
-from relevo.web.api_arguments import Counted, Paged, SomeServers, SomeServices
-from relevo.web.snapshot_cache import Seen, Server, ServerStatus, Service, ServiceStatus, in_order
+from relevo.web.api_arguments import PageArguments, ServerListArguments, ServiceListArguments, SummaryArguments
+from relevo.web.snapshot_cache import CachedSnapshot, Server, ServerStatus, Service, ServiceStatus, natural_key
 
 Row = TypeVar("Row", Service, Server)
 
@@ -120,37 +120,37 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """Included only if ``counters`` is requested."""
 
 
-def services(seen: Seen, query: SomeServices) -> ServiceList:
+def services(cached: CachedSnapshot, query: ServiceListArguments) -> ServiceList:
     """Return a page of virtual servers."""
-    matching = _named(query.name, seen.services, _names_of_service)
+    matching = _filter_by_name(query.name, cached.services, _names_of_service)
     matching = [service for service in matching if query.state in (None, service.state)]
-    page, following = _page(matching, query)
-    return ServiceList(total=len(matching), next=following, services=[_service_row(service, query) for service in page])
+    page, cursor = _page(matching, query)
+    return ServiceList(total=len(matching), next=cursor, services=[_service_row(service, query) for service in page])
 
 
-def servers(seen: Seen, query: SomeServers) -> ServerList:
+def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
     """Return a page of real servers."""
-    matching = seen.servers
+    matching = cached.servers
     if query.service:
-        chosen = {service.name for service in _named(query.service, seen.services, _names_of_service)}
+        chosen = {service.name for service in _filter_by_name(query.service, cached.services, _names_of_service)}
         matching = [server for server in matching if server.service.name in chosen]
-    matching = _named(query.name, matching, lambda server: names_of_server(server.of, server.service.of))
+    matching = _filter_by_name(query.name, matching, lambda server: names_of_server(server.snapshot, server.service.snapshot))
     matching = [server for server in matching if query.state in (None, server.state)]
-    page, following = _page(matching, query)
-    return ServerList(total=len(matching), next=following, servers=[_server_row(server, query) for server in page])
+    page, cursor = _page(matching, query)
+    return ServerList(total=len(matching), next=cursor, servers=[_server_row(server, query) for server in page])
 
 
-def summary(seen: Seen, query: Counted) -> Summary:
+def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
     """Return the summary of a node."""
-    health = verdict(seen.snapshot)
-    routers, services = seen.snapshot.director.instances, seen.snapshot.balancer.services
+    health = health_of(cached.snapshot)
+    routers, services = cached.snapshot.director.instances, cached.snapshot.balancer.services
     return Summary(
-        router_id=seen.snapshot.router_id,
+        router_id=cached.snapshot.router_id,
         level=health.level,
         problems=len(health.problems),
         instances=_count((router.state for router in routers), always=("MASTER", "BACKUP", "FAULT")),
         services=_count(map(state_of_service, services), always=ServiceStatus),
-        servers=_count(map(state_of_server, seen.snapshot.balancer.servers), always=ServerStatus),
+        servers=_count(map(state_of_server, cached.snapshot.balancer.servers), always=ServerStatus),
         counters=_counters(services) if query.counters else UNSET,
     )
 
@@ -161,26 +161,26 @@ def _count(states: Iterable[str], always: Iterable[str]) -> dict[str, int]:
 
 
 def _names_of_service(service: Service) -> Iterable[str]:
-    return names_of_service(service.of)
+    return names_of_service(service.snapshot)
 
 
-def _named(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:
+def _filter_by_name(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:
     """Return the rows named ``subject``; if there are none, the rows whose name contains it."""
     if not subject:
         return rows
-    for match in is_same, is_part:
+    for match in is_same, is_substring:
         if matching := [row for row in rows if is_named(match, subject, *names(row))]:
             return matching
     return []
 
 
-def _page(rows: Sequence[Row], query: Paged) -> tuple[Sequence[Row], str]:
+def _page(rows: Sequence[Row], query: PageArguments) -> tuple[Sequence[Row], str]:
     """Return the rows of a page, and the cursor for the next page.
 
     A page begins after a name, even if that name no longer exists. No row is skipped or repeated when others are added or
     removed.
     """
-    first = bisect_right(rows, in_order(query.after), key=lambda row: in_order(row.name)) if query.after else 0
+    first = bisect_right(rows, natural_key(query.after), key=lambda row: natural_key(row.name)) if query.after else 0
     last = min(first + query.limit, len(rows))
     # IPv4 and IPv6 services with the same firewall mark share a name. The next page begins after it, so include both here.
     while 0 < last < len(rows) and rows[last].name == rows[last - 1].name:
@@ -188,16 +188,16 @@ def _page(rows: Sequence[Row], query: Paged) -> tuple[Sequence[Row], str]:
     return rows[first:last], rows[last - 1].name if last < len(rows) else ""
 
 
-def _service_row(service: Service, query: Counted) -> ServiceRow:
-    servers = service.of.real_servers
+def _service_row(service: Service, query: SummaryArguments) -> ServiceRow:
+    servers = service.snapshot.real_servers
     return ServiceRow(
         name=service.name,
-        group=service.of.group,
+        group=service.snapshot.group,
         state=service.state,
-        since_at=service.of.since_at,
+        since_at=service.snapshot.since_at,
         servers=len(servers),
         servers_up=sum(real.gets_connections for real in servers),
-        counters=_counters([service.of]) if query.counters else UNSET,
+        counters=_counters([service.snapshot]) if query.counters else UNSET,
     )
 
 
@@ -210,8 +210,8 @@ def _counters(services: Sequence[ServiceSnapshot]) -> Counters:
     )
 
 
-def _server_row(server: Server, query: Counted) -> ServerRow:
-    real = server.of
+def _server_row(server: Server, query: SummaryArguments) -> ServerRow:
+    real = server.snapshot
     counters = Counters(active=real.active, connections=real.connections, bytes_in=real.bytes_in, bytes_out=real.bytes_out)
     return ServerRow(
         service=server.service.name,
@@ -219,12 +219,12 @@ def _server_row(server: Server, query: Counted) -> ServerRow:
         state=server.state,
         since_at=real.since_at,
         weight=real.weight,
-        reason=_why(real),
+        reason=_reason(real),
         counters=counters if query.counters else UNSET,
     )
 
 
-def _why(real: ServerSnapshot) -> str:
+def _reason(real: ServerSnapshot) -> str:
     """Return the ``reason`` of a row. It contains no ages, which would change every response."""
     if real.order:
         by = f" by {real.ordered_by}" if real.ordered_by else ""

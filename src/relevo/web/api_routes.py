@@ -16,31 +16,31 @@ import msgspec
 from relevo.api import schema
 from relevo.api.schema import Request
 from relevo.errors import UnknownName
-from relevo.model.access_lists import Listings
+from relevo.model.access_lists import AccessListSummary
 from relevo.observe.event_history import Event
-from relevo.observe.health import Verdict, verdict
+from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.snapshot_filter import select
 from relevo.web.api_arguments import (
-    After,
+    AccessChangeArguments,
+    AccessListArguments,
     Arguments,
-    Changed,
-    Counted,
-    Dropped,
-    Handed,
-    Health,
-    Listed,
-    Most,
-    Named,
-    Nothing,
-    Ordered,
-    Packet,
-    SomeEvents,
-    SomeServers,
-    SomeServices,
+    ConnectionDropArguments,
+    ConnectionListArguments,
+    EventFilterArguments,
+    EventPollArguments,
+    FailoverArguments,
+    HealthArguments,
+    NameArguments,
+    NoArguments,
+    OverrideArguments,
+    ServerListArguments,
+    ServiceListArguments,
+    SummaryArguments,
+    TraceArguments,
 )
 from relevo.web.api_lists import ServerList, ServiceList, Summary, servers, services, summary
-from relevo.web.snapshot_cache import Seen
+from relevo.web.snapshot_cache import CachedSnapshot
 
 BASE: Final = "/api/v1"
 STATE, HISTORY, CONNECTIONS, CHANGES = "State", "History", "Connections", "Changes"
@@ -48,7 +48,8 @@ STATE, HISTORY, CONNECTIONS, CHANGES = "State", "History", "Connections", "Chang
 
 
 class Operation(NamedTuple):
-    """An API operation. ``ask`` builds a daemon request from the arguments, or ``look`` reads the cached snapshot.
+    """An API operation. ``build_request`` builds a daemon request from the arguments, or ``from_snapshot`` reads the cached
+    snapshot.
 
     Event operations have neither, because they use the shared event cache. Only ``POST`` operations modify state.
     """
@@ -57,22 +58,22 @@ class Operation(NamedTuple):
     method: str
     path: str
     summary: str
-    takes: type[Arguments]
-    gives: type[msgspec.Struct]
-    ask: Callable[[Any], Request] | None = None
-    look: Callable[[Seen, Any], msgspec.Struct | bytes] | None = None
+    arguments_type: type[Arguments]
+    response_type: type[msgspec.Struct]
+    build_request: Callable[[Any], Request] | None = None
+    from_snapshot: Callable[[CachedSnapshot, Any], msgspec.Struct | bytes] | None = None
 
 
-def _state(seen: Seen, query: Named) -> Snapshot | bytes:
-    return _selected(seen, query.name) if query.name else seen.raw  # passed through undecoded: it can be megabytes
+def _state(cached: CachedSnapshot, query: NameArguments) -> Snapshot | bytes:
+    return _selected(cached, query.name) if query.name else cached.raw  # passed through undecoded: it can be megabytes
 
 
-def _health(seen: Seen, query: Health) -> Verdict:
-    return verdict(_selected(seen, query.name) if query.name else seen.snapshot)
+def _health(cached: CachedSnapshot, query: HealthArguments) -> NodeHealth:
+    return health_of(_selected(cached, query.name) if query.name else cached.snapshot)
 
 
-def _selected(seen: Seen, name: str) -> Snapshot:
-    selected = select(seen.snapshot, name)
+def _selected(cached: CachedSnapshot, name: str) -> Snapshot:
+    selected = select(cached.snapshot, name)
     if selected is None:
         raise UnknownName(f"no VRRP instance, virtual server or real server matches '{name}'")
     return selected
@@ -81,42 +82,44 @@ def _selected(seen: Seen, name: str) -> Snapshot:
 # fmt: off
 OPERATIONS: Final = (
     Operation(STATE, "GET", "/health", "Get the node's health and problems; status 503 if traffic is affected.",
-              Health, Verdict, look=_health),
+              HealthArguments, NodeHealth, from_snapshot=_health),
     Operation(STATE, "GET", "/summary", "Get a summary: the health level, and object counts by state.",
-              Counted, Summary, look=summary),
+              SummaryArguments, Summary, from_snapshot=summary),
     Operation(STATE, "GET", "/services", "List virtual servers, with pagination.",
-              SomeServices, ServiceList, look=services),
+              ServiceListArguments, ServiceList, from_snapshot=services),
     Operation(STATE, "GET", "/servers", "List real servers, with pagination.",
-              SomeServers, ServerList, look=servers),
+              ServerListArguments, ServerList, from_snapshot=servers),
     Operation(STATE, "GET", "/status", "Get the detailed status of the node or of one object.",
-              Named, Snapshot, look=_state),
+              NameArguments, Snapshot, from_snapshot=_state),
     Operation(HISTORY, "GET", "/events", "List events; with wait_s, wait for a new event (long polling).",
-              After, schema.EventList),
+              EventPollArguments, schema.EventList),
     Operation(HISTORY, "GET", "/rates", "Get the last hour of counter samples for each virtual server.",
-              Nothing, schema.RateHistory, ask=lambda _: schema.Rates()),
+              NoArguments, schema.RateHistory, build_request=lambda _: schema.Rates()),
     Operation(CONNECTIONS, "GET", "/connections", "List the connections in the data plane.",
-              Listed, schema.ConnectionList, ask=lambda query: schema.Connections(query.filter(), limit=query.limit)),
+              ConnectionListArguments, schema.ConnectionList,
+              build_request=lambda query: schema.Connections(query.filter(), limit=query.limit)),
     Operation(CONNECTIONS, "POST", "/connections/drop", "Drop the connections that match a filter.",
-              Dropped, schema.ConnectionList, ask=lambda body: schema.Connections(body.filter(), limit=1, drop=True)),
+              ConnectionDropArguments, schema.ConnectionList,
+              build_request=lambda body: schema.Connections(body.filter(), limit=1, drop=True)),
     Operation(CONNECTIONS, "GET", "/trace", "Show which real server a connection would go to now, and why.",
-              Packet, schema.TraceReport, ask=lambda query: schema.Trace(query.flow())),
+              TraceArguments, schema.TraceReport, build_request=lambda query: schema.Trace(query.flow())),
     Operation(CONNECTIONS, "GET", "/access", "List the denied and allowed prefixes.",
-              Most, Listings, ask=lambda query: schema.Access(limit=query.limit)),
+              AccessListArguments, AccessListSummary, build_request=lambda query: schema.Access(limit=query.limit)),
     Operation(CONNECTIONS, "POST", "/access", "Add prefixes to the deny or allow list, or remove them.",
-              Changed, Listings, ask=lambda body: body.request()),
+              AccessChangeArguments, AccessListSummary, build_request=lambda body: body.request()),
     Operation(CONNECTIONS, "GET", "/sync", "Get the status of connection sync.",
-              Nothing, schema.SyncReport, ask=lambda _: schema.Sync()),
+              NoArguments, schema.SyncReport, build_request=lambda _: schema.Sync()),
     Operation(CHANGES, "GET", "/plan", "Show the changes that a reload would make (dry run).",
-              Nothing, schema.ReloadPlan, ask=lambda _: schema.Plan()),
+              NoArguments, schema.ReloadPlan, build_request=lambda _: schema.Plan()),
     Operation(CHANGES, "POST", "/reload", "Reload the configuration.",
-              Nothing, schema.Reloaded, ask=lambda _: schema.Reload()),
+              NoArguments, schema.Reloaded, build_request=lambda _: schema.Reload()),
     Operation(CHANGES, "POST", "/failover", "Start or end a planned failover.",
-              Handed, schema.HandedOver, ask=lambda body: schema.Failover(body.instance, body.back)),
+              FailoverArguments, schema.FailoverResult, build_request=lambda body: schema.Failover(body.instance, body.back)),
     Operation(CHANGES, "POST", "/server", "Drain a real server, take it out of service, or change its weight.",
-              Ordered, schema.ServersSet, ask=lambda body: body.order()),
+              OverrideArguments, schema.ServersSet, build_request=lambda body: body.request()),
     Operation(CHANGES, "POST", "/alert/test", "Send a test alert.",
-              Nothing, schema.Done, ask=lambda _: schema.TestAlert()),
+              NoArguments, schema.Done, build_request=lambda _: schema.TestAlert()),
 )
 # fmt: on
-STREAM: Final = Operation(HISTORY, "GET", "/events/stream", "Stream events as server-sent events.", SomeEvents, Event)
+STREAM: Final = Operation(HISTORY, "GET", "/events/stream", "Stream events as server-sent events.", EventFilterArguments, Event)
 """Not in ``OPERATIONS``, because it returns a stream instead of one JSON value."""

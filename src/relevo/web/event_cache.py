@@ -15,7 +15,7 @@ from typing import Final
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.observe.event_history import EXPLAINED, Event
-from relevo.web.daemon_client import Daemon, ask
+from relevo.web.daemon_client import Daemon, send_request
 
 WAIT_S: Final = 25.0
 """Timeout of one long poll of the daemon, in seconds."""
@@ -23,19 +23,19 @@ FIRST_WAIT_S: Final = 1.0
 """Seconds that a page waits for the daemon's first response."""
 RETRY_S: Final = 1.0
 """Seconds before a failed request to the daemon is retried."""
-RECENT: Final = 1000
+MAX_CACHED_EVENTS: Final = 1000
 """Number of cached events. The API's lists come from the daemon, which keeps more."""
-_WHOLE_HISTORY: Final = schema.Events(limit=RECENT, since_at=0.0)
+_WHOLE_HISTORY: Final = schema.Events(limit=MAX_CACHED_EVENTS, since_at=0.0)
 """Because it has a start time, this request also returns the stored events of previous runs of the daemon."""
 
 
-class News:
+class EventCache:
     """Caches the latest events. Polling starts with the first client, because most nodes never have one."""
 
     def __init__(self, daemon: Daemon) -> None:
         self.started_at = 0.0  # 0 until the daemon has responded
         self._daemon = daemon
-        self._recent: deque[Event] = deque(maxlen=RECENT)
+        self._recent: deque[Event] = deque(maxlen=MAX_CACHED_EVENTS)
         self._arrival = asyncio.Event()
         self._polling: asyncio.Task[None] | None = None
 
@@ -72,28 +72,28 @@ class News:
 
     async def _poll(self) -> None:
         """Fetch the history, and then poll for new events indefinitely."""
-        self._start_over(await self._ask_until_answered(_WHOLE_HISTORY))
+        self._reset(await self._request_with_retry(_WHOLE_HISTORY))
         while True:
             request = schema.Events(after=self._last_number(), started_at=self.started_at, wait_s=WAIT_S)
-            answer = await self._ask_until_answered(request)
-            if any(event.state == EXPLAINED for event in answer.events):  # the daemon has updated the reason of earlier events
-                self._start_over(await self._ask_until_answered(_WHOLE_HISTORY))
-            elif answer.started_at != self.started_at:
-                self._start_over(answer)
+            response = await self._request_with_retry(request)
+            if any(event.state == EXPLAINED for event in response.events):  # the daemon has updated the reason of earlier events
+                self._reset(await self._request_with_retry(_WHOLE_HISTORY))
+            elif response.started_at != self.started_at:
+                self._reset(response)
             else:
-                self._add(answer.events)
+                self._add(response.events)
 
-    async def _ask_until_answered(self, request: schema.Events) -> schema.EventList:
+    async def _request_with_retry(self, request: schema.Events) -> schema.EventList:
         while True:
             try:
-                return await ask(self._daemon, request)
+                return await send_request(self._daemon, request)
             except ControlError:
                 await asyncio.sleep(RETRY_S)
 
-    def _start_over(self, answer: schema.EventList) -> None:
-        self.started_at = answer.started_at
+    def _reset(self, response: schema.EventList) -> None:
+        self.started_at = response.started_at
         self._recent.clear()
-        self._add(answer.events)
+        self._add(response.events)
 
     def _add(self, events: list[Event]) -> None:
         if events:

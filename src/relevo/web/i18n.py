@@ -1,7 +1,7 @@
 """Translation of the dashboard. The English text in the templates and the code is the key of each translation.
 
-``translate`` handles fixed labels, and ``say`` handles status messages with values. Names, and text that comes from servers or
-the operating system, are not translated.
+``translate`` handles fixed labels, and ``translate_message`` handles status messages with values. Names, and text that comes from
+servers or the operating system, are not translated.
 
 Translations are gettext catalogues, ``locale/LANGUAGE/LC_MESSAGES/relevo.po``. Python's ``gettext`` reads only compiled files, so
 this module parses the source format, and no build step is needed.
@@ -19,7 +19,7 @@ from relevo.model.reason import Reason
 from relevo.observe.explain import Sentence
 
 LANGUAGES: Final = ("en", "es")
-MOST_TAGS: Final = 20
+MAX_TAGS: Final = 20
 """Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
 LOCALE: Final = Path(__file__).with_name("locale")
 _ENTRY: Final = re.compile(r'^msgid ((?:".*"\s*)+)^msgstr ((?:".*"\s*)+)', re.MULTILINE)
@@ -49,20 +49,22 @@ def translate(text: str, language: str) -> str:
     return CATALOGUES.get(language, {}).get(text, text)
 
 
-def say(said: Sentence | Reason | str, language: str) -> str:
+def translate_message(message: Sentence | Reason | str, language: str) -> str:
     """Translate a status message. A plain string is a name or external text, and is returned unchanged."""
-    if isinstance(said, str):
-        return said
-    if isinstance(said, Reason):
-        return said.said(partial(translate, language=language))
-    values = {name: say(value, language) if isinstance(value, Reason) else value for name, value in said.values.items()}
-    return translate(said.template, language).format(**values)
+    if isinstance(message, str):
+        return message
+    if isinstance(message, Reason):
+        return message.render(partial(translate, language=language))
+    values = {
+        name: translate_message(value, language) if isinstance(value, Reason) else value for name, value in message.values.items()
+    }
+    return translate(message.template, language).format(**values)
 
 
-def preferred(accepted: str) -> str:
+def preferred_language(accepted: str) -> str:
     """Return the preferred language from an ``Accept-Language`` header (RFC 9110 §12.5.4)."""
     best, weight = "en", 0.0
-    for part in accepted.split(",")[:MOST_TAGS]:
+    for part in accepted.split(",")[:MAX_TAGS]:
         tag, _, quality = part.strip().partition(";q=")
         try:
             value = float(quality or 1)

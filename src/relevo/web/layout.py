@@ -13,32 +13,32 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from relevo.errors import ControlError
-from relevo.web.access_control import COOKIE, Access, Right
-from relevo.web.daemon_client import Feed
-from relevo.web.i18n import LANGUAGES, preferred, translate
-from relevo.web.middleware import may
+from relevo.web.access_control import COOKIE, AccessPolicy, Permission
+from relevo.web.daemon_client import SnapshotCache
+from relevo.web.i18n import LANGUAGES, preferred_language, translate
+from relevo.web.middleware import has_permission
 from relevo.web.pages import View
 from relevo.web.rendering import Templates
 
-LANGUAGE: Final = "relevo_language"
+LANGUAGE_COOKIE: Final = "relevo_language"
 """The cookie that stores the selected language."""
-WORDS: Final = ("name", "service", "find", "page", "since", "until", "zone")
+QUERY_PARAMETERS: Final = ("name", "service", "find", "page", "since", "until", "zone")
 """Query parameters that pages use. Others are ignored, so arbitrary parameters cannot fill the ``live_updates`` cache."""
 
 
-class Frame:
+class Layout:
     """Puts parts into pages."""
 
-    def __init__(self, templates: Templates, feed: Feed) -> None:
+    def __init__(self, templates: Templates, cache: SnapshotCache) -> None:
         self._templates = templates
-        self._feed = feed
+        self._cache = cache
 
-    def whole(
+    def page(
         self, request: Request, heading: str, parts: Mapping[str, Markup], *, live: str = "", status: int = HTTPStatus.OK
     ) -> Response:
         """Return a page. If ``live`` is set, the page polls that URL for updates."""
-        access: Access = request.scope["access"]
-        node = self._feed.name if self._feed.name and may(request.scope, Right.READ) else "Relevo"
+        access: AccessPolicy = request.scope["access"]
+        node = self._cache.name if self._cache.name and has_permission(request.scope, Permission.READ) else "Relevo"
         values = {
             "heading": heading,
             "title": f"{heading} · {node}",
@@ -51,30 +51,30 @@ class Frame:
             "signed_in": COOKIE in request.cookies,
             "can_sign_in": bool(access.read_token or access.write_token),
         }
-        page = self._templates.part("base", view_of(request, request.url.path, request.url.query), values)
-        return HTMLResponse(str(page), status, {"Cache-Control": "no-store"})
+        html = self._templates.render("base", view_of(request, request.url.path, request.url.query), values)
+        return HTMLResponse(str(html), status, {"Cache-Control": "no-store"})
 
-    def plain(self, request: Request, heading: str, template: str, status: int = HTTPStatus.OK, **values: Any) -> Response:
+    def static_page(self, request: Request, heading: str, template: str, status: int = HTTPStatus.OK, **values: Any) -> Response:
         """Return a page of one part that is not kept up to date. Its heading is in English."""
-        part = self._templates.part(template, view_of(request, request.url.path, ""), values)
-        return self.whole(request, word(request, heading), {template: part}, status=status)
+        part = self._templates.render(template, view_of(request, request.url.path, ""), values)
+        return self.page(request, translate_for(request, heading), {template: part}, status=status)
 
-    def problem(self, request: Request, heading: str, status: int, problem: str, back: str = "/") -> Response:
+    def error_page(self, request: Request, heading: str, status: int, problem: str, back: str = "/") -> Response:
         """Return an error page."""
-        return self.plain(request, heading, "problem", status, problem=word(request, problem), back=back)
+        return self.static_page(request, heading, "problem", status, problem=translate_for(request, problem), back=back)
 
     def unreachable(self, request: Request, error: ControlError) -> Response:
         """Return the error page for an unresponsive daemon."""
-        return self.problem(request, "The node is not responding", HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+        return self.error_page(request, "The node is not responding", HTTPStatus.SERVICE_UNAVAILABLE, str(error))
 
 
 def language_of(request: Request) -> str:
     """Return the language for a request: the selected one, or else the browser's preference."""
-    chosen = request.cookies.get(LANGUAGE, "")
-    return chosen if chosen in LANGUAGES else preferred(request.headers.get("accept-language", ""))
+    chosen = request.cookies.get(LANGUAGE_COOKIE, "")
+    return chosen if chosen in LANGUAGES else preferred_language(request.headers.get("accept-language", ""))
 
 
-def word(request: Request, text: str) -> str:
+def translate_for(request: Request, text: str) -> str:
     """Translate a text into the language of a request."""
     return translate(text, language_of(request))
 
@@ -83,31 +83,31 @@ def view_of(request: Request, path: str, query: str) -> View:
     """Return the view of a page for the client that sent a request."""
     return View(
         path,
-        tuple((name, value) for name, value in parse_qsl(query) if name in WORDS),
+        tuple((name, value) for name, value in parse_qsl(query) if name in QUERY_PARAMETERS),
         language_of(request),
-        may(request.scope, Right.WRITE),
+        has_permission(request.scope, Permission.WRITE),
     )
 
 
-def to_login(request: Request) -> Response | None:
+def require_login(request: Request) -> Response | None:
     """Redirect a client without read permission to the sign-in page, which then returns to this page."""
-    if may(request.scope, Right.READ):
+    if has_permission(request.scope, Permission.READ):
         return None
     here = request.url.path + (f"?{request.url.query}" if request.url.query else "")
     return RedirectResponse(f"/login?{urlencode({'back': here})}", HTTPStatus.SEE_OTHER)
 
 
-def local(address: str) -> str:
+def local_url(url: str) -> str:
     """Reduce a URL to a local one, so that a form cannot redirect to another site."""
-    path, query = path_and_query(address)
+    path, query = path_and_query(url)
     path = "/" + path.lstrip("/")  # to a browser, //name is another site
     return quote(path, safe="/") + (f"?{query}" if query else "")
 
 
-def path_and_query(address: str) -> tuple[str, str]:
+def path_and_query(url: str) -> tuple[str, str]:
     """Return the path and query of a URL from a client. Both are empty if the URL is invalid."""
     try:
-        parts = urlsplit(address)
+        parts = urlsplit(url)
     except ValueError:
         return "", ""
     return parts.path, parts.query

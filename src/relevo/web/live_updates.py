@@ -18,9 +18,9 @@ import msgspec
 
 from relevo.web.pages import View
 
-EVERY_S: Final = 1.0
+RENDER_INTERVAL_S: Final = 1.0
 """Seconds after which a page is rendered again."""
-KEPT: Final = 10
+MAX_STATES: Final = 10
 """Recent states that are kept of each page. A browser with an older state gets the whole page."""
 MAX_VIEWS: Final = 64
 """Pages whose states are kept; the least recently requested is dropped."""
@@ -47,11 +47,11 @@ class _Watched(msgspec.Struct):
     """A page that browsers are showing, with its recent states by name, the newest last."""
 
     states: dict[str, Lines] = {}
-    made_at: float = -EVERY_S
+    rendered_at: float = -RENDER_INTERVAL_S
     rendering: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 
 
-class Live:
+class LiveUpdates:
     """The pages that browsers are showing. ``render`` returns the HTML of a page's parts."""
 
     def __init__(self, render: Callable[[View], Awaitable[Mapping[str, str]]], version: str) -> None:
@@ -67,25 +67,25 @@ class Live:
         if len(self._watched) > MAX_VIEWS:
             del self._watched[next(iter(self._watched))]
         async with watched.rendering:
-            if time.monotonic() - watched.made_at >= EVERY_S:
+            if time.monotonic() - watched.rendered_at >= RENDER_INTERVAL_S:
                 await self._refresh(view, watched)
-        at, present = next(reversed(watched.states.items()))
+        at, current = next(reversed(watched.states.items()))
         before = watched.states.get(seen, {})
-        parts = {name: "\n".join(lines) for name, lines in present.items() if name not in before}
-        edits = {name: changed for name, lines in before.items() if (changed := _edits(lines, present[name]))}
+        parts = {name: "\n".join(lines) for name, lines in current.items() if name not in before}
+        edits = {name: changed for name, lines in before.items() if (changed := _edits(lines, current[name]))}
         return Changes(at, self._version, parts, edits)
 
     async def _refresh(self, view: View, watched: _Watched) -> None:
         """Render a page, and add a state if it has changed."""
         parts = await self._render(view)
-        watched.made_at = time.monotonic()
+        watched.rendered_at = time.monotonic()
         before: Lines = next(reversed(watched.states.values()), {})
-        present = {name: _lines(html, before.get(name, [])) for name, html in parts.items()}
-        if present == before:
+        current = {name: _lines(html, before.get(name, [])) for name, html in parts.items()}
+        if current == before:
             return
         self._number += 1
-        watched.states[f"{self._started}-{self._number}"] = present
-        if len(watched.states) > KEPT:
+        watched.states[f"{self._started}-{self._number}"] = current
+        if len(watched.states) > MAX_STATES:
             del watched.states[next(iter(watched.states))]
 
 

@@ -13,89 +13,89 @@ from functools import partial
 from typing import Final
 
 from relevo.model.problems import Kind, Level
-from relevo.observe.certificates import of_servers
-from relevo.observe.health import Verdict, verdict
+from relevo.observe.certificates import server_certificates
+from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.keepalived_dumps import NAMES, STATES, dropped
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
-from relevo.web.prometheus import Subjects, Text, labels, unlabelled
+from relevo.web.prometheus import MetricsWriter, Subjects, labels, unlabelled
 
-MOST_PROBLEMS: Final = 100
+MAX_PROBLEM_SERIES: Final = 100
 """Maximum number of ``relevo_problem`` series per kind and level. One outage can affect thousands of subjects."""
 
 
 def exposition(snapshot: Snapshot, *, keepalived: bool) -> bytes:
     """Return the metrics in the Prometheus text format. ``keepalived`` adds the metrics of the keepalived exporters."""
-    text = Text()
-    _problems(text, verdict(snapshot))
-    _node(text, snapshot)
-    _vrrp(text, snapshot)
-    _bgp(text, snapshot)
-    _balancer(text, snapshot.balancer)
-    _services(text, snapshot.balancer)
-    _certificates(text, snapshot)
+    writer = MetricsWriter()
+    _problems(writer, health_of(snapshot))
+    _node(writer, snapshot)
+    _vrrp(writer, snapshot)
+    _bgp(writer, snapshot)
+    _balancer(writer, snapshot.balancer)
+    _services(writer, snapshot.balancer)
+    _certificates(writer, snapshot)
     if keepalived:
-        _keepalived(text, snapshot)
-    return text.encode()
+        _keepalived(writer, snapshot)
+    return writer.encode()
 
 
-def _problems(text: Text, health: Verdict) -> None:
+def _problems(writer: MetricsWriter, health: NodeHealth) -> None:
     """Add one series per problem subject, even if ``status`` groups them in one line, because alert rules select by subject."""
     # A set prevents duplicate series, which Prometheus would report as a scrape error.
     subjects: dict[tuple[Level, Kind], set[str]] = {}
-    counted: Counter[Level] = Counter()
+    counts: Counter[Level] = Counter()
     for problem in health.problems:
         subjects.setdefault((problem.level, problem.kind), set()).update(problem.subjects)
-        counted[problem.level] += len(problem.subjects)
-    levels = [(labels(level=level), counted[level]) for level in (Level.CRITICAL, Level.WARNING)]
-    text.gauge("relevo_problems", "Number of active problems, by level. Critical problems affect client traffic.", levels)
+        counts[problem.level] += len(problem.subjects)
+    levels = [(labels(level=level), counts[level]) for level in (Level.CRITICAL, Level.WARNING)]
+    writer.gauge("relevo_problems", "Number of active problems, by level. Critical problems affect client traffic.", levels)
     # The limit keeps the first subjects by name, not the newest, because a series that disappeared would resolve its alert.
     rows = [
         (labels(level=level, kind=kind, subject=subject), 1)
         for (level, kind), names in subjects.items()
-        for subject in sorted(names)[:MOST_PROBLEMS]
+        for subject in sorted(names)[:MAX_PROBLEM_SERIES]
     ]
-    text.gauge("relevo_problem", f"1 for each active problem, limited to {MOST_PROBLEMS} series per kind and level.", rows)
+    writer.gauge("relevo_problem", f"1 for each active problem, limited to {MAX_PROBLEM_SERIES} series per kind and level.", rows)
 
 
-def _node(text: Text, snapshot: Snapshot) -> None:
+def _node(writer: MetricsWriter, snapshot: Snapshot) -> None:
     node = labels(version=snapshot.version, router_id=snapshot.router_id, plane=snapshot.balancer.plane)
-    text.gauge("relevo_build_info", "Always 1. The labels give the version, router_id and data plane.", [(node, 1)])
-    text.gauge("relevo_start_time_seconds", "Start time of the daemon, in Unix seconds.", unlabelled(snapshot.started_at))
-    text.gauge(
+    writer.gauge("relevo_build_info", "Always 1. The labels give the version, router_id and data plane.", [(node, 1)])
+    writer.gauge("relevo_start_time_seconds", "Start time of the daemon, in Unix seconds.", unlabelled(snapshot.started_at))
+    writer.gauge(
         "relevo_config_last_reload_successful",
         "Whether the last configuration reload succeeded.",
         unlabelled(not snapshot.reload_error),
     )
     reloaded = "relevo_config_last_reload_success_timestamp_seconds"
-    text.gauge(reloaded, "Time when the active configuration was loaded, in Unix seconds.", unlabelled(snapshot.reloaded_at))
+    writer.gauge(reloaded, "Time when the active configuration was loaded, in Unix seconds.", unlabelled(snapshot.reloaded_at))
 
-    workers = text.about((labels(role=worker.role), worker) for worker in snapshot.workers)
+    workers = writer.for_each((labels(role=worker.role), worker) for worker in snapshot.workers)
     workers.gauge("relevo_worker_up", "Whether the worker process is responding.", lambda worker: worker.answered)
     workers.counter(
         "relevo_worker_restarts", "Restarts of the worker process after an unexpected exit.", lambda worker: worker.restarts
     )
 
-    queues = text.about([(labels(way="mail"), snapshot.mail), (labels(way="webhook"), snapshot.webhook)])
+    queues = writer.for_each([(labels(way="mail"), snapshot.mail), (labels(way="webhook"), snapshot.webhook)])
     queues.gauge("relevo_alerts_waiting", "Number of alerts queued for delivery.", lambda queue: queue.waiting)
     queues.counter("relevo_alerts_delivered", "Total number of alerts delivered.", lambda queue: queue.delivered)
     queues.counter("relevo_alerts_dropped", "Total number of alerts discarded without delivery.", lambda queue: queue.dropped)
-    text.counter("relevo_scripts_failed", "Total number of failed notify script runs.", unlabelled(snapshot.scripts_failed))
+    writer.counter("relevo_scripts_failed", "Total number of failed notify script runs.", unlabelled(snapshot.scripts_failed))
 
 
-def _vrrp(text: Text, snapshot: Snapshot) -> None:
+def _vrrp(writer: MetricsWriter, snapshot: Snapshot) -> None:
     routers = snapshot.director.instances
     states, refused, trackers = [], [], []
     for router in routers:
-        of_router = partial(labels, vrrp_instance=router.name)
-        states += [(of_router(state=name), NAMES[_state(router)] == name) for name in NAMES]
-        refused += [(of_router(reason=reason), count) for reason, count in router.refused.items()]
+        router_labels = partial(labels, vrrp_instance=router.name)
+        states += [(router_labels(state=name), NAMES[_state(router)] == name) for name in NAMES]
+        refused += [(router_labels(reason=reason), count) for reason, count in router.refused.items()]
         for tracker in router.trackers:
             if tracker.value is not None:  # a tracker without a result has no series, because 0 would mean "down"
-                trackers.append((of_router(kind=tracker.kind, name=tracker.name), tracker.value))
-    text.gauge("relevo_vrrp_state", "1 for the current state of the VRRP instance, 0 for the other states.", states)
+                trackers.append((router_labels(kind=tracker.kind, name=tracker.name), tracker.value))
+    writer.gauge("relevo_vrrp_state", "1 for the current state of the VRRP instance, 0 for the other states.", states)
 
     # Two clusters may use the same instance name, but rarely the same VIP.
-    by_address = text.about(
+    by_address = writer.for_each(
         (labels(vrrp_instance=router.name, address=next(iter(router.addresses), "")), router) for router in routers
     )
     by_address.gauge(
@@ -103,7 +103,7 @@ def _vrrp(text: Text, snapshot: Snapshot) -> None:
     )
     by_address.gauge("relevo_vrrp_master_known", "Whether this node is master or has detected a master.", _knows_master)
 
-    by_name = text.about((labels(vrrp_instance=router.name), router) for router in routers)
+    by_name = writer.for_each((labels(vrrp_instance=router.name), router) for router in routers)
     by_name.gauge(
         "relevo_vrrp_last_transition_timestamp_seconds",
         "Time of the last state change of the VRRP instance, in Unix seconds.",
@@ -130,10 +130,10 @@ def _vrrp(text: Text, snapshot: Snapshot) -> None:
     by_name.counter(
         "relevo_vrrp_released_master", "Total number of transitions out of MASTER state.", lambda router: router.released_master
     )
-    text.counter("relevo_vrrp_adverts_dropped", "Total number of received VRRP adverts that were dropped, by reason.", refused)
-    text.gauge("relevo_tracker_value", "Value of the tracker: 0 (down), 1 (up), or the number in a tracked file.", trackers)
+    writer.counter("relevo_vrrp_adverts_dropped", "Total number of received VRRP adverts that were dropped, by reason.", refused)
+    writer.gauge("relevo_tracker_value", "Value of the tracker: 0 (down), 1 (up), or the number in a tracked file.", trackers)
     sessions = [(labels(session=session.name), session.state == "UP") for session in snapshot.director.sessions]
-    text.gauge("relevo_bfd_up", "Whether the BFD session is up.", sessions)
+    writer.gauge("relevo_bfd_up", "Whether the BFD session is up.", sessions)
 
 
 def _state(router: InstanceSnapshot) -> int:
@@ -145,15 +145,15 @@ def _knows_master(router: InstanceSnapshot) -> bool:
     return router.state == "MASTER" or (router.state in ("BACKUP", "FAULT") and bool(router.master_address))
 
 
-def _bgp(text: Text, snapshot: Snapshot) -> None:
+def _bgp(writer: MetricsWriter, snapshot: Snapshot) -> None:
     if not snapshot.bgp.routes:
         return
-    text.gauge("relevo_bgp_up", "Whether the routing daemon accepts route updates.", unlabelled(not snapshot.bgp.error))
+    writer.gauge("relevo_bgp_up", "Whether the routing daemon accepts route updates.", unlabelled(not snapshot.bgp.error))
     neighbours = [(labels(neighbour=name), up) for name, up in snapshot.bgp.neighbours.items()]
-    text.gauge(
+    writer.gauge(
         "relevo_bgp_neighbour_up", "Whether the routing daemon's BGP session with the neighbour is established.", neighbours
     )
-    routes = text.about((labels(prefix=route.prefix), route) for route in snapshot.bgp.routes)
+    routes = writer.for_each((labels(prefix=route.prefix), route) for route in snapshot.bgp.routes)
     routes.gauge("relevo_bgp_route_announced", "Whether the route is announced.", lambda route: route.announced)
     routes.gauge(
         "relevo_bgp_route_neighbours",
@@ -162,27 +162,27 @@ def _bgp(text: Text, snapshot: Snapshot) -> None:
     )
 
 
-def _balancer(text: Text, balancer: BalancerSnapshot) -> None:
+def _balancer(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     lateness = "99th percentile of the start delay of recent health checks, in seconds."
-    text.gauge("relevo_check_lateness_seconds", lateness, unlabelled(balancer.check_lateness_s))
-    text.gauge(
+    writer.gauge("relevo_check_lateness_seconds", lateness, unlabelled(balancer.check_lateness_s))
+    writer.gauge(
         "relevo_plane_up", "Whether the data plane accepts updates of the service table.", unlabelled(not balancer.plane_error)
     )
     packets = [(labels(reason=reason), count) for reason, count in balancer.packets.items()]
-    text.counter(
+    writer.counter(
         "relevo_plane_packets", "Total number of packets that the data plane dropped or passed to the host, by reason.", packets
     )
     if balancer.sync is not None and balancer.sync.in_sync is not None:
-        text.gauge(
+        writer.gauge(
             "relevo_sync_in_sync",
             "Whether all of the master's connections are synchronised to this node.",
             unlabelled(balancer.sync.in_sync),
         )
 
 
-def _services(text: Text, balancer: BalancerSnapshot) -> None:
+def _services(writer: MetricsWriter, balancer: BalancerSnapshot) -> None:
     labelled_services = [(_service_labels(service), service) for service in balancer.services]
-    services = text.about(labelled_services)
+    services = writer.for_each(labelled_services)
     services.gauge("relevo_service_up", "Whether the virtual server has quorum.", lambda service: service.up)
     services.gauge(
         "relevo_service_weight",
@@ -198,11 +198,11 @@ def _services(text: Text, balancer: BalancerSnapshot) -> None:
     )
 
     labelled_servers = [  # addresses and check types need no escaping
-        (f'{of_service},remote_address="{server.address}",remote_port="{server.port}"', server)
-        for of_service, service in labelled_services
+        (f'{service_labels},remote_address="{server.address}",remote_port="{server.port}"', server)
+        for service_labels, service in labelled_services
         for server in service.servers
     ]
-    servers = text.about(labelled_servers)
+    servers = writer.for_each(labelled_servers)
     servers.gauge("relevo_server_up", "Whether the real server passes its health checks.", lambda server: server.up)
     servers.gauge("relevo_server_weight", "Weight of the real server in the data plane.", lambda server: server.weight)
     servers.gauge(
@@ -224,11 +224,11 @@ def _services(text: Text, balancer: BalancerSnapshot) -> None:
     )
 
     checks: dict[str, bool] = {}  # a server's checks of one type share a series, which is 1 if all of them pass
-    for of_server, server in labelled_servers:
+    for server_labels, server in labelled_servers:
         for check in server.checks:
-            of_check = f'{of_server},check="{check.kind}"'
-            checks[of_check] = check.up and checks.get(of_check, True)
-    text.gauge("relevo_check_up", "Whether all of the real server's health checks of this type pass.", checks.items())
+            check_labels = f'{server_labels},check="{check.kind}"'
+            checks[check_labels] = check.up and checks.get(check_labels, True)
+    writer.gauge("relevo_check_up", "Whether all of the real server's health checks of this type pass.", checks.items())
 
 
 def _service_labels(service: ServiceSnapshot) -> str:
@@ -236,39 +236,39 @@ def _service_labels(service: ServiceSnapshot) -> str:
     return f'local_address="{service.address}",local_port="{service.port}",proto="{service.protocol}",local_mark="{mark}"'
 
 
-def _certificates(text: Text, snapshot: Snapshot) -> None:
+def _certificates(writer: MetricsWriter, snapshot: Snapshot) -> None:
     """Add each certificate once, even if several servers present it. The fingerprint label matches blackbox_exporter's."""
-    shown = [("web", snapshot.web_certificate)] if snapshot.web_certificate is not None else []
-    shown += [("checks", certificate) for certificate in snapshot.balancer.certificates]
-    shown += [("server", certificate) for certificate, _, _ in of_servers(snapshot)]
-    distinct = {(use, certificate.fingerprint_sha256): certificate for use, certificate in shown}
+    certificates = [("web", snapshot.web_certificate)] if snapshot.web_certificate is not None else []
+    certificates += [("checks", certificate) for certificate in snapshot.balancer.certificates]
+    certificates += [("server", certificate) for certificate, _, _ in server_certificates(snapshot)]
+    distinct = {(use, certificate.fingerprint_sha256): certificate for use, certificate in certificates}
     rows = [
         (labels(use=use, name=certificate.name, fingerprint_sha256=fingerprint), certificate.ends_at)
         for (use, fingerprint), certificate in distinct.items()
     ]
-    text.gauge("relevo_certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in Unix seconds.", rows)
+    writer.gauge("relevo_certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in Unix seconds.", rows)
 
 
-def _keepalived(text: Text, snapshot: Snapshot) -> None:
+def _keepalived(writer: MetricsWriter, snapshot: Snapshot) -> None:
     """Add the metrics of mehdy/keepalived-exporter, with its names, labels and descriptions."""
     instances, states, excluded_states, passing = [], [], [], []
     scripts: dict[str, int] = {}  # several instances may track one script
     for router in snapshot.director.instances:
-        of_router = labels(iname=router.name, intf=router.interface, vrid=router.virtual_router_id)
-        instances.append((of_router, router))
-        of_addresses = [f"{of_router},{labels(ip_address=address.partition('/')[0])}" for address in router.addresses]
-        states += [(series, _state(router)) for series in of_addresses[: router.advertised]]
-        excluded_states += [(series, _state(router)) for series in of_addresses[router.advertised :]]
+        router_labels = labels(iname=router.name, intf=router.interface, vrid=router.virtual_router_id)
+        instances.append((router_labels, router))
+        address_labels = [f"{router_labels},{labels(ip_address=address.partition('/')[0])}" for address in router.addresses]
+        states += [(series, _state(router)) for series in address_labels[: router.advertised]]
+        excluded_states += [(series, _state(router)) for series in address_labels[router.advertised :]]
         results = {labels(name=tracker.name): tracker.value for tracker in router.trackers if tracker.kind == "script"}
-        passing += [(series, 0 not in results.values()) for series in of_addresses]
+        passing += [(series, 0 not in results.values()) for series in address_labels]
         scripts |= {series: result or 0 for series, result in results.items()}
-    text.gauge("keepalived_up", "Status", unlabelled(1))
-    text.gauge("keepalived_vrrp_state", "State of vrrp", states)
-    text.gauge("keepalived_vrrp_excluded_state", "State of vrrp with excluded VIP", excluded_states)
-    text.gauge("keepalived_exporter_check_script_status", "Check Script status for each VIP", passing)
-    _keepalived_counters(text.about(instances))
-    text.gauge("keepalived_script_status", "Tracker Script Status", scripts.items())
-    text.gauge("keepalived_script_state", "Tracker Script State", ((series, 0) for series in scripts))  # 0 is idle
+    writer.gauge("keepalived_up", "Status", unlabelled(1))
+    writer.gauge("keepalived_vrrp_state", "State of vrrp", states)
+    writer.gauge("keepalived_vrrp_excluded_state", "State of vrrp with excluded VIP", excluded_states)
+    writer.gauge("keepalived_exporter_check_script_status", "Check Script status for each VIP", passing)
+    _keepalived_counters(writer.for_each(instances))
+    writer.gauge("keepalived_script_status", "Tracker Script Status", scripts.items())
+    writer.gauge("keepalived_script_state", "Tracker Script State", ((series, 0) for series in scripts))  # 0 is idle
 
 
 def _keepalived_counters(routers: Subjects[InstanceSnapshot]) -> None:

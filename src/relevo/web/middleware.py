@@ -1,7 +1,7 @@
 """The ASGI middleware in front of every route, and the error responses.
 
-``Guard`` rejects requests with an unknown host name or from another site, stores the client's permission for the routes to check
-with ``may``, and adds security headers.
+``AccessMiddleware`` rejects requests with an unknown host name or from another site, stores the client's permission for the
+routes to check with ``has_permission``, and adds security headers.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from starlette.requests import HTTPConnection
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from relevo.errors import ControlError, DaemonFault, NoAnswer, UnknownName
-from relevo.web.access_control import Access, Right
+from relevo.errors import ControlError, DaemonInternalError, NoResponse, UnknownName
+from relevo.web.access_control import AccessPolicy, Permission
 
-HEADERS: Final = {
+SECURITY_HEADERS: Final = {
     # Inline scripts and external resources are blocked, so a script in a server name cannot run even if a template fails to
     # escape it. Other sites cannot embed a page in a frame (clickjacking).
     "Content-Security-Policy": (
@@ -33,27 +33,27 @@ HEADERS: Final = {
 
 STATUSES: Final = {
     UnknownName: HTTPStatus.NOT_FOUND,
-    NoAnswer: HTTPStatus.SERVICE_UNAVAILABLE,
-    DaemonFault: HTTPStatus.INTERNAL_SERVER_ERROR,
+    NoResponse: HTTPStatus.SERVICE_UNAVAILABLE,
+    DaemonInternalError: HTTPStatus.INTERNAL_SERVER_ERROR,
 }
 """The HTTP status for each type of daemon error. All other errors return 409 Conflict."""
 
 
-def passed_on(error: ControlError) -> Response:
+def daemon_error_response(error: ControlError) -> Response:
     """Convert a daemon error to an HTTP response."""
-    return failure(STATUSES.get(type(error), HTTPStatus.CONFLICT), str(error))
+    return error_response(STATUSES.get(type(error), HTTPStatus.CONFLICT), str(error))
 
 
-def failure(status: HTTPStatus, reason: str) -> Response:
+def error_response(status: HTTPStatus, reason: str) -> Response:
     """Return an error as JSON."""
     headers = {"WWW-Authenticate": 'Bearer realm="relevo"'} if status is HTTPStatus.UNAUTHORIZED else None
     return Response(msgspec.json.encode({"error": reason}), status, headers, "application/json")
 
 
-class Guard:
-    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["right"]``."""
+class AccessMiddleware:
+    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["permission"]``."""
 
-    def __init__(self, app: ASGIApp, access: Access) -> None:
+    def __init__(self, app: ASGIApp, access: AccessPolicy) -> None:
         self._app = app
         self._access = access
 
@@ -64,26 +64,26 @@ class Guard:
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                MutableHeaders(scope=message).update(HEADERS)
+                MutableHeaders(scope=message).update(SECURITY_HEADERS)
             await send(message)
 
         headers = Headers(scope=scope)
-        refused = self._access.refusal(scope["method"], headers)
-        if refused is not None:
+        rejection = self._access.rejection(scope["method"], headers)
+        if rejection is not None:
             is_browser = "text/html" in headers.get("accept", "")
-            answer = PlainTextResponse(f"{refused.reason}.\n", refused.status) if is_browser else failure(*refused)
-            await answer(scope, receive, send_with_headers)
+            response = PlainTextResponse(f"{rejection.reason}.\n", rejection.status) if is_browser else error_response(*rejection)
+            await response(scope, receive, send_with_headers)
             return
-        scope["right"] = self._access.right(headers)
+        scope["right"] = self._access.permission(headers)
         scope["access"] = self._access
         await self._app(scope, receive, send_with_headers)
 
 
-def who(request: HTTPConnection) -> str:
+def client_description(request: HTTPConnection) -> str:
     """Describe the sender of a request, for the log."""
     return f"from {request.client.host}" if request.client is not None and request.client.host else "via the Unix socket"
 
 
-def may(scope: Scope, right: Right) -> bool:
+def has_permission(scope: Scope, permission: Permission) -> bool:
     """Whether the client of a request has a permission."""
-    return bool(scope["right"] >= right)
+    return bool(scope["right"] >= permission)

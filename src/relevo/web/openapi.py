@@ -13,12 +13,41 @@ import msgspec
 
 from relevo import __version__
 from relevo.observe.event_history import Event, EventKind
-from relevo.observe.health import Verdict
-from relevo.web.api_arguments import Counted
+from relevo.observe.health import NodeHealth
+from relevo.web.api_arguments import SummaryArguments
 from relevo.web.api_routes import BASE, OPERATIONS, STREAM, Operation
 from relevo.web.docstrings import Descriptions, descriptions
 
 _REF: Final = "#/components/schemas/{name}"
+_SCHEMA_NAMES: Final = {
+    "AccessChangeArguments": "Changed",
+    "AccessEntry": "Listing",
+    "AccessListArguments": "Most",
+    "AccessListSummary": "Listings",
+    "Condition": "Problem",
+    "ConnectionDropArguments": "Dropped",
+    "ConnectionListArguments": "Listed",
+    "EventFilterArguments": "SomeEvents",
+    "EventPollArguments": "After",
+    "FailoverArguments": "Handed",
+    "FailoverResult": "HandedOver",
+    "HealthArguments": "Health",
+    "NameArguments": "Named",
+    "NoArguments": "Nothing",
+    "NodeHealth": "Verdict",
+    "OverrideArguments": "Ordered",
+    "RollbackResult": "WentBack",
+    "ServerListArguments": "SomeServers",
+    "ServerOverride": "ServerOrder",
+    "ServiceListArguments": "SomeServices",
+    "StepAction": "Do",
+    "SummaryArguments": "Counted",
+    "TerminatedConnections": "Ended",
+    "TraceArguments": "Packet",
+    "TraceDecision": "Traced",
+    "VrrpSnapshot": "DirectorSnapshot",
+}
+"""The published schema names that differ from the class name. Generated clients depend on them."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -28,7 +57,7 @@ class Failure(msgspec.Struct, frozen=True):
     """Human-readable error message."""
 
 
-_ABOUT: Final = """Monitor and control one Relevo node.
+_API_DESCRIPTION: Final = """Monitor and control one Relevo node.
 
 Fields ending in `_at` are times in Unix seconds; those ending in `_s` are durations in seconds. Releases may add fields."""
 _FAILURES: Final = {
@@ -73,22 +102,19 @@ _ETAG: Final = {"ETag": {"description": "Identifies this version of the response
 def document() -> dict[str, Any]:
     """Return the OpenAPI document."""
     rows = (*OPERATIONS, STREAM)
-    types: list[type] = [Failure, *(kind for row in rows for kind in (row.gives, row.takes))]
+    types: list[type] = [Failure, *(kind for row in rows for kind in (row.response_type, row.arguments_type))]
     types = sorted({*types}, key=lambda kind: kind.__name__)  # a fixed order keeps the ``ETag`` stable across restarts
     _, components = msgspec.json.schema_components(types, ref_template=_REF)
     described = descriptions(types)
     for name, schema in components.items():
         _describe_type(schema, described[name])
-    # The public name of the Condition schema is Problem, and generated clients depend on it.
-    renamed = msgspec.json.encode(components).replace(b'"Condition"', b'"Problem"').replace(b'/Condition"', b'/Problem"')
-    components = msgspec.json.decode(renamed)
     paths: dict[str, Any] = {}
     for row in rows:
-        components[row.takes.__name__].update(row.takes.rule)
+        components[row.arguments_type.__name__].update(row.arguments_type.rule)
         paths.setdefault(BASE + row.path, {})[row.method.lower()] = _describe(row, components)
-    return {
+    specification = {
         "openapi": "3.1.0",
-        "info": {"title": "Relevo", "version": __version__, "description": _ABOUT},
+        "info": {"title": "Relevo", "version": __version__, "description": _API_DESCRIPTION},
         "tags": [{"name": group} for group in dict.fromkeys(row.group for row in rows)],
         "paths": paths,
         "components": {
@@ -98,13 +124,22 @@ def document() -> dict[str, Any]:
         },
         "security": [{}, {"token": []}],
     }
+    return _with_published_names(specification)
+
+
+def _with_published_names(specification: dict[str, Any]) -> dict[str, Any]:
+    """Replace class names with ``_SCHEMA_NAMES`` in the keys, titles and references of the schemas."""
+    encoded = msgspec.json.encode(specification).decode()
+    for name, published in _SCHEMA_NAMES.items():
+        encoded = encoded.replace(f'"{name}"', f'"{published}"').replace(f'/{name}"', f'/{published}"')
+    return msgspec.json.decode(encoded, type=dict[str, Any])
 
 
 def _describe_type(schema: dict[str, Any], described: Descriptions) -> None:
     """Add the docstring descriptions to the schema of a struct or an enumeration."""
     schema["description"] = described.pop("")
     if "enum" in schema:
-        schema["description"] += "".join(f"\n- `{word}`: {text}" for word, text in described.items() if text)
+        schema["description"] += "".join(f"\n- `{value}`: {text}" for value, text in described.items() if text)
     for name, field in schema.get("properties", {}).items():
         if described[name]:  # other fields refer to a type that has a description
             field["description"] = described[name]
@@ -116,44 +151,52 @@ def _describe_type(schema: dict[str, Any], described: Descriptions) -> None:
 
 
 def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any]:
-    name = operation.takes.__name__
+    name = operation.arguments_type.__name__
     entry: dict[str, Any] = {
         "tags": [operation.group],
         "summary": operation.summary,
-        "operationId": _name_of(operation),
+        "operationId": _operation_id(operation),
         "responses": {
-            "200": _EVENT_STREAM if operation is STREAM else {"description": "Success.", "content": _json(operation.gives)},
+            "200": _EVENT_STREAM
+            if operation is STREAM
+            else {"description": "Success.", "content": _json(operation.response_type)},
             **{status: {"$ref": f"#/components/responses/{status}"} for status in _FAILURES},
         },
     }
-    if operation.gives is Verdict:
-        entry["responses"]["503"] = {"description": "A problem of at least `level` is active.", "content": _json(operation.gives)}
+    if operation.response_type is NodeHealth:
+        entry["responses"]["503"] = {
+            "description": "A problem of at least `level` is active.",
+            "content": _json(operation.response_type),
+        }
     if operation.method == "GET":
         fields, required = components[name]["properties"], components[name].get("required", ())
         entry["parameters"] = [
-            {"name": field, "in": "query", "required": field in required, **_query(schema)} for field, schema in fields.items()
+            {"name": field, "in": "query", "required": field in required, **_query_parameter(schema)}
+            for field, schema in fields.items()
         ]
     else:
-        if operation.takes.__struct_fields__:
-            entry["requestBody"] = {"required": True, "content": _json(operation.takes)}
+        if operation.arguments_type.__struct_fields__:
+            entry["requestBody"] = {"required": True, "content": _json(operation.arguments_type)}
         entry["security"] = [{"token": []}]
     if operation is STREAM:
         entry["parameters"].append(_LAST_EVENT_ID)
-    if issubclass(operation.takes, Counted):  # the lists and the summary, which change only when the state changes
+    if issubclass(
+        operation.arguments_type, SummaryArguments
+    ):  # the lists and the summary, which change only when the state changes
         entry["parameters"].append(_IF_NONE_MATCH)
         entry["responses"]["200"]["headers"] = _ETAG
         entry["responses"]["304"] = {"description": "The cached response is still current.", "headers": _ETAG}
     return entry
 
 
-def _name_of(operation: Operation) -> str:
+def _operation_id(operation: Operation) -> str:
     """Return the operation ID. If two operations share a path, the ``GET`` operation has the ID without a suffix."""
     name = operation.path.strip("/").replace("/", "_")
     shares_path = any(other.path == operation.path and other is not operation for other in OPERATIONS)
     return f"{name}_change" if shares_path and operation.method != "GET" else name
 
 
-def _query(field: dict[str, Any]) -> dict[str, Any]:
+def _query_parameter(field: dict[str, Any]) -> dict[str, Any]:
     """Return the description and schema of a query parameter. A query expresses ``null`` by omitting the parameter."""
     options = [option for option in field.get("anyOf", ()) if option.get("type") != "null"]
     schema = options[0] if len(options) == 1 else {name: value for name, value in field.items() if name != "description"}

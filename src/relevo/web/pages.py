@@ -5,7 +5,7 @@
         KINDS["/service"].parts     service.html, find.html, servers.html, latest.html
         KINDS["/service"].content   the heading, and what these templates show
 
-A new page is a row of ``KINDS``, a function here, and its templates. It is kept up to date by itself.
+A new page is a row of ``PAGES``, a function here, and its templates. It is kept up to date by itself.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from typing import Any, Final, NamedTuple
 
 from relevo.model import Endpoint, Protocol
 from relevo.observe import explain
-from relevo.observe.event_history import Event, concerns
-from relevo.observe.health import Verdict, verdict
+from relevo.observe.event_history import Event, matches_filter
+from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.parse_time import period
-from relevo.observe.problem_grouping import foremost
+from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.rates import Sample
 from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.snapshot_filter import names_in_events, select
 from relevo.web import views
-from relevo.web.event_cache import RECENT
+from relevo.web.event_cache import MAX_CACHED_EVENTS
 from relevo.web.i18n import translate
-from relevo.web.topology_diagram import wiring
+from relevo.web.topology_diagram import topology
 
 LATEST_EVENTS: Final = 12
 """Number of events at the end of a page."""
@@ -46,12 +46,12 @@ class View(NamedTuple):
     language: str
     may_change: bool
 
-    def word(self, name: str) -> str:
+    def parameter(self, name: str) -> str:
         """Return a query parameter, or an empty string if it is missing."""
         return dict(self.query).get(name, "")
 
 
-class Missing(Exception):
+class NotFound(Exception):
     """The object that a page shows does not exist."""
 
 
@@ -69,7 +69,7 @@ Content = tuple[str, dict[str, Any]]
 
 def _overview(view: View, state: State) -> Content:
     snapshot = state.snapshot
-    health = verdict(snapshot)
+    health = health_of(snapshot)
     values = {
         **_problems_of(health, MAX_LISTED),
         "directors": views.directors(snapshot, health),
@@ -83,38 +83,44 @@ def _overview(view: View, state: State) -> Content:
 
 
 def _problems(view: View, state: State) -> Content:
-    health = verdict(state.snapshot)
+    health = health_of(state.snapshot)
     return translate("Problems", view.language), _problems_of(health, len(health.problems))
 
 
-def _problems_of(health: Verdict, room: int) -> dict[str, Any]:
-    return {"verdict": health, "problems": [(problem, views.place_of(problem)) for problem in foremost(health.problems, room)]}
+def _problems_of(health: NodeHealth, limit: int) -> dict[str, Any]:
+    return {
+        "verdict": health,
+        "problems": [(problem, views.link_to(problem)) for problem in truncate_fairly(health.problems, limit)],
+    }
 
 
 def _service(view: View, state: State) -> Content:
-    service, now = _service_of(state, view.word("name")), state.snapshot.taken_at
-    samples, page = state.rates.get(service.title, []), view.word("page")
+    service, now = _service_of(state, view.parameter("name")), state.snapshot.taken_at
+    samples, page = state.rates.get(service.title, []), view.parameter("page")
     number = int(page) if page.isdecimal() and len(page) < 9 else 1  # Python refuses to read numbers of thousands of digits
     values = {
         "service": service,
-        "sentences": [*explain.service(service.of, state.snapshot.balancer, now), *explain.elsewhere(state.snapshot, service.of)],
+        "sentences": [
+            *explain.service(service.of, state.snapshot.balancer, now),
+            *explain.not_master_here(state.snapshot, service.of),
+        ],
         "plots": [(translate(label, view.language), views.plot(samples, field), in_bytes) for label, field, in_bytes in PLOTS],
-        "page": views.servers(service, number, view.word("find"), now),
-        "kept": {"name": view.word("name")},
+        "page": views.servers(service, number, view.parameter("find"), now),
+        "kept": {"name": view.parameter("name")},
         "events": [event for event in reversed(state.events) if event.name == service.of.name][:LATEST_EVENTS],
     }
     return service.title, values
 
 
 def _server(view: View, state: State) -> Content:
-    service, now = _service_of(state, view.word("service")), state.snapshot.taken_at
-    server = next((server for server in service.of.servers if server.endpoint == view.word("name")), None)
+    service, now = _service_of(state, view.parameter("service")), state.snapshot.taken_at
+    server = next((server for server in service.of.servers if server.endpoint == view.parameter("name")), None)
     if server is None:
-        raise Missing(view.word("name"))
+        raise NotFound(view.parameter("name"))
     declared = (Endpoint(server.address, server.port), Endpoint(server.address))  # the second where the file names no port
     names = {endpoint.formatted(Protocol(service.of.protocol)) for endpoint in declared}
     events = [event for event in reversed(state.events) if event.name == service.of.name and event.server in names]
-    sentences = [*explain.server(server, now), *explain.elsewhere(state.snapshot, service.of)]
+    sentences = [*explain.server(server, now), *explain.not_master_here(state.snapshot, service.of)]
     return server.endpoint, {
         "server": views.server(server, service, now),
         "sentences": sentences,
@@ -122,17 +128,17 @@ def _server(view: View, state: State) -> Content:
     }
 
 
-def _service_of(state: State, name: str) -> views.ServiceLine:
+def _service_of(state: State, name: str) -> views.ServiceRow:
     """Return a virtual server by its title, or by the name used in logs and emails."""
     # Exact matches come first, because IPv4 and IPv6 services with the same mark share their other names.
     for service in sorted(state.snapshot.balancer.services, key=lambda service: name not in (service.name, title(service))):
         if name == service.name or is_same(name, title(service)):
             return views.service(service, state.rates.get(title(service), []))
-    raise Missing(name)
+    raise NotFound(name)
 
 
 def _search(view: View, state: State) -> Content:
-    text, now = view.word("find"), state.snapshot.taken_at
+    text, now = view.parameter("find"), state.snapshot.taken_at
     selected = select(state.snapshot, text) if text else None
     services = selected.balancer.services if selected else ()
     whole = {title(service): service for service in state.snapshot.balancer.services}
@@ -143,24 +149,28 @@ def _search(view: View, state: State) -> Content:
         "instances": selected.director.instances if selected else (),
         "services": views.worst_first([views.service(whole[title(service)], ()) for service in services])[:MAX_LISTED],
         "servers": servers[:MAX_LISTED],
-        "events": _events_with(text, state)[:MAX_LISTED],
+        "events": _search_events(text, state)[:MAX_LISTED],
         "most": MAX_LISTED,
     }
     return f"{translate('Search', view.language)}: {text}", values
 
 
-def _events_with(text: str, state: State) -> list[Event]:
+def _search_events(text: str, state: State) -> list[Event]:
     """Return the events that contain a text, or concern an object that has it as an alias; the latest first."""
     lower, names = text.lower(), [text, *(names_in_events(state.snapshot, text) if text else ())]
     return [
         event
         for event in reversed(state.events)
-        if lower in f"{event.name} {event.server} {event.state} {event.reason}".lower() or concerns(event, names, ())
+        if lower in f"{event.name} {event.server} {event.state} {event.reason}".lower() or matches_filter(event, names, ())
     ]
 
 
 def _events(view: View, state: State) -> Content:
-    since, until, offset_minutes = view.word("since"), view.word("until"), view.word("zone")  # minutes east of Greenwich
+    since, until, offset_minutes = (
+        view.parameter("since"),
+        view.parameter("until"),
+        view.parameter("zone"),
+    )  # minutes east of Greenwich
     zone = timezone(timedelta(minutes=int(offset_minutes))) if re.fullmatch(r"-?[0-9]{1,3}", offset_minutes) else None
     values: dict[str, Any] = {"since": since, "until": until, "mistake": "", "events": [], "incomplete": False}
     try:
@@ -168,28 +178,28 @@ def _events(view: View, state: State) -> Content:
     except ValueError as error:
         values["mistake"] = str(error)
     else:
-        values["events"] = [event for event in _events_with(view.word("find"), state) if interval.has(event.at)]
-        values["incomplete"] = len(state.events) >= RECENT and interval.since_at < state.events[0].at
+        values["events"] = [event for event in _search_events(view.parameter("find"), state) if interval.contains(event.at)]
+        values["incomplete"] = len(state.events) >= MAX_CACHED_EVENTS and interval.since_at < state.events[0].at
     return translate("Events", view.language), values
 
 
-def _wiring(view: View, state: State) -> Content:
-    return translate("Topology", view.language), {"wiring": wiring(state.snapshot)}
+def _topology(view: View, state: State) -> Content:
+    return translate("Topology", view.language), {"wiring": topology(state.snapshot)}
 
 
-class Kind(NamedTuple):
+class PageType(NamedTuple):
     """A page type: its section templates, and the function that provides their values."""
 
     parts: tuple[str, ...]
     content: Callable[[View, State], Content]
 
 
-KINDS: Final = {
-    "/": Kind(("verdict", "cluster", "instances", "services", "routes", "latest", "node"), _overview),
-    "/problems": Kind(("verdict",), _problems),
-    "/search": Kind(("found", "latest"), _search),
-    "/service": Kind(("service", "find", "servers", "latest"), _service),
-    "/server": Kind(("server", "latest"), _server),
-    "/events": Kind(("period", "latest"), _events),
-    "/wiring": Kind(("wiring",), _wiring),
+PAGES: Final = {
+    "/": PageType(("verdict", "cluster", "instances", "services", "routes", "latest", "node"), _overview),
+    "/problems": PageType(("verdict",), _problems),
+    "/search": PageType(("found", "latest"), _search),
+    "/service": PageType(("service", "find", "servers", "latest"), _service),
+    "/server": PageType(("server", "latest"), _server),
+    "/events": PageType(("period", "latest"), _events),
+    "/wiring": PageType(("wiring",), _topology),
 }

@@ -34,7 +34,7 @@ def unlabelled(value: float) -> Series:
     return [("", value)]
 
 
-class Text:
+class MetricsWriter:
     """The response to one scrape. Metrics appear in the order in which they are added."""
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Text:
         """Add a counter. ``_total`` is appended to the name."""
         self._add(f"{name}_total", description, "counter", series)
 
-    def about(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
+    def for_each(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
         """Return a builder for metrics that have one series for each of these (labels, subject) pairs."""
         return Subjects(self, list(subjects))
 
@@ -64,15 +64,15 @@ class Text:
 class Subjects(Generic[Subject]):
     """Objects of one type, such as all real servers, with their labels. ``read`` returns a metric's value for one object."""
 
-    def __init__(self, text: Text, subjects: list[tuple[str, Subject]]) -> None:
-        self._text = text
+    def __init__(self, writer: MetricsWriter, subjects: list[tuple[str, Subject]]) -> None:
+        self._writer = writer
         self._subjects = subjects
 
     def gauge(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
-        self._text.gauge(name, description, self._series(read))
+        self._writer.gauge(name, description, self._series(read))
 
     def counter(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
-        self._text.counter(name, description, self._series(read))
+        self._writer.counter(name, description, self._series(read))
 
     def _series(self, read: Callable[[Subject], float]) -> Series:
         return [(labelled, read(subject)) for labelled, subject in self._subjects]

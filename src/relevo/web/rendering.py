@@ -1,7 +1,7 @@
 """Templates and static files. They are read once at startup, because the sandboxed web process cannot open files.
 
-In a template, ``_("State")`` translates a label, and ``say(…)`` translates a status message or reason. All other values are
-escaped and shown unchanged.
+In a template, ``_("State")`` translates a label, and ``translate_message(…)`` translates a status message or reason. All other
+values are escaped and shown unchanged.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
 from relevo.observe.rates import scaled
-from relevo.observe.service_names import spelled
-from relevo.web.i18n import say, translate
+from relevo.observe.service_names import display_name
+from relevo.web.i18n import translate, translate_message
 from relevo.web.pages import View
 
 
@@ -58,9 +58,9 @@ class Templates:
     """``static`` maps file names to their contents. ``version`` changes whenever a template or static file changes."""
 
     def __init__(self) -> None:
-        folder = Path(__file__).parent
-        self.static = {path.name: path.read_bytes() for path in (folder / "static").iterdir()}
-        sources = {path.name: path.read_text(encoding="utf-8") for path in (folder / "templates").iterdir()}
+        directory = Path(__file__).parent
+        self.static = {path.name: path.read_bytes() for path in (directory / "static").iterdir()}
+        sources = {path.name: path.read_text(encoding="utf-8") for path in (directory / "templates").iterdir()}
         self._environment = Environment(
             loader=DictLoader(sources),
             autoescape=True,
@@ -70,24 +70,24 @@ class Templates:
             lstrip_blocks=True,
             auto_reload=False,
         )
-        self._environment.filters.update(iso=_iso, clock=_clock, number=_number, bytes=_bytes, spelled=spelled)
-        self._environment.globals["static"] = self._address
+        self._environment.filters.update(iso=_iso, clock=_clock, number=_number, bytes=_bytes, spelled=display_name)
+        self._environment.globals["static"] = self._static_url
         self.version = sha256(b"".join([*self.static.values(), *map(str.encode, sources.values())])).hexdigest()[:8]
         for name in sources:  # compiled while modules can still be imported
             self._environment.get_template(name)
 
-    def _address(self, name: str) -> str:
+    def _static_url(self, name: str) -> str:
         """Return the URL of a static file. It contains a content hash, so browsers can cache the file indefinitely."""
         return f"/static/{name}?{sha256(self.static[name]).hexdigest()[:8]}"
 
-    def part(self, name: str, view: View, values: Mapping[str, Any]) -> Markup:
+    def render(self, name: str, view: View, values: Mapping[str, Any]) -> Markup:
         """Render one template, which is a section of a page."""
         common = {
             "language": view.language,
             "may_change": view.may_change,
-            "find": view.word("find"),
+            "find": view.parameter("find"),
             "_": partial(translate, language=view.language),
-            "say": partial(say, language=view.language),
+            "say": partial(translate_message, language=view.language),
         }
         assert not values.keys() & {"_", "say"}, "a value would hide a function of the templates"
         return Markup(self._environment.get_template(f"{name}.html").render({**common, **values}))  # noqa: S704 - it is escaped

@@ -16,10 +16,10 @@ from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 _NUMBER: Final = re.compile("([0-9]+)")
 
 
-def in_order(name: str) -> list[str | int]:
+def natural_key(name: str) -> list[str | int]:
     """Return a natural sort key, so that 10.0.0.9 comes before 10.0.0.10."""
     # Strings and numbers alternate, starting with a (possibly empty) string, so a string is never compared with a number.
-    return [int(part) if place % 2 else part for place, part in enumerate(_NUMBER.split(name))]
+    return [int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name))]
 
 
 class ServiceStatus(enum.StrEnum):
@@ -54,12 +54,12 @@ class Service(NamedTuple):
     """A virtual server in a list."""
 
     name: str
-    of: ServiceSnapshot
+    snapshot: ServiceSnapshot
 
     @property
     def state(self) -> ServiceStatus:
         """The state of the virtual server."""
-        return ServiceStatus(state_of_service(self.of))
+        return ServiceStatus(state_of_service(self.snapshot))
 
 
 class Server(NamedTuple):
@@ -67,15 +67,15 @@ class Server(NamedTuple):
 
     name: str
     service: Service
-    of: ServerSnapshot
+    snapshot: ServerSnapshot
 
     @property
     def state(self) -> ServerStatus:
         """The state of the real server."""
-        return ServerStatus(state_of_server(self.of))
+        return ServerStatus(state_of_server(self.snapshot))
 
 
-class Seen:
+class CachedSnapshot:
     """A snapshot that several clients share. Derived values are computed once, on first use."""
 
     def __init__(self, raw: bytes) -> None:
@@ -90,7 +90,7 @@ class Seen:
     def services(self) -> list[Service]:
         """All virtual servers."""
         services = [Service(title(virtual), virtual) for virtual in self.snapshot.balancer.services]
-        return sorted(services, key=lambda service: in_order(service.name))
+        return sorted(services, key=lambda service: natural_key(service.name))
 
     @cached_property
     def servers(self) -> list[Server]:
@@ -99,7 +99,7 @@ class Seen:
             server
             for service in self.services
             for server in sorted(
-                (Server(f"{service.name} {real.endpoint}", service, real) for real in service.of.servers),
-                key=lambda server: in_order(server.name),
+                (Server(f"{service.name} {real.endpoint}", service, real) for real in service.snapshot.servers),
+                key=lambda server: natural_key(server.name),
             )
         ]

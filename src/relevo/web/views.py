@@ -21,7 +21,7 @@ from relevo.model.problems import Kind
 from relevo.model.reason import Reason, Why
 from relevo.observe import explain
 from relevo.observe.explain import Sentence
-from relevo.observe.health import Verdict
+from relevo.observe.health import NodeHealth
 from relevo.observe.rates import Sample
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
@@ -33,14 +33,14 @@ PER_PAGE: Final = 100
 # -- tables -----------------------------------------------------------------------------------------------------------
 
 
-class RouterLine(msgspec.Struct, frozen=True):
+class InstanceRow(msgspec.Struct, frozen=True):
     """A virtual router, and what comes next."""
 
     of: InstanceSnapshot
     sentences: list[Sentence]
 
 
-class DirectorLine(msgspec.Struct, frozen=True):
+class NodeRow(msgspec.Struct, frozen=True):
     """A node of the cluster, with the status that it reports. ``silent_since`` is set if it is unreachable."""
 
     name: str
@@ -55,7 +55,7 @@ class DirectorLine(msgspec.Struct, frozen=True):
     silent_since: float | None = None
 
 
-class ServiceLine(msgspec.Struct, frozen=True):
+class ServiceRow(msgspec.Struct, frozen=True):
     """A virtual server."""
 
     of: ServiceSnapshot
@@ -73,11 +73,11 @@ class ServiceLine(msgspec.Struct, frozen=True):
         return f"/service?{urlencode({'name': self.title})}"
 
 
-class ServerLine(msgspec.Struct, frozen=True):
+class ServerRow(msgspec.Struct, frozen=True):
     """A real server of a virtual server."""
 
     of: ServerSnapshot
-    service: ServiceLine
+    service: ServiceRow
     state: str
     result: Reason | str
 
@@ -95,19 +95,19 @@ class ServerLine(msgspec.Struct, frozen=True):
 class Page(msgspec.Struct, frozen=True):
     """Some of many real servers; ``number`` counts from 1."""
 
-    rows: list[ServerLine]
+    rows: list[ServerRow]
     number: int
     pages: int
     total: int
 
 
-def routers(snapshot: Snapshot) -> list[RouterLine]:
+def routers(snapshot: Snapshot) -> list[InstanceRow]:
     """Return every VRRP instance. The first sentence is omitted, because the table has columns for it."""
     now = snapshot.taken_at
-    return [RouterLine(router, list(explain.instance(router, now))[1:]) for router in snapshot.director.instances]
+    return [InstanceRow(router, list(explain.instance(router, now))[1:]) for router in snapshot.director.instances]
 
 
-def directors(snapshot: Snapshot, health: Verdict) -> list[DirectorLine]:
+def directors(snapshot: Snapshot, health: NodeHealth) -> list[NodeRow]:
     """Return the nodes of the cluster, this one first; an empty list if no peers are configured."""
     if not snapshot.balancer.directors:
         return []
@@ -115,8 +115,8 @@ def directors(snapshot: Snapshot, health: Verdict) -> list[DirectorLine]:
     # This node's own report is a few seconds old, and would contradict the current problems on the same page.
     worst = health.problems[0].sentence if health.problems else UNSET
     own = replace(own, level=health.level, problems=len(health.problems), worst=str(worst or ""), why=worst)
-    heard = [
-        DirectorLine(
+    reachable = [
+        NodeRow(
             name=director.name,
             address=director.address,
             state=director.level.upper() or "REACHABLE",  # an older release does not report its health
@@ -128,11 +128,11 @@ def directors(snapshot: Snapshot, health: Verdict) -> list[DirectorLine]:
         )
         for director in (own, *others)
     ]
-    silent = [
-        DirectorLine(name=director.name, address=director.address, state="UNREACHABLE", silent_since=director.since_at)
+    unreachable = [
+        NodeRow(name=director.name, address=director.address, state="UNREACHABLE", silent_since=director.since_at)
         for director in snapshot.balancer.silent_directors
     ]
-    return [*heard, *silent]
+    return [*reachable, *unreachable]
 
 
 def others(snapshot: Snapshot) -> dict[str, list[str]]:
@@ -147,40 +147,40 @@ def others(snapshot: Snapshot) -> dict[str, list[str]]:
     return peers
 
 
-def services(snapshot: Snapshot, rates: dict[str, list[Sample]]) -> list[ServiceLine]:
+def services(snapshot: Snapshot, rates: dict[str, list[Sample]]) -> list[ServiceRow]:
     """Return every virtual server."""
     return [service(virtual, rates.get(title(virtual), [])) for virtual in snapshot.balancer.services]
 
 
-def service(virtual: ServiceSnapshot, samples: Sequence[Sample]) -> ServiceLine:
+def service(virtual: ServiceSnapshot, samples: Sequence[Sample]) -> ServiceRow:
     """Return a line about a virtual server."""
     servers = virtual.real_servers
-    return ServiceLine(
+    return ServiceRow(
         of=virtual,
         title=title(virtual),
         state=explain.state_of_service(virtual),
         up=sum(real.gets_connections for real in servers),
         total=len(servers),
         active=sum(real.active for real in virtual.servers),
-        rate=spark(samples) if samples else None,
+        rate=sparkline(samples) if samples else None,
     )
 
 
-def worst_first(lines: list[ServiceLine]) -> list[ServiceLine]:
+def worst_first(lines: list[ServiceRow]) -> list[ServiceRow]:
     """Sort virtual servers by severity. Healthy ones keep the order of the configuration file."""
     return sorted(lines, key=lambda line: (line.state == "UP", line.up >= line.total))
 
 
-def server(real: ServerSnapshot, service_line: ServiceLine, now: float) -> ServerLine:
+def server(real: ServerSnapshot, service_row: ServiceRow, now: float) -> ServerRow:
     """Return the row of a real server, with its override and why it is unused, or else its check result."""
     remarks = tuple(explain.remarks(real, now))
     result = Reason(Why.EACH, remarks) if remarks else explain.worst_check(real) or ""
-    return ServerLine(real, service_line, explain.state_of_server(real), result)
+    return ServerRow(real, service_row, explain.state_of_server(real), result)
 
 
-def servers(service_line: ServiceLine, number: int, text: str, now: float) -> Page:
+def servers(service_row: ServiceRow, number: int, text: str, now: float) -> Page:
     """Return one page of a service's servers with ``text`` in their address, state or reason, those out of service first."""
-    lines = [server(real, service_line, now) for real in service_line.of.servers]
+    lines = [server(real, service_row, now) for real in service_row.of.servers]
     lines = [line for line in lines if text.lower() in f"{line.address} {line.state} {line.result}".lower()]
     lines.sort(key=lambda line: line.state == "UP")
     pages = max(1, math.ceil(len(lines) / PER_PAGE))
@@ -188,7 +188,7 @@ def servers(service_line: ServiceLine, number: int, text: str, now: float) -> Pa
     return Page(lines[(number - 1) * PER_PAGE : number * PER_PAGE], number, pages, len(lines))
 
 
-def place_of(problem: Condition) -> str:
+def link_to(problem: Condition) -> str:
     """Return the URL of a problem's subject, or an empty string if it has no page."""
     match problem.kind:
         case Kind.SERVICE_DOWN | Kind.SERVICE_ON_SORRY_SERVER | Kind.SERVERS_DOWN | Kind.UNDER_ATTACK | Kind.SOURCES_LIMITED:
@@ -203,7 +203,7 @@ def place_of(problem: Condition) -> str:
 
 WIDTH, HEIGHT = 360, 48
 """Of a plot, in the units of its ``viewBox`` (``macros.html``)."""
-SHORTEST_S: Final = 600.0
+MIN_SPAN_S: Final = 600.0
 """Minimum time span of a plot, so that the daemon's first minute is not stretched over the full width."""
 POINTS: Final = 30
 """Of a plot in a table."""
@@ -219,22 +219,22 @@ class Plot(msgspec.Struct, frozen=True):
     peak: float
 
 
-NOTHING: Final = Plot("", 0.0, 0.0)
+EMPTY_PLOT: Final = Plot("", 0.0, 0.0)
 
 
 def plot(samples: Sequence[Sample], field: str) -> Plot:
     """Draw the rate of a counter."""
     rates = _rates(samples, field)
     if not rates:
-        return NOTHING
+        return EMPTY_PLOT
     now, last = rates[-1]
     peak = max(rate for _, rate in rates)
-    units_per_s = WIDTH / max(SHORTEST_S, now - samples[0].at)
+    units_per_s = WIDTH / max(MIN_SPAN_S, now - samples[0].at)
     points = (f"{WIDTH - (now - at) * units_per_s:.1f},{_y(rate, peak):.1f}" for at, rate in rates)
     return Plot("M" + "L".join(points), last, peak)
 
 
-def spark(samples: Sequence[Sample]) -> Plot:
+def sparkline(samples: Sequence[Sample]) -> Plot:
     """Draw the connection rate with few points, for a table with hundreds of plots.
 
     Browsers receive only changes (``live_updates``). Each point is the mean of a whole time step and has integer coordinates, so
@@ -242,7 +242,7 @@ def spark(samples: Sequence[Sample]) -> Plot:
     """
     rates = _rates(samples, "connections")
     if not rates:
-        return NOTHING
+        return EMPTY_PLOT
     now, last = rates[-1]
     step = POINT_S if now - rates[0][0] <= POINTS * POINT_S else LATER_POINT_S
     by_age: dict[int, list[float]] = {}  # in steps; that of age 0 is not complete
@@ -257,12 +257,12 @@ def spark(samples: Sequence[Sample]) -> Plot:
 def _rates(samples: Sequence[Sample], field: str) -> list[tuple[float, float]]:
     """Return the rate of a counter at each sample time. A counter that decreased was reset, and restarts from 0."""
     rates = []
-    for former, later in pairwise(samples):
-        count, seconds = getattr(later, field), later.at - former.at
-        grown = count - getattr(former, field)
-        if grown < 0:
-            grown = count
-        rates.append((later.at, grown / seconds if seconds > 0 else 0.0))  # a clock may be set back
+    for previous, later in pairwise(samples):
+        count, seconds = getattr(later, field), later.at - previous.at
+        increase = count - getattr(previous, field)
+        if increase < 0:
+            increase = count
+        rates.append((later.at, increase / seconds if seconds > 0 else 0.0))  # a clock may be set back
     return rates
 
 

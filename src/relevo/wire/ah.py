@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from relevo.wire.checksum import with_checksum
 from relevo.wire.ip import IPV4_CHECKSUM_AT, IPV4_HEADER, IPV4_VERSION_AND_LENGTH, decode_ipv4, packed_ipv4
 from relevo.wire.vrrp import PROTOCOL as VRRP
-from relevo.wire.vrrp import TOS, AdvertRefusal, Envelope, is_multicast
+from relevo.wire.vrrp import TOS, AdvertDropReason, Envelope, is_multicast
 
 PROTOCOL: Final = 51
 """IP protocol number of the authentication header."""
@@ -81,19 +81,19 @@ def unwrap(packet: bytes) -> tuple[bytes, Envelope] | None:
     return ip.payload[_AH_SIZE:], Envelope(ip.source, ip.destination, ip.ttl, headers)
 
 
-def verify(advert: bytes, envelope: Envelope, key: bytes) -> int | AdvertRefusal:
+def verify(advert: bytes, envelope: Envelope, key: bytes) -> int | AdvertDropReason:
     """Verify the digest of an unwrapped advert. Return its sequence number, or the reason for rejecting it."""
     if len(envelope.headers) < IPV4_HEADER.size + _AH_SIZE:
-        return AdvertRefusal.AUTHENTICATION_TYPE
+        return AdvertDropReason.AUTHENTICATION_TYPE
     headers, digest = envelope.headers[:-_DIGEST_SIZE], envelope.headers[-_DIGEST_SIZE:]
     *_, spi, sequence = _HEAD.unpack_from(headers, len(headers) - _HEAD.size)
-    genuine = hmac.compare_digest(digest, _digest(headers, advert, key, envelope.destination))
-    if not genuine or spi != packed_ipv4(envelope.source):
-        return AdvertRefusal.AUTHENTICATION
+    is_authentic = hmac.compare_digest(digest, _digest(headers, advert, key, envelope.destination))
+    if not is_authentic or spi != packed_ipv4(envelope.source):
+        return AdvertDropReason.AUTHENTICATION
     return int(sequence)
 
 
-def signed_again(envelope: Envelope, advert: bytes, key: bytes) -> Envelope:
+def with_new_digest(envelope: Envelope, advert: bytes, key: bytes) -> Envelope:
     """Return ``envelope`` with its digest recomputed for this advert and this key."""
     headers = envelope.headers[:-_DIGEST_SIZE]
     return replace(envelope, headers=headers + _digest(headers, advert, key, envelope.destination))

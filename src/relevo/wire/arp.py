@@ -13,10 +13,10 @@ BROADCAST: Final = b"\xff" * 6
 ETHERTYPE: Final = 0x0806
 _ARP = struct.Struct("!HHBBH6s4s6s4s")
 """Address types and lengths, operation, then the MAC and IP addresses of the sender and of the target."""
-_KINDS: Final = (1, 0x0800, 6, 4)
+_ETHERNET_IPV4: Final = (1, 0x0800, 6, 4)
 """Ethernet, IPv4, and the lengths of their addresses."""
 _REQUEST: Final = 1
-_SHORTEST_FRAME: Final = 60
+_MIN_FRAME_SIZE: Final = 60
 """Minimum size of an Ethernet frame, without the checksum that the NIC appends."""
 
 
@@ -26,7 +26,7 @@ class Claim(msgspec.Struct, frozen=True):
     hardware_address: bytes
     address: str
     gratuitous: bool  # an announcement, not an ordinary request or reply
-    asks: bool = False  # from a request for another address, which does not prove that the host receives packets
+    is_request: bool = False  # from a request for another address, which does not prove that the host receives packets
 
 
 def gratuitous_arp(hardware_address: bytes, address: str) -> bytes:
@@ -43,10 +43,10 @@ def probe(hardware_address: bytes, address: str, source: str = "") -> bytes:
     return _request(hardware_address, packed_ipv4(source) if source else bytes(4), bytes(6), packed_ipv4(address))
 
 
-def _request(sender_hardware: bytes, sender: bytes, target_hardware: bytes, target: bytes) -> bytes:
-    ethernet = BROADCAST + sender_hardware + ETHERTYPE.to_bytes(2, "big")
-    body = _ARP.pack(*_KINDS, _REQUEST, sender_hardware, sender, target_hardware, target)
-    return (ethernet + body).ljust(_SHORTEST_FRAME, b"\0")
+def _request(sender_mac: bytes, sender: bytes, target_mac: bytes, target: bytes) -> bytes:
+    ethernet = BROADCAST + sender_mac + ETHERTYPE.to_bytes(2, "big")
+    body = _ARP.pack(*_ETHERNET_IPV4, _REQUEST, sender_mac, sender, target_mac, target)
+    return (ethernet + body).ljust(_MIN_FRAME_SIZE, b"\0")
 
 
 def read_claim(body: bytes) -> Claim | None:
@@ -54,7 +54,7 @@ def read_claim(body: bytes) -> Claim | None:
     if len(body) < _ARP.size:
         return None
     *kinds, operation, hardware_address, address, _, target = _ARP.unpack_from(body)
-    if tuple(kinds) != _KINDS or not any(address):  # 0.0.0.0 probes whether an address is free (RFC 5227 §2.1)
+    if tuple(kinds) != _ETHERNET_IPV4 or not any(address):  # 0.0.0.0 probes whether an address is free (RFC 5227 §2.1)
         return None
     gratuitous = address == target
-    return Claim(hardware_address, dotted(address), gratuitous, asks=operation == _REQUEST and not gratuitous)
+    return Claim(hardware_address, dotted(address), gratuitous, is_request=operation == _REQUEST and not gratuitous)

@@ -25,9 +25,9 @@ LENGTH: Final = 28
 """Bytes of the trailer."""
 _TYPE: Final = 1
 _HEAD: Final = struct.Struct("!BBHQ")
-_DIGEST: Final = LENGTH - _HEAD.size
+_DIGEST_SIZE: Final = LENGTH - _HEAD.size
 _CHECKSUM: Final = slice(6, 8)
-_BOUND: Final = struct.Struct("!BBBx16s")
+_BINDING: Final = struct.Struct("!BBBx16s")
 """The fields that bind a signature to its sender: IP version, VRRP version, virtual router id, source address."""
 MAX_SEQUENCE: Final = 2**64 - 1
 
@@ -45,9 +45,9 @@ class Trailer(msgspec.Struct, frozen=True):
         return self.sequence / 2**32
 
 
-def sign(advert: bytes, source: str, number: int, key: bytes, sequence: int) -> bytes:
-    """Return the trailer for an encoded advert. ``number`` is the key id."""
-    head = _HEAD.pack(_TYPE, number, 0, sequence)
+def sign(advert: bytes, source: str, key_id: int, key: bytes, sequence: int) -> bytes:
+    """Return the trailer for an encoded advert. ``key_id`` is the key id."""
+    head = _HEAD.pack(_TYPE, key_id, 0, sequence)
     return head + _digest(advert, head, source, key)
 
 
@@ -59,7 +59,7 @@ def decode(data: bytes) -> Trailer | None:
     return Trailer(key, sequence, data[_HEAD.size :])
 
 
-def is_genuine(trailer: Trailer, advert: bytes, source: str, key: bytes) -> bool:
+def is_authentic(trailer: Trailer, advert: bytes, source: str, key: bytes) -> bool:
     """Whether ``source`` signed this advert with ``key``."""
     head = _HEAD.pack(_TYPE, trailer.key, 0, trailer.sequence)
     return hmac.compare_digest(trailer.digest, _digest(advert, head, source, key))
@@ -67,8 +67,8 @@ def is_genuine(trailer: Trailer, advert: bytes, source: str, key: bytes) -> bool
 
 def _digest(advert: bytes, head: bytes, source: str, key: bytes) -> bytes:
     address = ip_address(source)
-    bound = _BOUND.pack(address.version, advert[0] >> 4, advert[1], address.packed)  # "16s" pads with zeros
+    binding = _BINDING.pack(address.version, advert[0] >> 4, advert[1], address.packed)  # "16s" pads with zeros
     signed = bytearray(advert)
     signed[_CHECKSUM] = b"\0\0"
     # The digest field is signed too, as zeros.
-    return hmac.digest(key, bound + bytes(signed) + head + bytes(_DIGEST), "sha256")[:_DIGEST]
+    return hmac.digest(key, binding + bytes(signed) + head + bytes(_DIGEST_SIZE), "sha256")[:_DIGEST_SIZE]

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 VERSION: Final = 1
-_FORM: Final = struct.Struct("!BBBBIIIII")
+_PACKET: Final = struct.Struct("!BBBBIIIII")
 _POLL, _FINAL, _AUTHENTICATED, _MULTIPOINT = 0x20, 0x10, 0x04, 0x01
 _MICROSECONDS: Final = 1_000_000
 
@@ -43,7 +43,7 @@ class Diagnostic(enum.IntEnum):
     ADMIN_DOWN = 7
 
 
-class BfdRefusal(enum.StrEnum):
+class BfdDropReason(enum.StrEnum):
     """Why a packet is dropped."""
 
     TRUNCATED = "truncated"
@@ -61,12 +61,14 @@ class BfdRefusal(enum.StrEnum):
 
 
 class ControlPacket(msgspec.Struct, frozen=True):
-    """A control packet. ``own`` and ``yours`` are the sender's and the receiver's discriminator, 0 while unknown."""
+    """A control packet. ``my_discriminator`` and ``your_discriminator`` are the sender's and the receiver's discriminator, 0
+    while unknown.
+    """
 
     state: SessionState
     multiplier: int
-    own: int
-    yours: int
+    my_discriminator: int
+    your_discriminator: int
     desired_min_tx_s: float
     required_min_rx_s: float
     diagnostic: int = Diagnostic.NONE
@@ -79,35 +81,40 @@ def encode(packet: ControlPacket) -> bytes:
     flags = packet.state << 6 | (_POLL if packet.poll else 0) | (_FINAL if packet.final else 0)
     intervals = _microseconds(packet.desired_min_tx_s), _microseconds(packet.required_min_rx_s)
     head = VERSION << 5 | packet.diagnostic
-    return _FORM.pack(head, flags, packet.multiplier, _FORM.size, packet.own, packet.yours, *intervals, 0)
+    return _PACKET.pack(
+        head, flags, packet.multiplier, _PACKET.size, packet.my_discriminator, packet.your_discriminator, *intervals, 0
+    )
 
 
 def _microseconds(seconds: float) -> int:
     return min(2**32 - 1, round(seconds * _MICROSECONDS))  # the field's maximum is 71 minutes
 
 
-def decode(data: bytes) -> ControlPacket | BfdRefusal:
+def decode(data: bytes) -> ControlPacket | BfdDropReason:
     """Return the packet, or the reason for dropping it."""
-    if len(data) < _FORM.size:
-        return BfdRefusal.TRUNCATED
-    head, flags, multiplier, length, own, yours, tx, rx, _ = _FORM.unpack_from(data)
+    if len(data) < _PACKET.size:
+        return BfdDropReason.TRUNCATED
+    head, flags, multiplier, length, my_discriminator, your_discriminator, tx, rx, _ = _PACKET.unpack_from(data)
     state = SessionState(flags >> 6)
     checks = (  # in the order of §6.8.6
-        (head >> 5 != VERSION, BfdRefusal.VERSION),
-        (not _FORM.size <= length <= len(data), BfdRefusal.LENGTH),
-        (flags & _AUTHENTICATED, BfdRefusal.AUTHENTICATION),
-        (multiplier == 0, BfdRefusal.MULTIPLIER),
-        (flags & _MULTIPOINT, BfdRefusal.MULTIPOINT),
-        (own == 0 or (yours == 0 and state not in (SessionState.DOWN, SessionState.ADMIN_DOWN)), BfdRefusal.DISCRIMINATOR),
+        (head >> 5 != VERSION, BfdDropReason.VERSION),
+        (not _PACKET.size <= length <= len(data), BfdDropReason.LENGTH),
+        (flags & _AUTHENTICATED, BfdDropReason.AUTHENTICATION),
+        (multiplier == 0, BfdDropReason.MULTIPLIER),
+        (flags & _MULTIPOINT, BfdDropReason.MULTIPOINT),
+        (
+            my_discriminator == 0 or (your_discriminator == 0 and state not in (SessionState.DOWN, SessionState.ADMIN_DOWN)),
+            BfdDropReason.DISCRIMINATOR,
+        ),
     )
-    for is_wrong, refusal in checks:
+    for is_wrong, reason in checks:
         if is_wrong:
-            return refusal
+            return reason
     return ControlPacket(
         state=state,
         multiplier=multiplier,
-        own=own,
-        yours=yours,
+        my_discriminator=my_discriminator,
+        your_discriminator=your_discriminator,
         desired_min_tx_s=tx / _MICROSECONDS,
         required_min_rx_s=rx / _MICROSECONDS,
         diagnostic=head & 0x1F,

@@ -61,29 +61,29 @@ _OVERFLOW: Final = "<line overflow>"
 # -- the configuration file --------------------------------------------------------------------------------------------
 
 
-class File(msgspec.Struct, frozen=True):
+class RoutesFile(msgspec.Struct, frozen=True):
     """The configuration file with our routes."""
 
     text: str
     version: str
     """A checksum of the routes, without the switches: BIRD must read the file again only when this changes."""
-    on: frozenset[str]
+    enabled_switches: frozenset[str]
     """The names of the switches that are enabled."""
 
 
-def render_file(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], interface: str, file: str) -> File:
+def render_file(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], interface: str, file: str) -> RoutesFile:
     """Return the file with all ``possible`` routes, and the switches set so that only the ``announced`` ones pass.
 
     The routes go through ``interface``, so they vanish when it does. Without an interface they are blackhole routes.
     """
     declared = {route.prefix: route for route in possible}
-    on = {switch_of(prefix) for prefix in declared}
+    on = {off_switch(prefix) for prefix in declared}
     for prefix, route in {route.prefix: route for route in announced}.items():
-        on.discard(switch_of(prefix))
-        if prefix not in declared or route != declared[prefix].marked():
+        on.discard(off_switch(prefix))
+        if prefix not in declared or route != declared[prefix].with_graceful_shutdown():
             declared[prefix] = route  # a switch can change only the last-resort mark, no other attribute
         elif route != declared[prefix]:
-            on.add(mark_of(prefix))
+            on.add(last_resort_switch(prefix))
 
     target = f'via "{interface}"' if interface else "blackhole"
     statements = {prefix: f"route {prefix} {target}{_attributes(declared[prefix])};" for prefix in sorted(declared)}
@@ -92,7 +92,7 @@ def render_file(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], int
     for ipv6 in PROTOCOLS:
         of_family = {prefix: statement for prefix, statement in statements.items() if (":" in prefix) is ipv6}
         lines += _family_section(of_family, version, on, ipv6=ipv6)
-    return File("".join(lines), version, frozenset(on))
+    return RoutesFile("".join(lines), version, frozenset(on))
 
 
 def _family_section(statements: Mapping[str, str], version: str, on: Collection[str], *, ipv6: bool) -> Iterator[str]:
@@ -103,7 +103,10 @@ def _family_section(statements: Mapping[str, str], version: str, on: Collection[
     yield f"roa{family} table {table};\n"
     for prefix in statements:
         length = prefix.partition("/")[2]
-        for switch, as_number in ((switch_of(prefix), 1), (mark_of(prefix), 2)):  # the numbers that ``_FILTER`` checks
+        for switch, as_number in (
+            (off_switch(prefix), 1),
+            (last_resort_switch(prefix), 2),
+        ):  # the numbers that ``_FILTER`` checks
             state = "" if switch in on else "disabled; "
             roa = f"roa{family} {{ table {table}; }}; route {prefix} max {length} as {as_number};"
             yield f"protocol static {switch} {{ {state}{roa} }}\n"
@@ -125,12 +128,12 @@ def _attributes(route: BgpRoute) -> str:
     return f" {{ {' '.join(statements)} }}" if statements else ""
 
 
-def switch_of(prefix: str) -> str:
+def off_switch(prefix: str) -> str:
     """Return the name of the switch that withdraws the route of a prefix."""
     return _switch_name(prefix, "off")
 
 
-def mark_of(prefix: str) -> str:
+def last_resort_switch(prefix: str) -> str:
     """Return the name of the switch that marks the route of a prefix, so that neighbours prefer other routes (RFC 8326)."""
     return _switch_name(prefix, "last")
 
@@ -150,8 +153,8 @@ def switch_commands(on: Collection[str], protocols: Mapping[str, Protocol]) -> l
 
 def include_pattern(file: str) -> str:
     """Return the ``include`` argument for a file. The wildcard in its directory lets BIRD start even if that is missing."""
-    folder, _, name = file.rpartition("/")
-    return f"{folder[:-1]}?/{name}"
+    directory, _, name = file.rpartition("/")
+    return f"{directory[:-1]}?/{name}"
 
 
 # -- replies of the control socket -------------------------------------------------------------------------------------
@@ -171,12 +174,12 @@ class Protocol(msgspec.Struct, frozen=True):
     up: bool
 
 
-class Replies:
-    """Splits the bytes of the control socket into replies. ``odd`` collects the lines that could not be parsed."""
+class ReplyParser:
+    """Splits the bytes of the control socket into replies. ``unparsed_lines`` collects the lines that could not be parsed."""
 
     def __init__(self) -> None:
-        self.odd: set[str] = set()
-        self._begun = False
+        self.unparsed_lines: set[str] = set()
+        self._has_valid_line = False
         self._text = ""
         self._lines: list[Line] = []
 
@@ -195,12 +198,12 @@ class Replies:
                 self._lines.append(Line(self._lines[-1].code, line[1:]))
                 continue
             coded = _CODED.fullmatch(line)
-            if coded is None and self._begun:  # earlier lines were valid, so tolerate one that is not
-                self.odd.add(line)
+            if coded is None and self._has_valid_line:  # earlier lines were valid, so tolerate one that is not
+                self.unparsed_lines.add(line)
                 continue
             if coded is None:
                 raise ValueError(f"unexpected line '{line[:60]}'")
-            self._begun = True
+            self._has_valid_line = True
             self._lines.append(Line(int(coded[1]), coded[3]))
             if coded[2] == " ":  # the last line of a reply
                 reply, self._lines = self._lines, []
@@ -219,11 +222,11 @@ def protocols_of(reply: Iterable[Line]) -> Mapping[str, Protocol]:
 
 
 def version_of(reply: Iterable[Line]) -> str:
-    """Return the ``File.version`` that BIRD has read, from the reply to ``show protocols all relevo4``."""
+    """Return the ``RoutesFile.version`` that BIRD has read, from the reply to ``show protocols all relevo4``."""
     return next((line.text.partition(_VERSION)[2] for line in reply if line.code == _DETAIL and _VERSION in line.text), "")
 
 
-def loaded_of(reply: Iterable[Line]) -> str:
+def load_time_of(reply: Iterable[Line]) -> str:
     """Return the line of ``show status`` with the time at which BIRD loaded its current configuration."""
     return next((line.text for line in reply if line.code == _STATUS and line.text.startswith("Last reconfiguration")), "")
 

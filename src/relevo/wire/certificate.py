@@ -26,7 +26,7 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 
 from relevo.model.certificate import Certificate
-from relevo.non_utf8 import visible
+from relevo.non_utf8 import escape_unprintable
 
 MAX_NAME: Final = 253
 """Maximum length of a name in characters, as for a host name."""
@@ -57,7 +57,7 @@ def decode(data: bytes) -> Certificate:
     fields = [field for field in _elements(to_be_signed.content) if field.tag != _VERSION]
     _serial, _algorithm, _issuer, validity, subject, _public_key, *optional = fields
     begins_at, ends_at = (_time(tag, text) for tag, text in _elements(validity.content))
-    names = (visible(" ".join(name[:MAX_NAME].split())) for name in _names(subject, optional))
+    names = (escape_unprintable(" ".join(name[:MAX_NAME].split())) for name in _names(subject, optional))
     return Certificate(
         name=next(filter(None, names), NAMELESS),
         fingerprint_sha256=sha256(data).hexdigest(),

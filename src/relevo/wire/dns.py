@@ -13,7 +13,7 @@ _HEADER: Final = struct.Struct("!HHHHHH")
 _RECURSION_DESIRED: Final = 0x0100
 _RESPONSE: Final = 0x8000
 _RESPONSE_CODE: Final = 0x000F
-_INTERNET: Final = 1
+_CLASS_IN: Final = 1
 MAX_LABEL: Final = 63
 MAX_NAME: Final = 255
 """Maximum length of a name in bytes, including the length bytes of its labels."""
@@ -23,7 +23,7 @@ RESPONSE_CODES: Final = {1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP"
 
 def query(identifier: int, name: str, kind: int) -> bytes:
     """Return the query for the records of type ``kind`` of a name. Raise ``ValueError`` if the name is invalid."""
-    return _HEADER.pack(identifier, _RECURSION_DESIRED, 1, 0, 0, 0) + encode_name(name) + struct.pack("!HH", kind, _INTERNET)
+    return _HEADER.pack(identifier, _RECURSION_DESIRED, 1, 0, 0, 0) + encode_name(name) + struct.pack("!HH", kind, _CLASS_IN)
 
 
 def encode_name(name: str) -> bytes:
@@ -47,7 +47,7 @@ def response_code(data: bytes, identifier: int) -> int | None:
     if len(data) < _HEADER.size:
         return None
     # A late response to a previous query has a different identifier.
-    answered, flags, *_ = _HEADER.unpack_from(data)
-    if answered != identifier or not flags & _RESPONSE:
+    response_id, flags, *_ = _HEADER.unpack_from(data)
+    if response_id != identifier or not flags & _RESPONSE:
         return None
     return int(flags & _RESPONSE_CODE)

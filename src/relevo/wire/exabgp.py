@@ -18,10 +18,10 @@ from typing import Final
 from relevo.model.bgp import BgpRoute
 from relevo.wire.communities import communities_of
 
-DONE: Final = frozenset(("done", "error"))
+REPLY_ENDS: Final = frozenset(("done", "error"))
 """The lines that end a reply."""
-SHOW: Final = "show adj-rib out extensive"
-PEERS: Final = "show neighbor summary"
+SHOW_ROUTES: Final = "show adj-rib out extensive"
+SHOW_NEIGHBOURS: Final = "show neighbor summary"
 MAX_LINES: Final = 100_000
 
 _ROUTE_LINE: Final = re.compile(r"neighbor (\S+) .*?unicast (\S+/[0-9]+)(?: path-information \S+)? next-hop \S+(.*)")
@@ -50,7 +50,7 @@ def withdraw(prefix: str) -> str:
     return f"withdraw route {prefix} next-hop self"
 
 
-def remember(command: str, announced: set[str]) -> None:
+def track_command(command: str, announced: set[str]) -> None:
     """Update the set of ``announced`` prefixes with the effect of a command."""
     match command.split():
         case ["announce", "route", prefix, *_]:
@@ -59,13 +59,13 @@ def remember(command: str, announced: set[str]) -> None:
             announced.discard(prefix)
 
 
-def routes_of(answer: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
-    """Parse the reply to ``SHOW``. Yield (neighbour, route) for each route that is exported to a neighbour."""
-    for line in answer:
-        shown = _ROUTE_LINE.match(line)
-        if shown is None:
+def routes_of(reply: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
+    """Parse the reply to ``SHOW_ROUTES``. Yield (neighbour, route) for each route that is exported to a neighbour."""
+    for line in reply:
+        matched = _ROUTE_LINE.match(line)
+        if matched is None:
             continue
-        neighbour, prefix, rest = shown.groups()
+        neighbour, prefix, rest = matched.groups()
         attributes = _attributes(rest)
         med = next(iter(attributes.get("med", ())), "")
         communities = [*attributes.get("community", ()), *attributes.get("large-community", ())]
@@ -74,9 +74,9 @@ def routes_of(answer: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
         yield neighbour, BgpRoute(prefix, communities_of(communities), int(med) if med.isdecimal() else None, prepended)
 
 
-def odd_in(answer: Iterable[str]) -> set[str]:
-    """Return the lines of a reply to ``SHOW`` that describe a route in a form that ``routes_of`` cannot parse."""
-    return {line for line in answer if line.startswith("neighbor ") and " unicast " in line and not _ROUTE_LINE.match(line)}
+def unparsed_lines_in(reply: Iterable[str]) -> set[str]:
+    """Return the lines of a reply to ``SHOW_ROUTES`` that describe a route in a form that ``routes_of`` cannot parse."""
+    return {line for line in reply if line.startswith("neighbor ") and " unicast " in line and not _ROUTE_LINE.match(line)}
 
 
 def _attributes(text: str) -> dict[str, list[str]]:
@@ -103,8 +103,8 @@ def _attributes(text: str) -> dict[str, list[str]]:
     return attributes
 
 
-def peers_of(answer: Iterable[str]) -> dict[str, bool]:
-    """Parse the reply to ``PEERS``; return whether each neighbour is connected."""
-    rows = (line.split() for line in answer)
+def peers_of(reply: Iterable[str]) -> dict[str, bool]:
+    """Parse the reply to ``SHOW_NEIGHBOURS``; return whether each neighbour is connected."""
+    rows = (line.split() for line in reply)
     # The state has no fixed column: the uptime before it grows to three words after a day (reactor/api/command/neighbor.py).
     return {row[0]: "established" in row[3:] for row in rows if len(row) > 3 and row[0] != "Peer"}

@@ -1,7 +1,7 @@
 """Restores the on-wire form of an IP packet before the eBPF data plane forwards it.
 
-The kernel delivers a packet with its fragments reassembled, which ``cut`` undoes. A locally generated packet may also have a
-partial TCP or UDP checksum, which ``with_whole_checksum`` completes. IPv6 extension headers are not interpreted.
+The kernel delivers a packet with its fragments reassembled, which ``fragment_packet`` undoes. A locally generated packet may also
+have a partial TCP or UDP checksum, which ``complete_checksum`` completes. IPv6 extension headers are not interpreted.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _OFFSET_UNIT: Final = 8
 _TRANSPORT_CHECKSUM_AT: Final = {6: 16, 17: 6}  # in the headers of TCP (protocol 6) and UDP (17)
 
 
-def with_whole_checksum(packet: bytes) -> bytes:
+def complete_checksum(packet: bytes) -> bytes:
     """Complete a checksum that the sender has offloaded to its NIC. Return any other packet unchanged.
 
     A partial checksum is the sum of the pseudo-header. If a complete one happens to equal that sum, the result is the same.
@@ -49,7 +49,7 @@ def with_whole_checksum(packet: bytes) -> bytes:
     return header + segment[:offset] + checksum.to_bytes(2) + segment[offset + 2 :]
 
 
-def cut(packet: bytes, size: int, identification: int) -> list[bytes]:
+def fragment_packet(packet: bytes, size: int, identification: int) -> list[bytes]:
     """Split a packet into fragments of at most ``size`` bytes. ``identification`` is for IPv6, whose header has none."""
     if len(packet) <= size:
         return [packet]
@@ -58,25 +58,25 @@ def cut(packet: bytes, size: int, identification: int) -> list[bytes]:
     room -= room % _OFFSET_UNIT
     fragments = []
     for offset in range(0, len(payload), room):
-        piece = payload[offset : offset + room]
+        chunk = payload[offset : offset + room]
         more = offset + room < len(payload)
         if _is_ipv4(header):
-            fragments.append(_ipv4_fragment(header, piece, offset, more=more))
+            fragments.append(_ipv4_fragment(header, chunk, offset, more=more))
         else:
-            fragments.append(_ipv6_fragment(header, piece, offset, identification, more=more))
+            fragments.append(_ipv6_fragment(header, chunk, offset, identification, more=more))
     return fragments
 
 
-def _ipv4_fragment(original_header: bytes, piece: bytes, offset: int, *, more: bool) -> bytes:
+def _ipv4_fragment(original_header: bytes, chunk: bytes, offset: int, *, more: bool) -> bytes:
     header = bytearray(original_header)
-    header[_IPV4_TOTAL_LENGTH] = (len(header) + len(piece)).to_bytes(2)
+    header[_IPV4_TOTAL_LENGTH] = (len(header) + len(chunk)).to_bytes(2)
     header[_IPV4_FRAGMENT] = (offset // _OFFSET_UNIT | (_IPV4_MORE_FRAGMENTS if more else 0)).to_bytes(2)
     header[_IPV4_CHECKSUM] = bytes(2)
-    return with_checksum(bytes(header), IPV4_CHECKSUM_AT) + piece
+    return with_checksum(bytes(header), IPV4_CHECKSUM_AT) + chunk
 
 
-def _ipv6_fragment(original_header: bytes, piece: bytes, offset: int, identification: int, *, more: bool) -> bytes:
-    payload = _IPV6_FRAGMENT_HEADER.pack(original_header[_IPV6_NEXT_HEADER], offset | more, identification) + piece
+def _ipv6_fragment(original_header: bytes, chunk: bytes, offset: int, identification: int, *, more: bool) -> bytes:
+    payload = _IPV6_FRAGMENT_HEADER.pack(original_header[_IPV6_NEXT_HEADER], offset | more, identification) + chunk
     header = bytearray(original_header)
     header[_IPV6_PAYLOAD_LENGTH] = len(payload).to_bytes(2)
     header[_IPV6_NEXT_HEADER] = _IPPROTO_FRAGMENT

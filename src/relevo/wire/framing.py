@@ -15,13 +15,13 @@ MAX_BODY: Final = 512 << 20
 """Maximum body size in bytes: enough for a configuration with a million servers, or a list of a million connections."""
 
 
-class Unreadable(ValueError):
+class InvalidMessage(ValueError):
     """The bytes are not a valid message: too long, not MessagePack, of the wrong type, or nested too deeply."""
 
 
 @cache
 def decoder(kind: Any) -> Callable[[bytes | bytearray], Any]:
-    """Return a function that decodes bodies of a msgspec type, and raises only ``Unreadable``.
+    """Return a function that decodes bodies of a msgspec type, and raises only ``InvalidMessage``.
 
     The other process may be compromised, so no body that it sends may crash this one.
     """
@@ -32,7 +32,7 @@ def decoder(kind: Any) -> Callable[[bytes | bytearray], Any]:
             return decode(body)
         # msgspec has no nesting limit: Python raises RecursionError instead.
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
-            raise Unreadable(str(error)) from error
+            raise InvalidMessage(str(error)) from error
 
     return read
 
@@ -45,10 +45,10 @@ def frame(body: bytes) -> bytes:
 
 
 def body_size(head: bytes | bytearray) -> int:
-    """Return the length in the first four bytes; ``Unreadable`` if it is above ``MAX_BODY``."""
+    """Return the length in the first four bytes; ``InvalidMessage`` if it is above ``MAX_BODY``."""
     (size,) = _LENGTH.unpack_from(head)
     if size > MAX_BODY:
-        raise Unreadable(f"message too large: {size} bytes")
+        raise InvalidMessage(f"message too large: {size} bytes")
     return int(size)
 
 

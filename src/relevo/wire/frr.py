@@ -30,7 +30,7 @@ ROUTE_MAP: Final = "relevo"
 FIRST_TAG: Final = 4_210_000
 """The routes of route-map entry n have the tag ``FIRST_TAG + n``, for n from 1 to ``MAX_TAGS``."""
 MAX_TAGS: Final = 60_000
-MAX_ANSWER: Final = 4 << 20
+MAX_REPLY: Final = 4 << 20
 """Maximum size of a reply in bytes."""
 _STATIC: Final = re.compile(r"ip(?:v6)? route (\S+) (\S+) tag ([0-9]+)")
 _ENTRY: Final = re.compile(rf"route-map {ROUTE_MAP} permit ([0-9]{{1,5}})")
@@ -38,7 +38,7 @@ _SET: Final = re.compile(r" set (community|large-community|metric|as-path prepen
 _SEQUENCE: Final = re.compile(r"(?:permit|deny), sequence ([0-9]+)")
 _WARNING: Final = 1
 
-LAST_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
+PERMANENT_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
 """Permanent entries that keep the route-map in existence. bgpd takes seconds to detect a new route-map (``bgp route-map
 delay-timer``), but detects a new entry at once. frr-reload.py removes entries one by one, with a vtysh for each: while it works
 on these three, Relevo has time to restore its own entries."""
@@ -55,12 +55,12 @@ def attributes_of(route: BgpRoute) -> Attributes:
 # -- framing -----------------------------------------------------------------------------------------------------------
 
 
-def framed(command: str) -> bytes:
+def encode_command(command: str) -> bytes:
     """Return the bytes of a command."""
     return command.encode() + b"\0"
 
 
-def answer_of(data: bytes) -> tuple[str, bool] | None:
+def parse_reply(data: bytes) -> tuple[str, bool] | None:
     """Return the text of a reply and whether the command has succeeded; ``None`` while the reply is incomplete."""
     if len(data) < 4 or data[-4:-1] != b"\0\0\0":
         return None
@@ -70,7 +70,7 @@ def answer_of(data: bytes) -> tuple[str, bool] | None:
 # -- static routes, in staticd -----------------------------------------------------------------------------------------
 
 
-def static(prefix: str, interface: str, number: int) -> str:
+def add_static_route(prefix: str, interface: str, number: int) -> str:
     """Return the command that adds a static route with the tag of route-map entry ``number``."""
     return f"{_ip(prefix)} route {prefix} {interface or 'blackhole'} tag {FIRST_TAG + number}"
 
@@ -89,17 +89,19 @@ def statics_in(running: str) -> dict[str, set[tuple[str, int]]]:
     return routes
 
 
-def changes(present: Mapping[str, set[tuple[str, int]]], desired: Mapping[str, tuple[str, int]]) -> tuple[list[str], list[str]]:
-    """Return the commands that remove surplus routes, and those that add missing ones. ``present`` is from ``statics_in``."""
+def static_route_changes(
+    current: Mapping[str, set[tuple[str, int]]], desired: Mapping[str, tuple[str, int]]
+) -> tuple[list[str], list[str]]:
+    """Return the commands that remove surplus routes, and those that add missing ones. ``current`` is from ``statics_in``."""
     removals, additions = [], []
-    for prefix, routes in present.items():
+    for prefix, routes in current.items():
         for interface, number in sorted(routes):
             # On the same interface a new tag replaces the old one: removing the old route would remove the new one.
             if prefix not in desired or desired[prefix][0] != interface:
-                removals.append(f"no {static(prefix, interface, number)}")
+                removals.append(f"no {add_static_route(prefix, interface, number)}")
     for prefix, (interface, number) in desired.items():
-        if (interface, number) not in present.get(prefix, ()):
-            additions.append(static(prefix, interface, number))
+        if (interface, number) not in current.get(prefix, ()):
+            additions.append(add_static_route(prefix, interface, number))
     return removals, additions
 
 
@@ -110,7 +112,7 @@ def _ip(prefix: str) -> str:
 # -- the route-map, in bgpd --------------------------------------------------------------------------------------------
 
 
-def entry_of(number: int, attributes: Attributes) -> list[str]:
+def add_entry(number: int, attributes: Attributes) -> list[str]:
     """Return the commands that create entry ``number`` of the route-map, which sets these attributes."""
     communities, med, prepended = attributes
     commands = [f"route-map {ROUTE_MAP} permit {number}", f"match tag {FIRST_TAG + number}"]
@@ -125,7 +127,7 @@ def entry_of(number: int, attributes: Attributes) -> list[str]:
     return [*commands, "exit"]
 
 
-def without_entry(number: int) -> str:
+def remove_entry(number: int) -> str:
     """Return the command that removes an entry of the route-map."""
     return f"no route-map {ROUTE_MAP} permit {number}"
 

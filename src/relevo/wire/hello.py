@@ -13,20 +13,20 @@ from relevo.model.reason import Reason
 
 PORT: Final = 8849
 """UDP port, next to the connection sync port."""
-MAX_NAMED: Final = 16
+MAX_PREFIXES: Final = 16
 """Maximum number of prefixes in ``announced``. ``routes`` counts all of them."""
 MAX_TEXT: Final = 160
 """Maximum size of ``Hello.worst`` in bytes."""
 MAX_MASTERS: Final = 8
 """Maximum number of instances in ``masters``. Each name has at most ``MAX_NAME`` bytes."""
 MAX_NAME: Final = 24
-MAX_DEPARTURES: Final = 4
+MAX_STEP_DOWNS: Final = 4
 """Maximum number of step-down reasons in a message."""
 MAX_HELLO: Final = 1400
 """Maximum message size in bytes, which fits in an Ethernet frame."""
 
 
-class Departure(msgspec.Struct, frozen=True, array_like=True):
+class StepDownReport(msgspec.Struct, frozen=True, array_like=True):
     """Why a node stepped down from some virtual routers. It has not been their master since."""
 
     routers: bytes
@@ -65,15 +65,15 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """The names of up to ``MAX_MASTERS`` instances that are master on this node."""
     why: Reason | None = None
     """The worst problem as a structured value, if the message has room for it."""
-    departures: tuple[Departure, ...] = ()
+    departures: tuple[StepDownReport, ...] = ()
     """The most recent first, as many as fit in the message."""
     ending: Reason | None = None
     """Why the daemon is stopping; set from the start of the shutdown."""
-    beats: bool = False
+    heartbeats: bool = False
     """Whether the node sends heartbeats (``wire.heartbeat``)."""
 
 
-def shortened(text: str, length: int) -> str:
+def truncate(text: str, length: int) -> str:
     """Truncate a text to ``length`` bytes of UTF-8, ending in an ellipsis if it was too long."""
     content = text.encode(errors="replace")
     if len(content) <= length:

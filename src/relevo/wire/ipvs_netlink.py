@@ -112,7 +112,7 @@ class Counters(msgspec.Struct, frozen=True):
     bytes_out_rate: int = 0
 
 
-class Identity(msgspec.Struct, frozen=True, order=True):
+class ServiceId(msgspec.Struct, frozen=True, order=True):
     """Key of a service: a firewall mark, or protocol, address and port. ``family`` is AF_INET or AF_INET6."""
 
     mark: int = 0
@@ -125,7 +125,7 @@ class Identity(msgspec.Struct, frozen=True, order=True):
 class Service(msgspec.Struct, frozen=True, kw_only=True):
     """A virtual service. ``netmask`` is IPv4's mask as a number (0xFFFFFF00) or IPv6's prefix length."""
 
-    identity: Identity
+    identity: ServiceId
     scheduler: str = "wlc"
     flags: int = 0
     timeout_s: int = 0
@@ -209,7 +209,7 @@ _NETMASK: Final = {AF_INET: struct.Struct("!I"), AF_INET6: _U32}  # a mask in ne
 # -- requests ---------------------------------------------------------------------------------------------------------
 
 
-def encode_service_key(identity: Identity) -> bytes:
+def encode_service_key(identity: ServiceId) -> bytes:
     """Return the attributes that select a service."""
     return nested(_SERVICE, _service_key(identity))
 
@@ -225,12 +225,12 @@ def encode_service(service: Service) -> bytes:
     return nested(_SERVICE, body)
 
 
-def encode_destination_key(identity: Identity, address: str, port: int) -> bytes:
+def encode_destination_key(identity: ServiceId, address: str, port: int) -> bytes:
     """Return the attributes that select a server."""
     return encode_service_key(identity) + nested(_DEST, _destination_key(address, port))
 
 
-def encode_destination(identity: Identity, destination: Destination) -> bytes:
+def encode_destination(identity: ServiceId, destination: Destination) -> bytes:
     """Return the attributes that create or change a server."""
     body = _destination_key(destination.address, destination.port) + u32(_DEST_FWD_METHOD, destination.method)
     body += attribute(_DEST_WEIGHT, _I32.pack(destination.weight))
@@ -268,7 +268,7 @@ def encode_timeouts(timeouts: Timeouts) -> bytes:
     return u32(_TIMEOUT_TCP, timeouts.tcp_s) + u32(_TIMEOUT_TCP_FIN, timeouts.tcp_fin_s) + u32(_TIMEOUT_UDP, timeouts.udp_s)
 
 
-def _service_key(identity: Identity) -> bytes:
+def _service_key(identity: ServiceId) -> bytes:
     family = attribute(_SVC_AF, _U16.pack(identity.family))
     if identity.mark:
         return family + u32(_SVC_FWMARK, identity.mark)
@@ -290,9 +290,9 @@ def read_service(body: memoryview) -> Service:
     attrs = _group(body, _SERVICE)
     family = _read_family(attrs, _SVC_AF)
     if _SVC_FWMARK in attrs:  # such a service has no protocol, address and port
-        identity = Identity(_number(attrs, _SVC_FWMARK, _U32), family)
+        identity = ServiceId(_number(attrs, _SVC_FWMARK, _U32), family)
     else:
-        identity = Identity(
+        identity = ServiceId(
             family=family,
             protocol=_number(attrs, _SVC_PROTOCOL, _U16),
             address=_read_address(_required(attrs, _SVC_ADDR), family),
@@ -375,17 +375,17 @@ def _required(attrs: Mapping[int, memoryview], kind: int) -> memoryview:
     return attrs[kind]
 
 
-def _number(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -> int:
-    """Return the first number in an attribute with the layout ``form``."""
+def _number(attrs: Mapping[int, memoryview], kind: int, layout: struct.Struct) -> int:
+    """Return the first number in an attribute with the layout ``layout``."""
     value = _required(attrs, kind)
-    if len(value) != form.size:
+    if len(value) != layout.size:
         raise Malformed(Fault.SIZE, f"attribute {kind}")
-    return int(form.unpack(value)[0])
+    return int(layout.unpack(value)[0])
 
 
-def _optional(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -> int:
+def _optional(attrs: Mapping[int, memoryview], kind: int, layout: struct.Struct) -> int:
     """Return a number that older kernels do not send; 0 if it is missing."""
-    return _number(attrs, kind, form) if kind in attrs else 0
+    return _number(attrs, kind, layout) if kind in attrs else 0
 
 
 def _read_family(attrs: Mapping[int, memoryview], kind: int) -> int:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final, NamedTuple
 
-_LEAST_FIELDS: Final = 9
+_MIN_FIELDS: Final = 9
 
 
 class ConnectionLine(NamedTuple):
@@ -40,7 +40,7 @@ def read_connections(lines: Iterable[str]) -> Iterator[ConnectionLine]:
     """
     for line in lines:
         fields = line.split()
-        if len(fields) < _LEAST_FIELDS or fields[0] == "Pro":  # the header line
+        if len(fields) < _MIN_FIELDS or fields[0] == "Pro":  # the header line
             continue
         try:
             yield ConnectionLine(
@@ -63,7 +63,7 @@ def read_origins(lines: Iterable[str]) -> Iterator[str]:
     """Yield the origin of each connection of ``/proc/net/ip_vs_conn_sync``: LOCAL or SYNC."""
     for line in lines:
         fields = line.split()
-        if len(fields) > _LEAST_FIELDS and fields[0] != "Pro":
+        if len(fields) > _MIN_FIELDS and fields[0] != "Pro":
             yield fields[8]
 
 

@@ -69,7 +69,7 @@ _SEQUENCE_SIZE: Final = 24
 _MAX_ENGINE_NAME: Final = 16
 
 
-class SyncRefusal(enum.StrEnum):
+class SyncDropReason(enum.StrEnum):
     """Why a message or an entry was dropped. The values appear in status and metrics, so they are stable."""
 
     TRUNCATED = "truncated"
@@ -114,15 +114,15 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.flags & TEMPLATE)
 
 
-class Received(NamedTuple):
+class DecodedMessage(NamedTuple):
     """The valid entries of a message, and a reason for each that was dropped."""
 
     entries: list[Entry]
-    refused: list[SyncRefusal]
+    refused: list[SyncDropReason]
 
-    def add(self, entry: Entry | SyncRefusal) -> None:
+    def add(self, entry: Entry | SyncDropReason) -> None:
         """Add an entry, or the reason why it was dropped."""
-        if isinstance(entry, SyncRefusal):
+        if isinstance(entry, SyncDropReason):
             self.refused.append(entry)
         else:
             self.entries.append(entry)
@@ -179,18 +179,18 @@ def _message(sync_id: int, body: bytes, count: int) -> bytes:
 # -- receiving --------------------------------------------------------------------------------------------------------
 
 
-def decode(message: bytes, sync_id: int = 0) -> Received:
+def decode(message: bytes, sync_id: int = 0) -> DecodedMessage:
     """Return the entries of a message; ``sync_id`` 0 accepts every id.
 
     As in the kernel, an entry with a wrong length ends the message; an entry with an invalid value is skipped.
     """
     if len(message) < _HEADER_0.size:
-        return Received([], [SyncRefusal.TRUNCATED])
-    count_0, their_id, size = _HEADER_0.unpack_from(message)  # id and size have the same offsets in version 1
+        return DecodedMessage([], [SyncDropReason.TRUNCATED])
+    count_0, received_id, size = _HEADER_0.unpack_from(message)  # id and size have the same offsets in version 1
     if size != len(message):
-        return Received([], [SyncRefusal.SIZE])
-    if sync_id and their_id != sync_id:
-        return Received([], [SyncRefusal.SYNC_ID])
+        return DecodedMessage([], [SyncDropReason.SIZE])
+    if sync_id and received_id != sync_id:
+        return DecodedMessage([], [SyncDropReason.SYNC_ID])
     if count_0 == 0 and len(message) >= _HEADER.size:
         *_, count, version, spare = _HEADER.unpack_from(message)
         if version == 1 and spare == 0:
@@ -198,14 +198,14 @@ def decode(message: bytes, sync_id: int = 0) -> Received:
     return _decode_0(message, count_0)
 
 
-def _decode_1(message: bytes, count: int) -> Received:
-    received = Received([], [])
+def _decode_1(message: bytes, count: int) -> DecodedMessage:
+    received = DecodedMessage([], [])
     start = _HEADER.size
     for _ in range(count):
         start = (start + 3) & ~3  # entries are aligned to four bytes; their lengths exclude the padding
         addresses = start + _ENTRY.size
         if addresses > len(message):
-            received.add(SyncRefusal.TRUNCATED)
+            received.add(SyncDropReason.TRUNCATED)
             break
         fields = _ENTRY.unpack_from(message, start)
         kind, _protocol, version_and_length = fields[:3]
@@ -213,11 +213,11 @@ def _decode_1(message: bytes, count: int) -> Received:
         end = start + (version_and_length & _LENGTH_MASK)
         fault = None
         if version_and_length >> _VERSION_SHIFT:
-            fault = SyncRefusal.VERSION
+            fault = SyncDropReason.VERSION
         elif end < options:
-            fault = SyncRefusal.ENTRY_LENGTH
+            fault = SyncDropReason.ENTRY_LENGTH
         elif end > len(message):
-            fault = SyncRefusal.TRUNCATED
+            fault = SyncDropReason.TRUNCATED
         if fault is not None:  # the start of the next entry is unknown
             received.add(fault)
             break
@@ -226,10 +226,10 @@ def _decode_1(message: bytes, count: int) -> Received:
     return received
 
 
-def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry | SyncRefusal:
+def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry | SyncDropReason:
     kind, protocol, _, flags, state, client_port, virtual_port, server_port, mark, seconds = fields
     if kind & ~_IPV6:
-        return SyncRefusal.TYPE
+        return SyncDropReason.TYPE
     width = len(addresses) // 3
     entry = Entry(
         protocol=protocol,
@@ -247,7 +247,7 @@ def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry |
     if options:  # only for FTP and persistence engines; skipping this keeps a flood of entries cheap
         values = _read_options(options)
         if values is None:
-            return SyncRefusal.OPTION
+            return SyncDropReason.OPTION
         entry = msgspec.structs.replace(
             entry,
             sequence=values.get(_OPTION_SEQUENCE, b""),
@@ -257,18 +257,18 @@ def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry |
     return check(entry) or entry
 
 
-def check(entry: Entry) -> SyncRefusal | None:
+def check(entry: Entry) -> SyncDropReason | None:
     """Return why an entry is invalid, ``None`` when it is valid."""
     template = entry.flags & TEMPLATE
     # No kernel sends such entries, and recent kernels reject them too.
     if entry.flags & ONE_PACKET or (template and entry.flags & NO_CLIENT_PORT):
-        return SyncRefusal.FLAGS
+        return SyncDropReason.FLAGS
     states = _TEMPLATE_STATES.get(entry.protocol) if template else _STATES.get(entry.protocol)
     if states is None:
-        return SyncRefusal.PROTOCOL
+        return SyncDropReason.PROTOCOL
     if entry.state >= states:
-        return SyncRefusal.STATE
-    return SyncRefusal.SECONDS if entry.seconds > MAX_SECONDS else None
+        return SyncDropReason.STATE
+    return SyncDropReason.SECONDS if entry.seconds > MAX_SECONDS else None
 
 
 def _read_options(data: bytes) -> dict[int, bytes] | None:
@@ -300,13 +300,13 @@ _TEMPLATE_0_S: Final = 180
 """The timeout that the kernel assigns to a template without one."""
 
 
-def _decode_0(message: bytes, count: int) -> Received:
+def _decode_0(message: bytes, count: int) -> DecodedMessage:
     """Version 0 has IPv4 only and no timeouts. Its sequence data is in the sender's byte order, and is ignored."""
-    received = Received([], [])
+    received = DecodedMessage([], [])
     start = _HEADER_0.size
     for _ in range(count):
         if start + _ENTRY_0.size > len(message):
-            received.add(SyncRefusal.TRUNCATED)
+            received.add(SyncDropReason.TRUNCATED)
             break
         fields = _ENTRY_0.unpack_from(message, start)
         _, protocol, client_port, virtual_port, server_port, client, virtual, server, flags, state = fields
@@ -314,7 +314,7 @@ def _decode_0(message: bytes, count: int) -> Received:
         if flags & (OUT_SEQUENCE | IN_SEQUENCE):
             start += _SEQUENCE_SIZE
             if start > len(message):
-                received.add(SyncRefusal.TRUNCATED)
+                received.add(SyncDropReason.TRUNCATED)
                 break
         entry = Entry(
             protocol=protocol,

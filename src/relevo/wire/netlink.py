@@ -27,9 +27,9 @@ _EXCLUSIVE: Final = 0x200
 
 LIST: Final = REQUEST | DUMP
 """Flags of a dump request. The reply is any number of messages, followed by DONE."""
-ASK: Final = REQUEST | ACK
+ACKED_REQUEST: Final = REQUEST | ACK
 """Flags of a request that gets or changes one object. The reply ends with an ERROR message, whose code is 0 on success."""
-ADD: Final = ASK | CREATE | _EXCLUSIVE
+ADD: Final = ACKED_REQUEST | CREATE | _EXCLUSIVE
 """Flags of a request that adds an object. It fails with EEXIST if the object exists."""
 INTERRUPTED: Final = 0x10
 """Set in a reply if the dump is inconsistent because of a concurrent change (NLM_F_DUMP_INTR)."""
@@ -37,7 +37,7 @@ INTERRUPTED: Final = 0x10
 # Message types.
 ERROR: Final = 2
 DONE: Final = 3
-LEAST_FAMILY: Final = 0x10
+MIN_FAMILY_TYPE: Final = 0x10
 """Lower message types are control messages of netlink itself."""
 
 NESTED: Final = 0x8000
@@ -75,8 +75,8 @@ class Fault(enum.StrEnum):
 class Malformed(ValueError):
     """A reply that cannot be decoded."""
 
-    def __init__(self, fault: Fault, what: str = "") -> None:
-        super().__init__(f"{fault.value}{f': {what}' if what else ''}")
+    def __init__(self, fault: Fault, description: str = "") -> None:
+        super().__init__(f"{fault.value}{f': {description}' if description else ''}")
         self.fault = fault
 
 
@@ -115,10 +115,10 @@ def messages(datagram: bytes) -> Iterator[Message]:
         rest = rest[_aligned(length) :]
 
 
-def unpack(header: struct.Struct, data: memoryview, what: str) -> tuple[Any, ...]:
-    """Return the fields of the header at the start of ``data``. Raise ``Malformed``, naming ``what``, if it is truncated."""
+def unpack(header: struct.Struct, data: memoryview, description: str) -> tuple[Any, ...]:
+    """Return the header fields at the start of ``data``. If it is truncated, raise ``Malformed`` with ``description``."""
     if len(data) < header.size:
-        raise Malformed(Fault.TRUNCATED, what)
+        raise Malformed(Fault.TRUNCATED, description)
     return header.unpack_from(data)
 
 
@@ -133,7 +133,7 @@ def generic(message: Message) -> tuple[int, memoryview]:
     return command, message.payload[_GENERIC.size :]
 
 
-def ask_family(name: str, sequence: int) -> bytes:
+def get_family(name: str, sequence: int) -> bytes:
     """Return the request for the id (message type) of a generic netlink family. The kernel assigns it when the family is
     loaded.
     """
@@ -141,7 +141,7 @@ def ask_family(name: str, sequence: int) -> bytes:
 
 
 def family_of(message: Message) -> int:
-    """Decode the reply to ``ask_family``."""
+    """Decode the reply to ``get_family``."""
     number = attributes(generic(message)[1]).get(_CTRL_ATTR_FAMILY_ID)
     if number is None:
         raise Malformed(Fault.MISSING, "family id")
@@ -190,12 +190,12 @@ def attributes(data: memoryview) -> dict[int, memoryview]:
     return values
 
 
-def read_u32(value: memoryview | None, what: str = "number", default: int = 0) -> int:
-    """Return a 32-bit number, or ``default`` if the attribute is missing. ``what`` names it in the error."""
+def read_u32(value: memoryview | None, description: str = "number", default: int = 0) -> int:
+    """Return a 32-bit number, or ``default`` if the attribute is missing. ``description`` names it in the error."""
     if value is None:
         return default
     if len(value) != _U32.size:
-        raise Malformed(Fault.SIZE, what)
+        raise Malformed(Fault.SIZE, description)
     return int(_U32.unpack(value)[0])
 
 

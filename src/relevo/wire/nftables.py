@@ -40,19 +40,19 @@ def list_chains(sequence: int) -> bytes:
     return message(_NFT_MSG_GETCHAIN, LIST, sequence, _NFGENMSG.pack(_NFPROTO_UNSPEC))
 
 
-def hooks_in_use(answers: Iterable[Message]) -> Iterator[int]:
+def hooks_in_use(replies: Iterable[Message]) -> Iterator[int]:
     """Yield the hooks that have rules for IP packets, from the replies to ``list_chains``.
 
     Ingress is reported as ``PREROUTING``. At ``POSTROUTING`` only source NAT is reported. Bridge and ARP chains are ignored.
     """
-    for answer in answers:
-        if answer.type != _NFT_MSG_NEWCHAIN:
+    for reply in replies:
+        if reply.type != _NFT_MSG_NEWCHAIN:
             continue
-        chain = _attributes_of(answer)
+        chain = _attributes_of(reply)
         hook_number = attributes(chain.get(_NFTA_CHAIN_HOOK, _EMPTY)).get(_NFTA_HOOK_HOOKNUM)
         if hook_number is None or not _has_effect(chain):  # a chain without a hook is only the target of jumps
             continue
-        family, hook = _family_of(answer), _number(hook_number)
+        family, hook = _family_of(reply), _number(hook_number)
         is_nat = read_text(chain.get(_NFTA_CHAIN_TYPE)) == "nat"
         if (family, hook) in ((_NFPROTO_INET, _NF_INET_INGRESS), (_NFPROTO_NETDEV, _NF_NETDEV_INGRESS)):
             yield PREROUTING
@@ -114,7 +114,7 @@ def source_of(rule: Message) -> Source | None:
         elif name == "cmp" and address_size and _number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
             address = _constant(fields.get(_NFTA_CMP_DATA))
             mask = mask or b"\xff" * len(address)
-            return Source(_fitted(address, address_size), _fitted(mask, address_size))
+            return Source(_pad_or_truncate(address, address_size), _pad_or_truncate(mask, address_size))
         else:
             address_size = 0
     return None
@@ -134,12 +134,12 @@ def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
 # -- values -----------------------------------------------------------------------------------------------------------
 
 
-def _family_of(answer: Message) -> int:
-    return answer.payload[0]
+def _family_of(reply: Message) -> int:
+    return reply.payload[0]
 
 
-def _attributes_of(answer: Message) -> dict[int, memoryview]:
-    return attributes(answer.payload[_NFGENMSG.size :])
+def _attributes_of(reply: Message) -> dict[int, memoryview]:
+    return attributes(reply.payload[_NFGENMSG.size :])
 
 
 def _constant(operand: memoryview | None) -> bytes:
@@ -150,5 +150,5 @@ def _number(value: memoryview | None) -> int:
     return int.from_bytes(value or b"", "big")
 
 
-def _fitted(value: bytes, size: int) -> bytes:
+def _pad_or_truncate(value: bytes, size: int) -> bytes:
     return value.ljust(size, b"\0")[:size]

@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from relevo.model.routes import MAIN_TABLE, PROTOCOL, Rule
 from relevo.wire.netlink import (
+    ACKED_REQUEST,
     ADD,
-    ASK,
     LIST,
     Fault,
     Malformed,
@@ -53,7 +53,7 @@ _USER_RANGE: Final = struct.Struct("=II")
 
 
 class _Field(NamedTuple):
-    """A field of ``Rule`` that maps to one netlink attribute of type ``kind``. ``form`` packs its numbers; a text has none.
+    """A field of ``Rule`` that maps to one netlink attribute of type ``kind``. ``layout`` packs its numbers; a text has none.
 
     ``read`` repeats the name as code, so that mypy checks it and the test for unused model fields finds it.
     """
@@ -61,19 +61,19 @@ class _Field(NamedTuple):
     name: str
     kind: int
     read: Callable[[Rule], Any]
-    form: struct.Struct | None = None
+    layout: struct.Struct | None = None
 
     def encode(self, value: Any) -> bytes:
-        if self.form is None:
+        if self.layout is None:
             return text(self.kind, value)
-        return attribute(self.kind, self.form.pack(*value) if isinstance(value, tuple) else self.form.pack(value))
+        return attribute(self.kind, self.layout.pack(*value) if isinstance(value, tuple) else self.layout.pack(value))
 
     def decode(self, data: memoryview) -> Any:
-        if self.form is None:
+        if self.layout is None:
             return read_text(data)
-        if len(data) != self.form.size:
+        if len(data) != self.layout.size:
             raise Malformed(Fault.SIZE, "rule")
-        values = self.form.unpack(data)
+        values = self.layout.unpack(data)
         return values if len(values) > 1 else values[0]
 
 
@@ -100,9 +100,9 @@ def list_rules(sequence: int, *, ipv6: bool) -> bytes:
     return message(GET_RULE, LIST, sequence, _RULE.pack(INET6 if ipv6 else INET, 0, 0, 0, 0, 0, 0))
 
 
-def asks_for_mark(answer: Message) -> bool:
+def matches_on_mark(reply: Message) -> bool:
     """Whether a rule in the reply to ``list_rules`` matches on firewall marks."""
-    return _FRA_FWMARK in attributes(answer.payload[_RULE.size :])
+    return _FRA_FWMARK in attributes(reply.payload[_RULE.size :])
 
 
 def add_rule(sequence: int, rule: Rule) -> bytes:
@@ -112,7 +112,7 @@ def add_rule(sequence: int, rule: Rule) -> bytes:
 
 def delete_rule(sequence: int, rule: Rule) -> bytes:
     """Return the request to remove a rule; ENOENT if there is none."""
-    return message(DELETE_RULE, ASK, sequence, _rule(rule))
+    return message(DELETE_RULE, ACKED_REQUEST, sequence, _rule(rule))
 
 
 def _rule(rule: Rule) -> bytes:
@@ -148,13 +148,13 @@ def _prefix(kind: int, prefix: str) -> tuple[int, bytes]:
     return network.prefixlen, attribute(kind, network.network_address.packed)
 
 
-def decode_rules(answers: list[Message]) -> Iterator[Rule]:
+def decode_rules(replies: list[Message]) -> Iterator[Rule]:
     """Decode Relevo's rules. Raise ``Malformed`` for an invalid one."""
-    for answer in answers:
-        if answer.type != NEW_RULE:
+    for reply in replies:
+        if reply.type != NEW_RULE:
             continue
-        family, to_length, from_length, tos, table, action, flags = unpack(_RULE, answer.payload, "rule")
-        attrs = attributes(answer.payload[_RULE.size :])
+        family, to_length, from_length, tos, table, action, flags = unpack(_RULE, reply.payload, "rule")
+        attrs = attributes(reply.payload[_RULE.size :])
         is_ours = bytes(attrs.get(_FRA_PROTOCOL, b"")) == bytes([PROTOCOL])
         if not is_ours or action not in _ACTION_NAMES or family not in (INET, INET6):
             continue

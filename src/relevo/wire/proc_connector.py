@@ -80,10 +80,10 @@ def _decode(body: memoryview) -> ProcessEvent | None:
     kind = Kind(what)
     if kind is Kind.ACKNOWLEDGED:
         return ProcessEvent(kind)
-    form = _FORK if kind is Kind.FORK else _PROCESS
-    if len(data) < form.size:
+    layout = _FORK if kind is Kind.FORK else _PROCESS
+    if len(data) < layout.size:
         return None
-    *parent, thread, pid = form.unpack_from(data)
+    *parent, thread, pid = layout.unpack_from(data)
     if thread != pid:  # only the main thread, whose id is the process id, represents the process
         return None
     return ProcessEvent(kind, pid, parent[1] if parent else 0)

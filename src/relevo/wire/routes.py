@@ -16,8 +16,8 @@ from typing import Final
 
 from relevo.model.routes import PROTOCOL, NextHop, Route
 from relevo.wire.netlink import (
+    ACKED_REQUEST,
     ADD,
-    ASK,
     CREATE,
     LIST,
     Fault,
@@ -37,7 +37,7 @@ from relevo.wire.rtnetlink import INET, INET6
 NEW_ROUTE, DELETE_ROUTE, GET_ROUTE = 24, 25, 26
 IPV4_CHANGES: Final = 0x40 | 0x80
 """The multicast groups for IPv4 route and rule changes (RTNLGRP_IPV4_ROUTE and _RULE), as bits in the socket address."""
-REFUSING: Final = ("blackhole", "unreachable", "prohibit")
+REJECT_TYPES: Final = ("blackhole", "unreachable", "prohibit")
 
 _ROUTE = struct.Struct("=BBBBBBBBI")
 """``rtmsg``: family, lengths of destination and source, tos, table, protocol, scope, type, flags."""
@@ -79,16 +79,16 @@ def list_routes(sequence: int, *, ipv6: bool) -> bytes:
     return message(GET_ROUTE, LIST, sequence, _selector(ipv6=ipv6, protocol=PROTOCOL))
 
 
-def list_refusing_routes(sequence: int, *, kind: str) -> bytes:
-    """Return the request that lists all IPv4 routes of one of the types in ``REFUSING``, regardless of their owner."""
+def list_reject_routes(sequence: int, *, kind: str) -> bytes:
+    """Return the request that lists all IPv4 routes of one of the types in ``REJECT_TYPES``, regardless of their owner."""
     return message(GET_ROUTE, LIST, sequence, _selector(ipv6=False, kind=_TYPES[kind]))
 
 
 def get_default_route(sequence: int, *, ipv6: bool) -> bytes:
     """Return the request for the default route. It looks up a remote address, because a dump may have a million routes."""
-    distant = ip_address("2001:db8:ffff::1" if ipv6 else "203.0.113.255")  # reserved for documentation (RFC 3849, RFC 5737)
+    remote = ip_address("2001:db8:ffff::1" if ipv6 else "203.0.113.255")  # reserved for documentation (RFC 3849, RFC 5737)
     return message(
-        GET_ROUTE, ASK, sequence, _selector(ipv6=ipv6, length=distant.max_prefixlen) + attribute(_RTA_DST, distant.packed)
+        GET_ROUTE, ACKED_REQUEST, sequence, _selector(ipv6=ipv6, length=remote.max_prefixlen) + attribute(_RTA_DST, remote.packed)
     )
 
 
@@ -103,12 +103,12 @@ def add_route(sequence: int, route: Route, indices: Indices) -> bytes:
     An IPv4 route is put before other routes to its destination. An IPv6 route is exclusive (NLM_F_EXCL): the kernel would
     otherwise merge it with a route of the same metric, and send half of the packets to each gateway.
     """
-    return message(NEW_ROUTE, ADD if route.is_ipv6 else ASK | CREATE, sequence, _route(route, indices, adding=True))
+    return message(NEW_ROUTE, ADD if route.is_ipv6 else ACKED_REQUEST | CREATE, sequence, _route(route, indices, adding=True))
 
 
 def delete_route(sequence: int, route: Route, indices: Indices) -> bytes:
     """Return the request to remove a route; ESRCH if there is none."""
-    return message(DELETE_ROUTE, ASK, sequence, _route(route, indices, adding=False))
+    return message(DELETE_ROUTE, ACKED_REQUEST, sequence, _route(route, indices, adding=False))
 
 
 def _route(route: Route, indices: Indices, *, adding: bool) -> bytes:
@@ -188,32 +188,32 @@ def _metrics(route: Route) -> bytes:
 # -- replies ------------------------------------------------------------------------------------------------------------
 
 
-def refuses(answer: Message) -> bool:
-    """Whether a listed route or policy rule is of a kind in ``REFUSING``. A rule has its action where a route has its type."""
-    if len(answer.payload) < _ROUTE.size:
+def is_reject_type(reply: Message) -> bool:
+    """Whether a route or policy rule is of a kind in ``REJECT_TYPES``. A rule has its action where a route has its type."""
+    if len(reply.payload) < _ROUTE.size:
         return False
-    *_, kind, _flags = _ROUTE.unpack_from(answer.payload)
-    return _TYPE_NAMES.get(kind) in REFUSING
+    *_, kind, _flags = _ROUTE.unpack_from(reply.payload)
+    return _TYPE_NAMES.get(kind) in REJECT_TYPES
 
 
-def gateways(answers: Iterable[Message], link: int) -> list[str]:
+def gateways(replies: Iterable[Message], link: int) -> list[str]:
     """Return the gateways of all routes through the interface with the index ``link``, regardless of their owner."""
-    routes = [attributes(answer.payload[_ROUTE.size :]) for answer in answers]
+    routes = [attributes(reply.payload[_ROUTE.size :]) for reply in replies]
     return [_address(attrs[_RTA_GATEWAY]) for attrs in routes if _RTA_GATEWAY in attrs and read_u32(attrs.get(_RTA_OIF)) == link]
 
 
-def decode_routes(answers: list[Message], names: Mapping[int, str]) -> Iterator[Route]:
+def decode_routes(replies: list[Message], names: Mapping[int, str]) -> Iterator[Route]:
     """Decode our routes from a dump; ``Malformed`` for an invalid one. ``names`` are the interfaces by index.
 
     A route includes the fields that the kernel has filled in, such as the interface of a gateway.
     """
-    for answer in answers:
-        if answer.type != NEW_ROUTE:
+    for reply in replies:
+        if reply.type != NEW_ROUTE:
             continue
-        family, length, _, tos, table, protocol, scope, kind, flags = unpack(_ROUTE, answer.payload, "route")
+        family, length, _, tos, table, protocol, scope, kind, flags = unpack(_ROUTE, reply.payload, "route")
         if protocol != PROTOCOL or family not in (INET, INET6) or kind not in _TYPE_NAMES:
             continue  # before parsing the attributes: a kernel that ignores the filter may list a million routes
-        attrs = attributes(answer.payload[_ROUTE.size :])
+        attrs = attributes(reply.payload[_ROUTE.size :])
         default = bytes(4 if family == INET else 16)  # the kernel omits the address of a default route
         yield Route(
             destination=read_network(bytes(attrs.get(_RTA_DST, default)), length),

@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from relevo.wire.netlink import (
+    ACKED_REQUEST,
     ADD,
-    ASK,
     LIST,
     REPLACE,
     Fault,
@@ -125,16 +125,16 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """One interface as the kernel lists it. ``kind`` is empty for hardware, ``port_of`` for an interface without a master."""
+    """One interface as the kernel lists it. ``kind`` is empty for hardware, ``master_kind`` for an interface without a master."""
 
     index: int
     name: str
     hardware_type: int
     flags: int
     kind: str
-    port_of: str
+    master_kind: str
     """The type of the master: ``bridge``, ``bond``, ``vrf`` and so on; ``?`` if the kernel does not report it."""
-    peer_elsewhere: bool
+    peer_in_other_netns: bool
     """Whether its other end is in another network namespace."""
     xdp_program: int
     """Id of the XDP program, 0 for none."""
@@ -163,7 +163,7 @@ def add_address(sequence: int, address: Address) -> bytes:
 
 def renew_address(sequence: int, address: Address, lifetime_s: int | None) -> bytes:
     """Return the request that sets the lifetime of an address in seconds (``None``: forever). A missing address is added."""
-    return message(NEW_ADDRESS, ASK | REPLACE, sequence, _address(address, lifetime_s or _FOREVER))
+    return message(NEW_ADDRESS, ACKED_REQUEST | REPLACE, sequence, _address(address, lifetime_s or _FOREVER))
 
 
 def _address(address: Address, lifetime_s: int) -> bytes:
@@ -184,7 +184,7 @@ def _address(address: Address, lifetime_s: int) -> bytes:
 
 def delete_address(sequence: int, address: Address) -> bytes:
     """Return the request to remove an address; it fails with EADDRNOTAVAIL if there is no such address."""
-    return message(DELETE_ADDRESS, ASK, sequence, _address_key(address))
+    return message(DELETE_ADDRESS, ACKED_REQUEST, sequence, _address_key(address))
 
 
 def _address_key(address: Address) -> bytes:
@@ -197,11 +197,11 @@ def _address_key(address: Address) -> bytes:
     return head + attribute(_IFA_LOCAL, local) + attribute(_IFA_ADDRESS, other)
 
 
-def decode_addresses(answers: list[Message]) -> Iterator[Address]:
+def decode_addresses(replies: list[Message]) -> Iterator[Address]:
     """Decode the replies to ``list_addresses``; ``Malformed`` for an invalid one. Other families are skipped."""
-    for answer in answers:
-        if answer.type == NEW_ADDRESS:
-            address = _decode_address(answer.payload)
+    for reply in replies:
+        if reply.type == NEW_ADDRESS:
+            address = _decode_address(reply.payload)
             if address is not None:
                 yield address
 
@@ -246,7 +246,7 @@ def list_links(sequence: int) -> bytes:
 
 def get_link(sequence: int, index: int) -> bytes:
     """Return the request for one link, by index."""
-    return message(GET_LINK, ASK, sequence, _link(index))
+    return message(GET_LINK, ACKED_REQUEST, sequence, _link(index))
 
 
 def add_macvlan(sequence: int, name: str, base: int, hardware_address: bytes, group: int | None) -> bytes:
@@ -262,15 +262,15 @@ def add_ipvlan(sequence: int, name: str, base: int, mode: str, group: int | None
     return _add_link(sequence, name, base, group, "ipvlan", data)
 
 
-def _add_link(sequence: int, name: str, base: int, group: int | None, kind: str, data: bytes, more: bytes = b"") -> bytes:
+def _add_link(sequence: int, name: str, base: int, group: int | None, kind: str, data: bytes, extra: bytes = b"") -> bytes:
     body = _link() + text(_IFLA_IFNAME, name) + u32(_IFLA_LINK, base)
     if group is not None:
         body += u32(_IFLA_GROUP, group)
-    body += more + nested(_IFLA_LINKINFO, text(_IFLA_INFO_KIND, kind) + nested(_IFLA_INFO_DATA, data))
+    body += extra + nested(_IFLA_LINKINFO, text(_IFLA_INFO_KIND, kind) + nested(_IFLA_INFO_DATA, data))
     return message(NEW_LINK, ADD, sequence, body)
 
 
-def make_no_addresses(sequence: int, index: int) -> bytes:
+def disable_address_generation(sequence: int, index: int) -> bytes:
     """Return the request that disables automatic IPv6 addresses on a link (ip-link(8), "addrgenmode none")."""
     return _change_link(sequence, index, INET6, attribute(_IFLA_INET6_ADDR_GEN_MODE, bytes([_GEN_MODE_NONE])))
 
@@ -286,30 +286,30 @@ def set_ipv4(sequence: int, index: int, settings: Mapping[Ipv4Setting, int]) -> 
 
 def _change_link(sequence: int, index: int, family: int, settings: bytes) -> bytes:
     """Return the request to change a link's settings for an address family. NEW_LINK without CREATE modifies an existing link."""
-    return message(NEW_LINK, ASK, sequence, _link(index) + nested(_IFLA_AF_SPEC, nested(family, settings)))
+    return message(NEW_LINK, ACKED_REQUEST, sequence, _link(index) + nested(_IFLA_AF_SPEC, nested(family, settings)))
 
 
-def raise_link(sequence: int, index: int, *, up: bool) -> bytes:
+def set_link_state(sequence: int, index: int, *, up: bool) -> bytes:
     """Return the request to set a link administratively up or down."""
-    return message(NEW_LINK, ASK, sequence, _LINK.pack(0, 0, index, _IFF_UP if up else 0, _IFF_UP))
+    return message(NEW_LINK, ACKED_REQUEST, sequence, _LINK.pack(0, 0, index, _IFF_UP if up else 0, _IFF_UP))
 
 
 def delete_link(sequence: int, index: int) -> bytes:
     """Return the request to remove a link."""
-    return message(DELETE_LINK, ASK, sequence, _link(index))
+    return message(DELETE_LINK, ACKED_REQUEST, sequence, _link(index))
 
 
 def _link(index: int = 0) -> bytes:
     return _LINK.pack(0, 0, index, 0, 0)
 
 
-def decode_links(answers: list[Message]) -> Iterator[Link]:
+def decode_links(replies: list[Message]) -> Iterator[Link]:
     """Decode the replies to ``list_links``; ``Malformed`` for an invalid one."""
-    for answer in answers:
-        if answer.type != NEW_LINK:
+    for reply in replies:
+        if reply.type != NEW_LINK:
             continue
-        _, hardware_type, index, flags, _ = unpack(_LINK, answer.payload, "link")
-        attrs = attributes(answer.payload[_LINK.size :])
+        _, hardware_type, index, flags, _ = unpack(_LINK, reply.payload, "link")
+        attrs = attributes(reply.payload[_LINK.size :])
         if _IFLA_IFNAME not in attrs:
             raise Malformed(Fault.MISSING, "link name")
         info = attributes(attrs.get(_IFLA_LINKINFO, memoryview(b"")))
@@ -321,8 +321,8 @@ def decode_links(answers: list[Message]) -> Iterator[Link]:
             hardware_type,
             flags,
             kind=kind,
-            port_of=(read_text(info.get(_IFLA_INFO_SLAVE_KIND)) or "?") if _IFLA_MASTER in attrs else "",
-            peer_elsewhere=_IFLA_LINK_NETNSID in attrs,
+            master_kind=(read_text(info.get(_IFLA_INFO_SLAVE_KIND)) or "?") if _IFLA_MASTER in attrs else "",
+            peer_in_other_netns=_IFLA_LINK_NETNSID in attrs,
             xdp_program=read_u32(xdp.get(_IFLA_XDP_PROG_ID), "XDP program"),
             base=read_u32(attrs.get(_IFLA_LINK), "parent link"),
             mode=_macvlan_mode(info) if kind == "macvlan" else 0,  # each link type has its own attribute numbers
@@ -340,35 +340,35 @@ def _macvlan_mode(info: Mapping[int, memoryview]) -> int:
 # -- settings of links ------------------------------------------------------------------------------------------------
 
 
-def get_general_ipv4(sequence: int) -> bytes:
+def get_ipv4_conf_all(sequence: int) -> bytes:
     """Return the request for the settings in ``net.ipv4.conf.all``."""
     body = _NETCONF.pack(INET) + attribute(_NETCONFA_IFINDEX, _NETCONFA_IFINDEX_ALL)
-    return message(GET_NETCONF, ASK, sequence, body)
+    return message(GET_NETCONF, ACKED_REQUEST, sequence, body)
 
 
-def general_rp_filter(answer: Message) -> int:
-    """Read ``net.ipv4.conf.all.rp_filter`` from the reply to ``get_general_ipv4``."""
-    if len(answer.payload) < _NETCONF.size:
+def rp_filter_all(reply: Message) -> int:
+    """Read ``net.ipv4.conf.all.rp_filter`` from the reply to ``get_ipv4_conf_all``."""
+    if len(reply.payload) < _NETCONF.size:
         raise Malformed(Fault.TRUNCATED, "net.ipv4.conf.all settings")
-    return read_u32(attributes(answer.payload[_NETCONF.size :]).get(_NETCONFA_RP_FILTER), "rp_filter")
+    return read_u32(attributes(reply.payload[_NETCONF.size :]).get(_NETCONFA_RP_FILTER), "rp_filter")
 
 
-def ipv4_setting(answer: Message, setting: Ipv4Setting) -> int:
+def ipv4_setting(reply: Message, setting: Ipv4Setting) -> int:
     """Read a setting from the reply to ``get_link``."""
-    return _setting(answer, INET, _IFLA_INET_CONF, setting - 1)
+    return _setting(reply, INET, _IFLA_INET_CONF, setting - 1)
 
 
-def forwards_ipv6(answer: Message) -> bool:
+def forwards_ipv6(reply: Message) -> bool:
     """Read from the reply to ``get_link`` whether the link forwards IPv6 packets (``net.ipv6.conf.IF.forwarding``)."""
-    return _setting(answer, INET6, _IFLA_INET6_CONF, _DEVCONF_FORWARDING) != 0
+    return _setting(reply, INET6, _IFLA_INET6_CONF, _DEVCONF_FORWARDING) != 0
 
 
-def _setting(answer: Message, family: int, settings: int, number: int) -> int:
+def _setting(reply: Message, family: int, settings: int, number: int) -> int:
     """Return one setting of a link for an address family. The settings are an array of numbers, three attributes deep."""
     name = f"IPv{4 if family == INET else 6} settings"
-    if len(answer.payload) < _LINK.size:
+    if len(reply.payload) < _LINK.size:
         raise Malformed(Fault.TRUNCATED, "link")
-    value = answer.payload[_LINK.size :]
+    value = reply.payload[_LINK.size :]
     for kind in (_IFLA_AF_SPEC, family, settings):
         attrs = attributes(value)
         if kind not in attrs:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.wire.netlink import ASK, CREATE, LIST, REPLACE, Message, attribute, attributes, message, u32, unpack
+from relevo.wire.netlink import ACKED_REQUEST, CREATE, LIST, REPLACE, Message, attribute, attributes, message, u32, unpack
 from relevo.wire.rtnetlink import INET, INET6
 
 # States of an entry (NUD_…).
@@ -33,17 +33,17 @@ _NDMSG: Final = struct.Struct("=B3xiHBx")  # family, link, state, flags
 
 def get_entry(sequence: int, link: int, address: str) -> bytes:
     """Return the request for one entry; it needs Linux 5.0."""
-    return message(_RTM_GETNEIGH, ASK, sequence, _entry(link, address))
+    return message(_RTM_GETNEIGH, ACKED_REQUEST, sequence, _entry(link, address))
 
 
 def probe(sequence: int, link: int, address: str) -> bytes:
     """Return the request that makes the kernel probe whether a known neighbour is still reachable."""
-    return message(_RTM_NEWNEIGH, ASK | REPLACE, sequence, _entry(link, address, state=PROBE))
+    return message(_RTM_NEWNEIGH, ACKED_REQUEST | REPLACE, sequence, _entry(link, address, state=PROBE))
 
 
 def resolve(sequence: int, link: int, address: str) -> bytes:
     """Return the request that makes the kernel resolve an unknown neighbour by querying the whole link."""
-    return message(_RTM_NEWNEIGH, ASK | CREATE, sequence, _entry(link, address, flags=_NTF_USE))
+    return message(_RTM_NEWNEIGH, ACKED_REQUEST | CREATE, sequence, _entry(link, address, flags=_NTF_USE))
 
 
 def list_entries(sequence: int, link: int, *, ipv6: bool) -> bytes:
@@ -57,15 +57,15 @@ def _entry(link: int, address: str, *, state: int = NONE, flags: int = 0) -> byt
     return _NDMSG.pack(family, link, state, flags) + attribute(_NDA_DST, ip_address(address).packed)
 
 
-def state_of(answer: Message) -> int:
+def state_of(reply: Message) -> int:
     """Return the state of an entry; ``NONE`` if the message is not an entry."""
-    _family, _link, state, _flags = unpack(_NDMSG, answer.payload, "neighbour")
-    return int(state) if answer.type == _RTM_NEWNEIGH else NONE
+    _family, _link, state, _flags = unpack(_NDMSG, reply.payload, "neighbour")
+    return int(state) if reply.type == _RTM_NEWNEIGH else NONE
 
 
-def learnt_addresses(answers: Iterable[Message], limit: int) -> list[str]:
+def learnt_addresses(replies: Iterable[Message], limit: int) -> list[str]:
     """Return the addresses of up to ``limit`` entries that are ``LEARNT``, the reachable neighbours first."""
-    entries = [answer for answer in answers if state_of(answer) & LEARNT]
+    entries = [reply for reply in replies if state_of(reply) & LEARNT]
     entries.sort(key=lambda entry: state_of(entry) != REACHABLE)
     return [_address_of(entry) for entry in entries[:limit]]
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from relevo.wire.hello import MAX_HELLO, Hello
 
-_TAG: Final = hashlib.sha256().digest_size
+_TAG_SIZE: Final = hashlib.sha256().digest_size
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Hello).decode
 
@@ -28,20 +28,20 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
     """Return the signed datagram for a hello; ``sender`` and ``receiver`` are IP addresses."""
     body = _encode(hello)
     # Reasons have no size limit of their own. Drop that of the worst problem first, because ``worst`` has it as text.
-    while len(body) > MAX_HELLO - _TAG and (hello.why or hello.departures or hello.ending):
+    while len(body) > MAX_HELLO - _TAG_SIZE and (hello.why or hello.departures or hello.ending):
         if hello.why:
             hello = replace(hello, why=None)
         else:
             hello = replace(hello, departures=hello.departures[:-1], ending=hello.ending if hello.departures else None)
         body = _encode(hello)
-    return seal(body, key, sender, receiver)
+    return sign(body, key, sender, receiver)
 
 
 def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Hello | str:
     """Return the hello in a datagram, or the reason for rejecting it."""
     if len(data) > MAX_HELLO:
         return "too long"
-    if (body := unseal(data, key, sender, receiver)) is None:
+    if (body := verify(data, key, sender, receiver)) is None:
         return "another key"
     # Without a key, any host can have sent this.
     try:
@@ -50,16 +50,16 @@ def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Hello | str:
         return "not readable"
 
 
-def seal(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
+def sign(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
     """Return ``body`` preceded by its tag."""
     return _tag(body, key, sender, receiver) + body
 
 
-def unseal(data: bytes, key: bytes, sender: str, receiver: str) -> bytes | None:
+def verify(data: bytes, key: bytes, sender: str, receiver: str) -> bytes | None:
     """Return the body after the tag; ``None`` if the tag is wrong."""
-    tag, body = data[:_TAG], data[_TAG:]
+    tag, body = data[:_TAG_SIZE], data[_TAG_SIZE:]
     return body if hmac.compare_digest(tag, _tag(body, key, sender, receiver)) else None
 
 
 def _tag(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
-    return hmac.digest(key, f"{sender} {receiver} ".encode() + body, "sha256") if key else bytes(_TAG)
+    return hmac.digest(key, f"{sender} {receiver} ".encode() + body, "sha256") if key else bytes(_TAG_SIZE)

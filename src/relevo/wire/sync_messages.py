@@ -39,11 +39,13 @@ OVERHEAD: Final = _HEAD.size + _NUMBER.size + TAG_BYTES
 MAX_SEEN: Final = 32
 """Maximum number of sessions in a hello."""
 MAX_MISSING: Final = 64
-"""Maximum count of numbers in one ``Missing``. The replies arrive in a burst, and a socket buffer may hold barely a hundred."""
+"""Maximum count of numbers in one ``RetransmitRequest``. The replies arrive in a burst, and a socket buffer may hold barely a
+hundred.
+"""
 _MASTER, _SYNC_RUNNING, _RESENDS = 1, 2, 4
 
 
-class MessageRefusal(enum.StrEnum):
+class MessageDropReason(enum.StrEnum):
     """Why a datagram is not a valid message. The values appear in status and metrics, so they are stable."""
 
     UNAUTHENTICATED = "unauthenticated"
@@ -61,7 +63,7 @@ class Hello(msgspec.Struct, frozen=True):
     sent: int  # how many ``Entries`` the sender has sent
     seen: tuple[tuple[bytes, int], ...] = ()  # for each session, the number up to which the sender has all ``Entries``
     sync_running: bool = False  # the sender is answering a ``ResyncRequest``
-    resends: bool = False  # the sender responds to ``Missing``; older releases do not, and ignore this flag
+    resends: bool = False  # the sender responds to ``RetransmitRequest``; older releases do not, and ignore this flag
 
 
 class Entries(msgspec.Struct, frozen=True):
@@ -88,15 +90,15 @@ class ResyncEnd(msgspec.Struct, frozen=True):
     full: bool = True
 
 
-class Missing(msgspec.Struct, frozen=True):
+class RetransmitRequest(msgspec.Struct, frozen=True):
     """Requests a retransmission of the ``Entries`` messages with these ``numbers`` from the node with this ``session``."""
 
     session: bytes
     numbers: tuple[int, ...]
 
 
-Body = Hello | Entries | ResyncRequest | ResyncEnd | Missing
-_KINDS: Final[dict[type[Body], int]] = {Hello: 1, Entries: 2, ResyncRequest: 3, ResyncEnd: 4, Missing: 5}
+Body = Hello | Entries | ResyncRequest | ResyncEnd | RetransmitRequest
+_KINDS: Final[dict[type[Body], int]] = {Hello: 1, Entries: 2, ResyncRequest: 3, ResyncEnd: 4, RetransmitRequest: 5}
 _OF_KIND: Final = {number: kind for kind, number in _KINDS.items()}
 
 
@@ -116,20 +118,20 @@ def authenticate(message: Message, key: bytes) -> bytes:
     return data + _tag(data, key)
 
 
-def verify(data: bytes, key: bytes) -> Message | MessageRefusal:
+def verify(data: bytes, key: bytes) -> Message | MessageDropReason:
     """Return the message in a datagram if its tag verifies under ``key``, otherwise the reason for rejecting it."""
     if data[: len(MAGIC)] != MAGIC or len(data) < _HEAD.size + TAG_BYTES:
-        return MessageRefusal.UNAUTHENTICATED
+        return MessageDropReason.UNAUTHENTICATED
     text, tag = data[:-TAG_BYTES], data[-TAG_BYTES:]
     if not hmac.compare_digest(tag, _tag(text, key)):
-        return MessageRefusal.TAG
+        return MessageDropReason.TAG
     # From here on, the sender is a node with the key. It may still run a later release.
     _, number, sync_id, _, session, sequence = _HEAD.unpack_from(text)
     kind = _OF_KIND.get(number)
     if kind is None:
-        return MessageRefusal.KIND
+        return MessageDropReason.KIND
     body = _decode_body(kind, text[_HEAD.size :])
-    return MessageRefusal.BODY if body is None else Message(session, sync_id, sequence, body)
+    return MessageDropReason.BODY if body is None else Message(session, sync_id, sequence, body)
 
 
 def _tag(data: bytes, key: bytes) -> bytes:
@@ -147,7 +149,7 @@ def _encode_body(body: Body) -> bytes:
             return session
         case ResyncEnd(first=first, last=last, full=full):
             return _RESYNC_END.pack(first, last, full)
-        case Missing(session=session, numbers=numbers):
+        case RetransmitRequest(session=session, numbers=numbers):
             return session + b"".join(map(_NUMBER.pack, numbers))
 
 
@@ -166,6 +168,6 @@ def _decode_body(kind: type[Body], data: bytes) -> Body | None:
     if kind is ResyncEnd and len(data) == _RESYNC_END.size:
         first, last, full = _RESYNC_END.unpack(data)
         return ResyncEnd(first, last, bool(full))
-    if kind is Missing and len(data) - SESSION_BYTES in range(0, (MAX_MISSING + 1) * _NUMBER.size, _NUMBER.size):
-        return Missing(data[:SESSION_BYTES], tuple(number for (number,) in _NUMBER.iter_unpack(data[SESSION_BYTES:])))
+    if kind is RetransmitRequest and len(data) - SESSION_BYTES in range(0, (MAX_MISSING + 1) * _NUMBER.size, _NUMBER.size):
+        return RetransmitRequest(data[:SESSION_BYTES], tuple(number for (number,) in _NUMBER.iter_unpack(data[SESSION_BYTES:])))
     return None

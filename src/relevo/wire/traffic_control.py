@@ -12,7 +12,21 @@ import struct
 import sys
 from typing import Final
 
-from relevo.wire.netlink import ADD, ASK, CREATE, LIST, REPLACE, Message, attributes, message, nested, read_u32, text, u32, unpack
+from relevo.wire.netlink import (
+    ACKED_REQUEST,
+    ADD,
+    CREATE,
+    LIST,
+    REPLACE,
+    Message,
+    attributes,
+    message,
+    nested,
+    read_u32,
+    text,
+    u32,
+    unpack,
+)
 
 NEW_QDISC: Final = 36
 NEW_FILTER: Final = 44
@@ -44,17 +58,17 @@ def add_clsact(sequence: int, index: int) -> bytes:
     return message(NEW_QDISC, ADD, sequence, _HEAD.pack(0, index, _CLSACT, _CLSACT_PARENT, 0) + text(_TCA_KIND, "clsact"))
 
 
-def put_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
+def replace_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
     """Return the request that attaches the BPF program with the descriptor ``program`` at ingress, replacing a previous one."""
     options = u32(_TCA_BPF_CLASSID, 1) + u32(_TCA_BPF_FD, program)
     options += text(_TCA_BPF_NAME, name) + u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
     body = _head(index, priority, _HANDLE) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
-    return message(NEW_FILTER, ASK | CREATE | REPLACE, sequence, body)
+    return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
 def delete_filters(sequence: int, index: int, priority: int) -> bytes:
     """Return the request to remove the filters of a priority."""
-    return message(DELETE_FILTER, ASK, sequence, _head(index, priority, 0) + text(_TCA_KIND, "bpf"))
+    return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0) + text(_TCA_KIND, "bpf"))
 
 
 def list_filters(sequence: int, index: int) -> bytes:
@@ -62,15 +76,15 @@ def list_filters(sequence: int, index: int) -> bytes:
     return message(GET_FILTER, LIST, sequence, _HEAD.pack(0, index, 0, INGRESS, 0))
 
 
-def priority_of(answer: Message) -> int:
+def priority_of(reply: Message) -> int:
     """Return the priority of a filter in the reply to ``list_filters``."""
-    *_, information = unpack(_HEAD, answer.payload, "filter")
+    *_, information = unpack(_HEAD, reply.payload, "filter")
     return int(information) >> 16
 
 
-def program_of(answer: Message) -> int:
+def program_of(reply: Message) -> int:
     """Return the program id of a ``bpf`` filter in the reply to ``list_filters``; 0 for any other filter."""
-    values = attributes(answer.payload[_HEAD.size :])
+    values = attributes(reply.payload[_HEAD.size :])
     if bytes(values.get(_TCA_KIND, b"")) != b"bpf\0" or _TCA_OPTIONS not in values:
         return 0
     return read_u32(attributes(values[_TCA_OPTIONS]).get(_TCA_BPF_ID))

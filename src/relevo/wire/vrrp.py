@@ -10,8 +10,8 @@
     |  interval, 12 bits  |      checksum       |   hundredths of a second
     |          virtual IP addresses …           |
 
-The address family is that of the packet's source. ``admit`` checks an advert against an instance (version, interval, peers,
-secret); ``fsm.vrrp`` then processes it. ``wire.ah`` handles the IPsec header. Addresses are text, and intervals are in
+The address family is that of the packet's source. ``check_advert`` checks an advert against an instance (version, interval,
+peers, secret); ``fsm.vrrp`` then processes it. ``wire.ah`` handles the IPsec header. Addresses are text, and intervals are in
 seconds.
 
 Implementations differ in whether the version 3 checksum over IPv4 covers the IP pseudo-header: it does in keepalived, but not
@@ -28,7 +28,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import AuthenticationType, VrrpInstance
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 from relevo.wire.checksum import internet_checksum
 from relevo.wire.ip import dotted, packed_ipv4
 
@@ -52,7 +52,7 @@ _HEADER: Final = 8
 _MAX_INTERVAL: Final = 0xFFF
 
 
-class AdvertRefusal(enum.StrEnum):
+class AdvertDropReason(enum.StrEnum):
     """Why an advert was discarded. The values appear in metrics and the status, and must not change."""
 
     TRUNCATED = "truncated"
@@ -121,10 +121,10 @@ def with_trailer(data: bytes, trailer: bytes, source: str, destination: str, *, 
     return _with_checksum(packet, _pseudo_header(source, destination, len(packet)))
 
 
-def _with_checksum(packet: bytes, covered_too: bytes = b"") -> bytes:
-    """Return a packet with its checksum computed over ``covered_too`` and the packet."""
-    blank = packet[:6] + b"\0\0" + packet[8:]
-    return packet[:6] + internet_checksum(covered_too + blank).to_bytes(2, "big") + packet[8:]
+def _with_checksum(packet: bytes, prefix: bytes = b"") -> bytes:
+    """Return a packet with its checksum computed over ``prefix`` and the packet."""
+    zeroed = packet[:6] + b"\0\0" + packet[8:]
+    return packet[:6] + internet_checksum(prefix + zeroed).to_bytes(2, "big") + packet[8:]
 
 
 def _pseudo_header(source: str, destination: str, length: int) -> bytes:
@@ -149,29 +149,29 @@ def _advert_length(data: bytes, *, ipv6: bool) -> int:
     return _HEADER + (16 if ipv6 else 4) * count + (AUTH_LENGTH if version == 2 else 0)
 
 
-def decode(data: bytes, envelope: Envelope, *, pseudo_header: bool = True, trailer: bytes = b"") -> Advert | AdvertRefusal:
+def decode(data: bytes, envelope: Envelope, *, pseudo_header: bool = True, trailer: bytes = b"") -> Advert | AdvertDropReason:
     """Decode an advert that arrived in ``envelope``, followed by ``trailer``, or return the reason for discarding it."""
     if len(data) < _HEADER:
-        return AdvertRefusal.TRUNCATED
+        return AdvertDropReason.TRUNCATED
     version, kind = data[0] >> 4, data[0] & 0x0F
     if version not in (2, 3):
-        return AdvertRefusal.VERSION
+        return AdvertDropReason.VERSION
     if kind != ADVERTISEMENT:
-        return AdvertRefusal.TYPE
-    # Unicast peers may be behind routers, so ``admit`` checks their TTL.
+        return AdvertDropReason.TYPE
+    # Unicast peers may be behind routers, so ``check_advert`` checks their TTL.
     if envelope.ttl not in (None, TTL) and is_multicast(envelope.destination):
-        return AdvertRefusal.TTL
+        return AdvertDropReason.TTL
     ipv6 = ":" in envelope.source
     if ipv6 and version == 2:
-        return AdvertRefusal.VERSION
+        return AdvertDropReason.VERSION
     if len(data) != _advert_length(data, ipv6=ipv6):
-        return AdvertRefusal.LENGTH
+        return AdvertDropReason.LENGTH
     covered = data
     if version == 3 and pseudo_header:
         packet = data + trailer if ipv6 else data
         covered = _pseudo_header(envelope.source, envelope.destination, len(packet)) + packet
     if internet_checksum(covered) != 0:  # the sum over data that includes its own checksum is 0
-        return AdvertRefusal.CHECKSUM
+        return AdvertDropReason.CHECKSUM
     return _unpack(data, version, ipv6=ipv6)
 
 
@@ -192,29 +192,31 @@ def virtual_router_id(data: bytes) -> int | None:
     return data[1] if len(data) > 1 else None
 
 
-def admit(advert: Advert, envelope: Envelope, instance: VrrpInstance, own_address: str, master: str = "") -> AdvertRefusal | None:
+def check_advert(
+    advert: Advert, envelope: Envelope, instance: VrrpInstance, own_address: str, master: str = ""
+) -> AdvertDropReason | None:
     """Return why ``instance`` must discard ``advert``, or ``None`` to process it (RFC 9568 §7.1, RFC 3768 §7.1).
 
     The current ``master`` always belongs to the same cluster, even if a reload changed the VIPs on one of the two nodes first.
     """
     if envelope.source == own_address:
-        return AdvertRefusal.OWN
+        return AdvertDropReason.OWN
     is_peer = envelope.source in instance.unicast_peers
     is_foreign = envelope.source != master and _shares_no_address(advert, instance)
     if is_foreign and not instance.unicast_peers and is_multicast(envelope.destination):
-        return AdvertRefusal.OTHER_CLUSTER  # checked first: another cluster's version and password are irrelevant
+        return AdvertDropReason.OTHER_CLUSTER  # checked first: another cluster's version and password are irrelevant
     if advert.version != instance.version:
-        return AdvertRefusal.VERSION
+        return AdvertDropReason.VERSION
     # A raw socket receives every VRRP packet, so a unicast instance also gets multicast adverts with the same VRID.
     if is_multicast(envelope.destination) == bool(instance.unicast_peers):
-        return AdvertRefusal.MODE
-    if instance.unicast_peers and not is_peer and (_hears_peers_alone(instance) or is_foreign):
-        return AdvertRefusal.NOT_A_PEER
+        return AdvertDropReason.MODE
+    if instance.unicast_peers and not is_peer and (_accepts_only_peers(instance) or is_foreign):
+        return AdvertDropReason.NOT_A_PEER
     for peer in instance.peer_limits:
         ttl = peer.max_ttl if envelope.ttl is None else envelope.ttl
         if peer.address == envelope.source and not peer.min_ttl <= ttl <= peer.max_ttl:
-            return AdvertRefusal.TTL
-    return _admit_2(advert, instance) if instance.version == 2 else None
+            return AdvertDropReason.TTL
+    return _check_version_2(advert, instance) if instance.version == 2 else None
 
 
 def _shares_no_address(advert: Advert, instance: VrrpInstance) -> bool:
@@ -223,19 +225,19 @@ def _shares_no_address(advert: Advert, instance: VrrpInstance) -> bool:
     return bool(advert.addresses and instance.addresses) and configured.isdisjoint(advert.addresses)
 
 
-def _hears_peers_alone(instance: VrrpInstance) -> bool:
+def _accepts_only_peers(instance: VrrpInstance) -> bool:
     """TTL limits imply ``check_unicast_src`` (keepalived's vrrp_data.c). So does UDP, which may come from anywhere."""
     return instance.check_unicast_src or bool(instance.peer_limits or instance.transport.udp_port)
 
 
-def _admit_2(advert: Advert, instance: VrrpInstance) -> AdvertRefusal | None:
+def _check_version_2(advert: Advert, instance: VrrpInstance) -> AdvertDropReason | None:
     """Return why a version 2 advert is discarded. Version 3 has no authentication, and its backups adopt the interval."""
     if advert.auth_type != auth_type(instance):
-        return AdvertRefusal.AUTHENTICATION_TYPE
+        return AdvertDropReason.AUTHENTICATION_TYPE
     # No constant-time comparison is needed: every advert carries the secret in clear text.
     if advert.auth_type == AUTH_PASS and advert.secret != secret_of(instance):
-        return AdvertRefusal.AUTHENTICATION
-    return AdvertRefusal.INTERVAL if advert.interval_s != instance.advert_interval_s else None
+        return AdvertDropReason.AUTHENTICATION
+    return AdvertDropReason.INTERVAL if advert.interval_s != instance.advert_interval_s else None
 
 
 def auth_type(instance: VrrpInstance) -> int:
@@ -249,7 +251,7 @@ def secret_of(instance: VrrpInstance) -> bytes:
     """Return the secret of ``instance``: eight bytes, zero-padded. PASS adverts carry it, and AH uses it as the key."""
     if instance.authentication is None:
         return b""
-    return bytes_of(instance.authentication.password)[:AUTH_LENGTH].ljust(AUTH_LENGTH, b"\0")
+    return encode_lossless(instance.authentication.password)[:AUTH_LENGTH].ljust(AUTH_LENGTH, b"\0")
 
 
 def is_multicast(address: str) -> bool:

@@ -31,21 +31,21 @@ def list_policies(sequence: int) -> bytes:
     return message(GET_POLICY, LIST, sequence, bytes(_POLICY_ID))
 
 
-def guarded_networks(answers: Iterable[Message], *, by_mark: bool = False) -> Iterator[IPv4Network | IPv6Network]:
+def protected_networks(replies: Iterable[Message], *, by_mark: bool = False) -> Iterator[IPv4Network | IPv6Network]:
     """Return the destinations of policies that may encrypt or block forwarded packets, from the replies to ``list_policies``.
 
     A route-based VPN has a policy for all addresses, which applies only to its interface: by ``if_id``, or by a mark (VTI).
     ``by_mark`` selects only the latter policies, because a firewall can set the mark too.
     """
-    for answer in answers:
-        if answer.type != NEW_POLICY:
+    for reply in replies:
+        if reply.type != NEW_POLICY:
             continue
-        destination, _, family, length, _, protocol, *_, direction, action, _, _ = unpack(_POLICY, answer.payload, "policy")
+        destination, _, family, length, _, protocol, *_, direction, action, _, _ = unpack(_POLICY, reply.payload, "policy")
         if direction != _OUT or family not in (_IPV4, _IPV6) or protocol not in _PROTOCOLS:
             continue
         if length > (32 if family == _IPV4 else 128):
             raise Malformed(Fault.VALUE, "policy prefix length")
-        details = attributes(answer.payload[_POLICY.size :])
+        details = attributes(reply.payload[_POLICY.size :])
         if any(details.get(_XFRMA_IF_ID, b"")) or (action == _ALLOW and _XFRMA_TMPL not in details):  # the latter is a bypass
             continue
         is_by_mark = length == 0 and any(details.get(_XFRMA_MARK, b"")[:4])  # the mark's value; its mask follows

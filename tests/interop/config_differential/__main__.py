@@ -10,9 +10,9 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.interop.config_differential.compare import judge_all
+from tests.interop.config_differential.compare import compare_all
 from tests.interop.config_differential.generate import generate
-from tests.interop.config_differential.keepalived import FOLDER, add_interface, add_script, beside_keepalived, build_library
+from tests.interop.config_differential.keepalived import DIRECTORY, add_interface, add_script, build_library, run_in_sandbox
 from tests.interop.config_differential.mutate import mutate
 
 
@@ -21,11 +21,11 @@ def seeds(text: str) -> range:
     return range(int(first), int(last or first) + 1)
 
 
-def moved_in(text: str) -> str:
+def import_into_sandbox(text: str) -> str:
     """Create the interfaces and scripts that an external file needs; return its text with the sandbox's script paths."""
 
     def script(match: re.Match[str]) -> str:
-        path = FOLDER / "scripts" / match[2].strip("/").replace("/", "_")
+        path = DIRECTORY / "scripts" / match[2].strip("/").replace("/", "_")
         add_script(path)
         return f"{match[1]}{path}"
 
@@ -46,14 +46,16 @@ def main() -> int:
     def files() -> Iterator[tuple[str, str]]:
         yield from ((f"--generated {seed}", generate(seed)) for seed in options.generated)
         yield from ((f"--mutated {seed}", mutate(seed)) for seed in options.mutated)
-        yield from ((name, moved_in(text)) for name, text in texts.items())
+        yield from ((name, import_into_sandbox(text)) for name, text in texts.items())
 
     if os.geteuid() != 0:
         parser.error("root is required, because keepalived checks scripts as other users")
-    with tempfile.TemporaryDirectory() as folder:
-        report = beside_keepalived(build_library(Path(folder)), lambda keepalived: judge_all(keepalived, files(), options.faults))
+    with tempfile.TemporaryDirectory() as directory:
+        report = run_in_sandbox(
+            build_library(Path(directory)), lambda keepalived: compare_all(keepalived, files(), options.faults)
+        )
     sys.stdout.buffer.write(f"{report}\n".encode("utf-8", "surrogateescape"))
-    return 1 if report.faults else 0
+    return 1 if report.unexpected else 0
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from tests.interop.config_differential.keepalived import FOLDER
+from tests.interop.config_differential.keepalived import DIRECTORY
 
 WORDS: Final = {
     "BOOL": "(| on| off| true| false| yes| no~ 1| ON| maybe)",
@@ -22,8 +22,8 @@ WORDS: Final = {
     "PORT": "(80|80|443|8080|53~0|65535|65536|http)",
     "DEVICE": '(eth0|eth0|eth1|eth2~"eth0")',
     "USER": "(root|daemon|daemon root|nobody)",
-    "COMMAND": f'({FOLDER}/check|"{FOLDER}/notify"|"{FOLDER}/check a b"|"{FOLDER}/notify \'a b\' c"|"/bin/sleep 1"'
-    f'~"sleep 1"|"{FOLDER}/check  a\\ b"|"{FOLDER}/check \'\' #1"|"{FOLDER}/check \\"a b\\"")',
+    "COMMAND": f'({DIRECTORY}/check|"{DIRECTORY}/notify"|"{DIRECTORY}/check a b"|"{DIRECTORY}/notify \'a b\' c"|"/bin/sleep 1"'
+    f'~"sleep 1"|"{DIRECTORY}/check  a\\ b"|"{DIRECTORY}/check \'\' #1"|"{DIRECTORY}/check \\"a b\\"")',
     "SCRIPT": "<COMMAND>(||| <USER>)",
     "METHOD": "(NAT|DR|TUN|NAT|DR|TUN type gue port 6080|TUN type gre csum"
     "~nat|TUN type ipip|TUN type gue|TUN port 6080|TUN csum|MASQ)",
@@ -56,7 +56,7 @@ GLOBAL_DEFS: Final = f"""
     8 checker_log_all_failures<BOOL>
     8 lvs_timeouts (tcp 900|tcp 900 tcpfin 30 udp 40|udp 60 tcp 100~tcp 0|tcp x udp 5)
     5 lvs_flush
-    5 (notify_fifo|vrrp_notify_fifo|lvs_notify_fifo) {FOLDER}/fifo
+    5 (notify_fifo|vrrp_notify_fifo|lvs_notify_fifo) {DIRECTORY}/fifo
     5 default_interface <DEVICE>
     5 vrrp_mcast_group4 (224.0.0.18|224.0.0.19~192.0.2.1)
     5 vrrp_startup_delay <SECONDS>
@@ -79,7 +79,7 @@ VRRP_SCRIPT: Final = """
     10 init_fail
 """
 TRACK_FILE: Final = f"""
-    100 file {FOLDER}/number
+    100 file {DIRECTORY}/number
     50 weight <WEIGHT>
     20 init_file (0|5|5 overwrite)
 """
@@ -210,108 +210,116 @@ CHECKS: Final = {
     "MISC_CHECK": f"100 misc_path <COMMAND>\n40 misc_timeout (5|10~0|x)\n20 misc_dynamic\n20 user <USER>\n{TIMING}",
 }
 
-Part = list[str]
+Statement = list[str]
 """The lines of one keyword: a single line, or a whole block."""
 
 
 def generate(seed: int) -> str:
     """Return the configuration text for a seed."""
-    return "".join(f"{line}\n" for part in _Writer(seed).file() for line in part)
+    return "".join(f"{line}\n" for statement in _Writer(seed).file() for line in statement)
 
 
 class _Writer:
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
-        self._oddness = self._random.choice((0, 0, 3, 15))
+        self._unusual_per_cent = self._random.choice((0, 0, 3, 15))
         self._version = 4
         """IP version of the addresses in the current block."""
         self._trackers: dict[str, list[str]] = {}
 
-    def file(self) -> Iterator[Part]:
+    def file(self) -> Iterator[Statement]:
         if self._chance(80):
-            recipients = self._maybe(40, "notification_email", [self._line("<MAIL>") for _ in self._some(0, 3)])
-            yield self._block("global_defs", self._parts(GLOBAL_DEFS) + recipients)
+            recipients = self._optional_block(40, "notification_email", [self._line("<MAIL>") for _ in self._random_range(0, 3)])
+            yield self._block("global_defs", self._statements(GLOBAL_DEFS) + recipients)
         for keyword, block, forms in (
             ("vrrp_script", "track_script", VRRP_SCRIPT),
             ("track_file", "track_file", TRACK_FILE),
             ("vrrp_track_process", "track_process", TRACK_PROCESS),
         ):
-            self._trackers[block] = [f"{block.removeprefix('track_')}_{number}" for number in self._some(0, 2)]
-            yield from (self._block(f"{keyword} {name}", self._parts(forms)) for name in self._trackers[block])
-        yield from self._maybe(8, "static_ipaddress", [self._line("<IP>/24 dev <DEVICE>")])
-        yield from self._maybe(8, "static_routes", [self._line(ROUTE.format(200))])
-        instances = self._some(0, 3)
+            self._trackers[block] = [f"{block.removeprefix('track_')}_{number}" for number in self._random_range(0, 2)]
+            yield from (self._block(f"{keyword} {name}", self._statements(forms)) for name in self._trackers[block])
+        yield from self._optional_block(8, "static_ipaddress", [self._line("<IP>/24 dev <DEVICE>")])
+        yield from self._optional_block(8, "static_routes", [self._line(ROUTE.format(200))])
+        instances = self._random_range(0, 3)
         if len(instances) > 1 and self._chance(50):
             members = self._block("group", [[f"VI_{number}"] for number in instances])
-            weights = self._parts("20 (sync_group_tracking_weight|global_tracking)")
-            yield self._block('vrrp_sync_group (VG_1|"VG 1")', [members, *self._parts(NOTIFY), *weights, *self._tracking(15)])
+            weights = self._statements("20 (sync_group_tracking_weight|global_tracking)")
+            yield self._block(
+                'vrrp_sync_group (VG_1|"VG 1")', [members, *self._statements(NOTIFY), *weights, *self._tracking(15)]
+            )
         yield from map(self._instance, instances)
-        for number in self._some(0 if instances else 1, 2):
+        for number in self._random_range(0 if instances else 1, 2):
             yield from self._service(number)
 
-    def _instance(self, number: int) -> Part:
+    def _instance(self, number: int) -> Statement:
         self._version = 6 if self._chance(12) else 4
         address = f"<IP>{ADDRESS[self._version]}"
-        parts = [
-            *self._parts(f"100 virtual_router_id {50 + number}\n10 (mcast_src_ip|unicast_src_ip) <IP>\n{INSTANCE}"),
-            *self._maybe(50, "authentication", self._parts(AUTHENTICATION)),
-            *self._maybe(25, "unicast_peer", [self._line("<IP>(|| min_ttl 1 max_ttl 64)") for _ in self._some(1, 2)]),
-            *self._maybe(98, "virtual_ipaddress", [self._line(address) for _ in self._some(1, 3)]),
-            *self._maybe(15, "virtual_ipaddress_excluded", [self._line(address) for _ in self._some(1, 2)]),
-            *self._maybe(12, "virtual_routes", [self._line(ROUTE.format(100 + 10 * number + n)) for n in self._some(1, 2)]),
-            *self._maybe(8, "virtual_rules", [self._line(RULE.format(100 + 10 * number + n)) for n in self._some(1, 2)]),
+        statements = [
+            *self._statements(f"100 virtual_router_id {50 + number}\n10 (mcast_src_ip|unicast_src_ip) <IP>\n{INSTANCE}"),
+            *self._optional_block(50, "authentication", self._statements(AUTHENTICATION)),
+            *self._optional_block(
+                25, "unicast_peer", [self._line("<IP>(|| min_ttl 1 max_ttl 64)") for _ in self._random_range(1, 2)]
+            ),
+            *self._optional_block(98, "virtual_ipaddress", [self._line(address) for _ in self._random_range(1, 3)]),
+            *self._optional_block(15, "virtual_ipaddress_excluded", [self._line(address) for _ in self._random_range(1, 2)]),
+            *self._optional_block(
+                12, "virtual_routes", [self._line(ROUTE.format(100 + 10 * number + n)) for n in self._random_range(1, 2)]
+            ),
+            *self._optional_block(
+                8, "virtual_rules", [self._line(RULE.format(100 + 10 * number + n)) for n in self._random_range(1, 2)]
+            ),
             *self._tracking(45),
         ]
-        return self._block(f'vrrp_instance (VI_{number}|VI_{number}|"VI_{number}")', parts)
+        return self._block(f'vrrp_instance (VI_{number}|VI_{number}|"VI_{number}")', statements)
 
-    def _tracking(self, chance: int) -> Iterator[Part]:
+    def _tracking(self, chance: int) -> Iterator[Statement]:
         for block, names in (*self._trackers.items(), ("track_interface", ["eth1", "eth2"])):
             chosen = self._random.sample(names, self._random.randint(0, len(names)))
             if chosen:
-                yield from self._maybe(chance, block, [self._line(f"{name}(|| weight <WEIGHT>)") for name in chosen])
+                yield from self._optional_block(chance, block, [self._line(f"{name}(|| weight <WEIGHT>)") for name in chosen])
 
-    def _service(self, number: int) -> Iterator[Part]:
+    def _service(self, number: int) -> Iterator[Statement]:
         self._version = 6 if self._chance(12) else 4
         (head,) = self._line(f"(<IP> <PORT>|<IP> 80|<IP> 80|<IP> 80|fwmark {number}|group G{number}~<IP>)")
         if head.startswith("group"):
             member = f"(<IP> 80|<IP> 80|<IP> 443|fwmark 1{number}" + (f"|10.9.{number}.1-5 80)" if self._version == 4 else ")")
-            yield self._block(f"virtual_server_group G{number}", [self._line(member) for _ in self._some(1, 3)])
+            yield self._block(f"virtual_server_group G{number}", [self._line(member) for _ in self._random_range(1, 3)])
         granularity = "(255.255.255.0|255.255.255.255)" if self._version == 4 else "(64|128)"
-        parts = self._parts(f"8 persistence_granularity {granularity}\n{SERVICE}")
+        statements = self._statements(f"8 persistence_granularity {granularity}\n{SERVICE}")
         if self._chance(20):  # keepalived requires this order
             forms = "100 sorry_server <IP>( 80| <PORT>|)\n20 sorry_server_inhibit\n20 sorry_server_lvs_method <METHOD>"
-            parts.append([line for part in self._parts(forms) for line in part])
-        servers = [self._server() for _ in self._some(1 if self._chance(97) else 0, 3)]
-        yield self._block(f"virtual_server {head}", parts + servers)
+            statements.append([line for statement in self._statements(forms) for line in statement])
+        servers = [self._server() for _ in self._random_range(1 if self._chance(97) else 0, 3)]
+        yield self._block(f"virtual_server {head}", statements + servers)
 
-    def _server(self) -> Part:
-        parts = self._parts(SERVER)
+    def _server(self) -> Statement:
+        statements = self._statements(SERVER)
         for kind in self._random.choices(list(CHECKS), k=self._random.choice((0, 1, 1, 1, 2))):
-            urls = [self._block("url", self._parts(URL)) for _ in self._some(1, 2)] if kind.endswith("_GET") else []
-            parts.append(self._block(kind, self._parts(CHECKS[kind]) + urls))
+            urls = [self._block("url", self._statements(URL)) for _ in self._random_range(1, 2)] if kind.endswith("_GET") else []
+            statements.append(self._block(kind, self._statements(CHECKS[kind]) + urls))
         for name in self._trackers["track_file"][:1]:
-            parts += self._maybe(8, "FILE_CHECK", self._parts(f"100 track_file {name}\n50 weight <WEIGHT>"))
-        return self._block("real_server <IP>( 80| 80| 80| <PORT>~)", parts)
+            statements += self._optional_block(8, "FILE_CHECK", self._statements(f"100 track_file {name}\n50 weight <WEIGHT>"))
+        return self._block("real_server <IP>( 80| 80| 80| <PORT>~)", statements)
 
-    def _block(self, head: str, parts: list[Part]) -> Part:
+    def _block(self, head: str, statements: list[Statement]) -> Statement:
         """Return a block with its statements in random order, in one of several common layouts."""
-        self._random.shuffle(parts)
+        self._random.shuffle(statements)
         (head,) = self._line(head)
         opening = self._random.choices(([f"{head} {{"], [head, "{"], [f"{head}{{"]), (90, 5, 5))[0]
         indent = self._random.choice(("    ", "  ", "\t"))
-        lines = [indent + line for part in parts for line in part]
+        lines = [indent + line for statement in statements for line in statement]
         if lines and self._chance(15):
             lines[self._random.randrange(len(lines))] += self._random.choice((" # why", " ! why", "  ", "\t# {", " !}"))
         return [*opening, *lines, "}"]
 
-    def _maybe(self, chance: int, head: str, parts: list[Part]) -> list[Part]:
-        return [self._block(head, parts)] if self._chance(chance) else []
+    def _optional_block(self, chance: int, head: str, statements: list[Statement]) -> list[Statement]:
+        return [self._block(head, statements)] if self._chance(chance) else []
 
-    def _parts(self, forms: str) -> list[Part]:
+    def _statements(self, forms: str) -> list[Statement]:
         rows = (row.split(maxsplit=1) for row in forms.splitlines() if row.strip())
         return [self._line(form) for chance, form in rows if self._chance(int(chance))]
 
-    def _line(self, form: str) -> Part:
+    def _line(self, form: str) -> Statement:
         while (line := re.sub(r"<([A-Z]+)>|\(([^()]*)\)", self._word, form)) != form:
             form = line
         return [line]
@@ -322,11 +330,11 @@ class _Writer:
             return f"10.0.{network}.{host}" if self._version == 4 else f"2001:db8:{network + 1}::{host}"
         if match[1]:
             return WORDS[match[1]]
-        usual, has_odd, odd = match[2].partition("~")
-        return self._random.choice((odd if has_odd and self._chance(self._oddness) else usual).split("|"))
+        usual, has_unusual, unusual = match[2].partition("~")
+        return self._random.choice((unusual if has_unusual and self._chance(self._unusual_per_cent) else usual).split("|"))
 
     def _chance(self, per_cent: int) -> bool:
         return self._random.random() * 100 < per_cent
 
-    def _some(self, least: int, most: int) -> range:
-        return range(1, self._random.randint(least, most) + 1)
+    def _random_range(self, minimum: int, maximum: int) -> range:
+        return range(1, self._random.randint(minimum, maximum) + 1)

@@ -22,10 +22,10 @@ Result = TypeVar("Result")
 
 HOST: Final = "lb1"
 INTERFACES: Final = ("eth0", "eth1", "eth2")
-FOLDER: Final = Path("/run/judge")
+DIRECTORY: Final = Path("/run/judge")
 """The only writable directory. It holds the configuration file and its scripts."""
-FILE: Final = FOLDER / "keepalived.conf"
-MEMORY: Final = 1 << 30
+FILE: Final = DIRECTORY / "keepalived.conf"
+MEMORY_LIMIT: Final = 1 << 30
 """Memory limit, for files whose macros expand without bound."""
 USERS: Final = {"root": 0, "daemon": 1, "keepalived_script": 990, "nobody": 65534}
 """Each user has a group with the same name and ID."""
@@ -37,7 +37,7 @@ _ETC: Final = {
 }
 _CLONE_NEWUTS: Final = 0x04000000
 _END: Final = b"======< Status >======\n"
-_STOPS: Final = re.compile(
+_FATAL_MESSAGES: Final = re.compile(
     "virtual router id must be set|Unknown interface|Non-existent interface|both use VRID|duplicate VRID"
     "|No VIP specified; at least one is required"
     "|Unicast instances must have|Non link-local address required"
@@ -45,7 +45,7 @@ _STOPS: Final = re.compile(
 """Messages after which the daemon exits (vrrp_complete_init), although -t returns the same status as for other errors."""
 
 
-class Reading(NamedTuple):
+class ParseResult(NamedTuple):
     """The result of parsing a file with keepalived. A negative ``status`` is the signal that killed it."""
 
     status: int
@@ -55,7 +55,7 @@ class Reading(NamedTuple):
     @property
     def runs(self) -> bool:
         """Whether a daemon would run with this file. If not, there is nothing to compare."""
-        return self.status in (0, 5, 6) and bool(self.dump) and not any(map(_STOPS.search, self.messages))
+        return self.status in (0, 5, 6) and bool(self.dump) and not any(map(_FATAL_MESSAGES.search, self.messages))
 
 
 class Keepalived:
@@ -70,47 +70,47 @@ class Keepalived:
             stderr=subprocess.STDOUT,
         )
         resource.prlimit(self._process.pid, resource.RLIMIT_CORE, (0, 0))
-        resource.prlimit(self._process.pid, resource.RLIMIT_AS, (MEMORY, MEMORY))
+        resource.prlimit(self._process.pid, resource.RLIMIT_AS, (MEMORY_LIMIT, MEMORY_LIMIT))
 
-    def read(self, text: str) -> Reading:
-        requests, answers = self._process.stdin, self._process.stdout
-        assert requests and answers
+    def read(self, text: str) -> ParseResult:
+        requests, responses = self._process.stdin, self._process.stdout
+        assert requests and responses
         FILE.write_bytes(text.encode("utf-8", "surrogateescape"))
         os.write(requests.fileno(), b"\n")
         output = bytearray()
-        while (line := answers.readline()) != _END:
+        while (line := responses.readline()) != _END:
             assert line, f"keepalived has exited: {output.decode(errors='replace')}"
             output += line
         messages, mark, dump = output.decode("utf-8", "surrogateescape").partition("------< Global definitions")
-        return Reading(int(answers.readline()), list(dict.fromkeys(messages.strip().splitlines())), mark + dump)
+        return ParseResult(int(responses.readline()), list(dict.fromkeys(messages.strip().splitlines())), mark + dump)
 
     def close(self) -> None:
         self._process.communicate()
 
 
-def build_library(folder: Path) -> Path:
+def build_library(directory: Path) -> Path:
     """Compile ``dump.c``."""
-    library = folder / "dump.so"
+    library = directory / "dump.so"
     source = Path(__file__).with_name("dump.c")
     compiler = [sys.executable, "-m", "ziglang", "cc", "-shared", "-fPIC", "-O2"]
     subprocess.run([*compiler, "-o", str(library), str(source)], check=True)
     return library
 
 
-def beside_keepalived(library: Path, work: Callable[[Keepalived], Result]) -> Result:
+def run_in_sandbox(library: Path, work: Callable[[Keepalived], Result]) -> Result:
     """Run ``work`` in a sandboxed child process and return its result."""
 
-    def shut_in() -> Result:
+    def sandboxed() -> Result:
         contents = library.read_bytes()  # read it first: it may be under /run
-        _make_host()
-        (FOLDER / library.name).write_bytes(contents)
-        keepalived = Keepalived(FOLDER / library.name)
+        _create_sandbox()
+        (DIRECTORY / library.name).write_bytes(contents)
+        keepalived = Keepalived(DIRECTORY / library.name)
         try:
             return work(keepalived)
         finally:
             keepalived.close()
 
-    return in_child(shut_in)
+    return in_child(sandboxed)
 
 
 def add_interface(name: str) -> None:
@@ -132,7 +132,7 @@ def add_script(path: Path) -> None:
     path.chmod(0o755)
 
 
-def _make_host() -> None:
+def _create_sandbox() -> None:
     """Isolate the network, hostname, user database and mounts. Host files stay readable; a new /run hides the host's sockets."""
     libc.unshare(libc.CLONE_NEWNET | libc.CLONE_NEWNS | _CLONE_NEWUTS)
     socket.sethostname(HOST)
@@ -142,18 +142,18 @@ def _make_host() -> None:
     os.umask(0o022)
     os.chmod("/run", 0o755)  # enable_script_security rejects scripts below directories that other users can write
     for name in ("check", "notify"):
-        add_script(FOLDER / name)
+        add_script(DIRECTORY / name)
     for name, text in _ETC.items():
-        (FOLDER / name).write_text(text)
-        subprocess.run([program("mount"), "--bind", str(FOLDER / name), f"/etc/{name}"], check=True)
+        (DIRECTORY / name).write_text(text)
+        subprocess.run([program("mount"), "--bind", str(DIRECTORY / name), f"/etc/{name}"], check=True)
     for name in INTERFACES:
         add_interface(name)
 
 
 def _make_mounts_read_only() -> None:
     """Call mount_setattr(2), which has the same system call number on all architectures."""
-    number, current_folder, recursive, read_only = 442, -100, 0x8000, 1
+    number, current_directory, recursive, read_only = 442, -100, 0x8000, 1
     attributes = struct.pack("4Q", read_only, 0, 0, 0)
     call = ctypes.CDLL(None, use_errno=True).syscall
-    if call(number, current_folder, b"/", recursive, attributes, ctypes.c_size_t(len(attributes))):
+    if call(number, current_directory, b"/", recursive, attributes, ctypes.c_size_t(len(attributes))):
         raise OSError(ctypes.get_errno(), "cannot make the mounts read-only")

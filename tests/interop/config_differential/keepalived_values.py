@@ -13,13 +13,13 @@ from relevo.model.vrrp import PRIORITY_OWNER
 from tests.interop.config_differential.keepalived import HOST
 
 Values = dict[str, Any]
-Things = dict[tuple[str, ...], Values]
+Objects = dict[tuple[str, ...], Values]
 """Keyed by object path: ``("virtual_server", "[192.0.2.1]:tcp:80", "real_server", "[10.0.0.1]:tcp:80")``."""
 
 FLAGS: Final = {"flag-1": 1, "flag-2": 2, "flag-3": 3, "sh-fallback": 1, "mh-fallback": 1, "sh-port": 2, "mh-port": 2}
 """A scheduler has three flags, each with several names."""
 
-_HEADS: Final = re.compile(
+_RECORD_STARTS: Final = re.compile(
     r"^(?=------<| (?:VRRP (?:Instance|Sync Group|Script|Track process)|Track file|Name|Virtual Server Group|VS \w+) = "
     r"|   RIP = | \S.* -> \[)",
     re.M,
@@ -34,18 +34,18 @@ _TEXTS: Final = re.compile(
     r"Password|Router ID|.*HELO name|helo|Name|(?i:virtual ?host)|digest|Process|Parameters|Checked url|File|.* from"
 )
 """Labels whose values are always text, even if they look like a number or a boolean."""
-_TRUTH: Final = dict.fromkeys(("yes", "YES", "true", "ON", "enabled"), True) | dict.fromkeys(
+_BOOLEANS: Final = dict.fromkeys(("yes", "YES", "true", "ON", "enabled"), True) | dict.fromkeys(
     ("no", "NO", "false", "OFF", "disabled"), False
 )
 
 
-def things(dump: str) -> Things:
+def objects(dump: str) -> Objects:
     """Return the objects of a dump."""
     reader = _Reader()
-    for record in _HEADS.split(dump):
-        reader.take(record)
+    for record in _RECORD_STARTS.split(dump):
+        reader.add_record(record)
     reader.join_trackers()
-    return reader.things
+    return reader.objects
 
 
 def _value(label: str, text: str) -> object:
@@ -56,7 +56,7 @@ def _value(label: str, text: str) -> object:
     if command := re.fullmatch(r"'(.*)'(?:, uid:gid (\d+:\d+))?", text):
         program, *arguments = command[1].split("' '")
         return (os.path.basename(program), *arguments), command[2]  # keepalived has resolved the path and its symlinks
-    return _TRUTH.get(text, text)
+    return _BOOLEANS.get(text, text)
 
 
 def _values(record: str) -> Values:
@@ -82,7 +82,7 @@ class _Reader:
     """Reads the records in order: a real server belongs to the preceding virtual server."""
 
     def __init__(self) -> None:
-        self.things: Things = {}
+        self.objects: Objects = {}
         self._groups: dict[str, list[str]] = {}
         self._service: tuple[str, ...] = ()
         self._protocol = self._host = self._logged_as = ""
@@ -90,34 +90,34 @@ class _Reader:
         self._weights: dict[tuple[str, str, str], str] = {}
         self._checks: Counter[tuple[str, ...]] = Counter()
 
-    def take(self, record: str) -> None:
+    def add_record(self, record: str) -> None:
         head = record.partition("\n")[0].strip()
         label, _, name = head.partition(" = ")
         if head.startswith("------< Global"):
-            self.things["global_defs",] = _global_defs(record)
+            self.objects["global_defs",] = _global_defs(record)
         elif static := re.match(r"------< Static (Addresses|Routes|Rules)", head):
             lines = [line.strip() for line in record.splitlines()[1:] if line.strip()]
-            self.things.setdefault(("static",), {})[static[1]] = sorted(set(map(_ENTRIES[static[1]], lines)))
+            self.objects.setdefault(("static",), {})[static[1]] = sorted(set(map(_ENTRIES[static[1]], lines)))
         elif label == "VRRP Instance":
-            self.things["vrrp_instance", name] = _instance(record)
+            self.objects["vrrp_instance", name] = _instance(record)
         elif label == "VRRP Sync Group":
-            self.things["vrrp_sync_group", name.rpartition(",")[0]] = _values(record)
+            self.objects["vrrp_sync_group", name.rpartition(",")[0]] = _values(record)
         elif label in _TRACKERS:
-            self._take_tracker(label, name, record)
+            self._add_tracker(label, name, record)
         elif label == "Virtual Server Group":
             self._groups.setdefault(name.partition(", IPv4 = ")[0], sorted(set(_members(record))))
         elif label.startswith("VS "):
-            self._take_service(label, name, record)
+            self._add_service(label, name, record)
         elif label == "RIP":
-            self._take_server(name, record)
+            self._add_server(name, record)
         elif " -> [" in head:
-            self._take_check(head, record)
+            self._add_check(head, record)
 
     def join_trackers(self) -> None:
         """Add each sync group's trackers to its instances, with the effective weights that the tracker records list."""
-        for (kind, *name), values in self.things.items():
+        for (kind, *name), values in self.objects.items():
             if kind == "vrrp_instance":
-                group = self.things.get(("vrrp_sync_group", values.get("Sync group")), {})
+                group = self.objects.get(("vrrp_sync_group", values.get("Sync group")), {})
                 group["Tracked processes"] = group.get("Tracked process", [])
                 routed = {route[3] for route in values.get("Virtual Routes", ())} - {values.get("Interface")}
                 tracked = [device for device in routed if ("Tracked interfaces", device, *name) in self._weights]
@@ -128,7 +128,7 @@ class _Reader:
                 if values["Priority"] == PRIORITY_OWNER:  # weights do not apply to the owner, and only process trackers list them
                     values["Tracked processes"] = [line for line in values["Tracked processes"] if " weight 0" in line]
 
-    def _take_tracker(self, label: str, name: str, record: str) -> None:
+    def _add_tracker(self, label: str, name: str, record: str) -> None:
         keyword, title = _TRACKERS[label]
         values = _values(record)
         for line in values.get("Tracking instances") or values.get("Tracking VRRP instances") or ():
@@ -138,9 +138,9 @@ class _Reader:
             values["Command"] = values["Command"][0], values["Script uid:gid"]
             values["Timeout"] = values["Timeout"] or values["Interval"]
         if keyword:
-            self.things[keyword, name] = values
+            self.objects[keyword, name] = values
 
-    def _take_service(self, label: str, name: str, record: str) -> None:
+    def _add_service(self, label: str, name: str, record: str) -> None:
         usual, _, sorry = record.partition("   sorry server ")
         values = _values(usual)
         self._protocol = str(values["protocol"]).lower()
@@ -164,41 +164,41 @@ class _Reader:
             del values["persistence granularity"]
         values["flags"] = {FLAGS[label] for label in FLAGS if values.get(label)}
         self._service, self._host = ("virtual_server", identity), values.get("VirtualHost", "")
-        self.things.setdefault(self._service, values)  # duplicates: IPVS keeps the first and gives it the servers of both
+        self.objects.setdefault(self._service, values)  # duplicates: IPVS keeps the first and gives it the servers of both
 
-    def _take_server(self, name: str, record: str) -> None:
+    def _add_server(self, name: str, record: str) -> None:
         address, port = re.findall(r"(\S+), RPORT = (\d+)", name)[0]
         endpoint = f"[{address}]:{self._protocol}:{port}"
         server = self._servers[self._logged_as, endpoint] = (*self._service, "real_server", endpoint)
-        values = self.things.setdefault(server, _values(record))
+        values = self.objects.setdefault(server, _values(record))
         values["VirtualHost"] = values.get("VirtualHost", self._host).strip("'")
 
-    def _take_check(self, head: str, record: str) -> None:
+    def _add_check(self, head: str, record: str) -> None:
         service, _, endpoint = head.rpartition(" -> ")
         if (server := self._servers.get((service, endpoint))) is None:
             return  # keepalived freed an ignored server but kept its check
         check, *urls = re.split(r"^(?=   Checked url = )", record, flags=re.M)
         self._checks[server] += 1
-        way = (*server, "check", str(self._checks[server]))
-        values = self.things[way] = _values(check)
+        path = (*server, "check", str(self._checks[server]))
+        values = self.objects[path] = _values(check)
         if "script" in values:
             values["script"] = values["script"][0], values["uid:gid"]
-            values["timeout"] = values["timeout"] or int(self.things[server[:2]]["delay_loop"])
+            values["timeout"] = values["timeout"] or int(self.objects[server[:2]]["delay_loop"])
         if values["Keepalive method"] == "PING_CHECK":
             values["Dest"] = values["Dest"].rpartition(":")[0]
-        values["Log all failures"] |= self.things["global_defs",]["Checkers log all failures"]
+        values["Log all failures"] |= self.objects["global_defs",]["Checkers log all failures"]
         values["Name"] = values.get("Name", "").rstrip(".")
-        host = values.get("Virtualhost") or self.things[server]["VirtualHost"]
+        host = values.get("Virtualhost") or self.objects[server]["VirtualHost"]
         for number, url in enumerate(urls, 1):
-            page = self.things[*way, "url", str(number)] = {"Virtual host": host} | _values(url)
+            page = self.objects[*path, "url", str(number)] = {"Virtual host": host} | _values(url)
             ranges = [codes.split("-") for codes in page["HTTP Status Code"]]
             page["HTTP Status Code"] = {code for ends in ranges for code in range(int(ends[0]), int(ends[-1]) + 1)}
 
 
 def _global_defs(record: str) -> Values:
     values = _values(record)
-    for label, unsaid in (("Router ID", HOST), ("Smtp HELO name", HOST), ("Email notification from", f"root@{HOST}")):
-        if values.get(label) == unsaid:
+    for label, default in (("Router ID", HOST), ("Smtp HELO name", HOST), ("Email notification from", f"root@{HOST}")):
+        if values.get(label) == default:
             del values[label]  # Relevo's model does not contain host-specific defaults
     values["LVS timeouts"] = [float(seconds) for seconds in re.findall(r"LVS TCP (?:FIN )?timeout = (\d+)", record)]
     for kind, path in re.findall(r" (\w+) notify fifo = (.*), uid", record):
@@ -240,22 +240,29 @@ def _network(text: str) -> str:
 
 
 def _address(line: str) -> tuple[object, ...]:
-    behind = _options(line)
+    options = _options(line)
     address = ipaddress.ip_interface(line.split(maxsplit=1)[0]).with_prefixlen
-    return address, behind["dev"].partition("@")[0], behind["brd"], behind["scope"], behind["label"], "no_track" not in behind
+    return (
+        address,
+        options["dev"].partition("@")[0],
+        options["brd"],
+        options["scope"],
+        options["label"],
+        "no_track" not in options,
+    )
 
 
 def _route(line: str) -> tuple[object, ...]:
     first_hop = " nexthop ".join(line.split(" nexthop ")[:2])
-    behind = _options(re.sub(r"via inet6?", "via", first_hop))
+    options = _options(re.sub(r"via inet6?", "via", first_hop))
     kind, destination = re.findall(r"^\w+ (?:([a-z]+) )?(\S+)", line)[0]
-    table, metric = int(behind["table"] or 254), int(behind["metric"] or 0)
-    return kind or "unicast", _network(destination), behind["via"], behind["dev"], behind["src"], table, metric
+    table, metric = int(options["table"] or 254), int(options["metric"] or 0)
+    return kind or "unicast", _network(destination), options["via"], options["dev"], options["src"], table, metric
 
 
 def _rule(line: str) -> tuple[object, ...]:
-    behind = _options(line)
-    return int(behind["priority"]), _network(behind["from"]), _network(behind["to"]), int(behind["lookup"] or 254)
+    options = _options(line)
+    return int(options["priority"]), _network(options["from"]), _network(options["to"]), int(options["lookup"] or 254)
 
 
 _TRACKERS: Final = {

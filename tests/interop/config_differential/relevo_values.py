@@ -10,13 +10,13 @@ from relevo.model import Configuration, RealServer, VirtualServer, VrrpInstance
 from relevo.model.checks import (
     RECORD_TYPES,
     SUCCESS,
-    AskedCheck,
     DnsCheck,
     FileCheck,
     HttpCheck,
     MiscCheck,
     NetworkCheck,
     PingCheck,
+    ProbeCheck,
     SmtpCheck,
     UdpCheck,
     Url,
@@ -28,9 +28,9 @@ from relevo.model.script import DEFAULT_USER, Script
 from relevo.model.services import Forwarding, Tunnel, TunnelKind
 from relevo.model.trackers import MAX_QUORUM, TrackerKind
 from relevo.model.vrrp import PeerLimits, VirtualAddress, VrrpNotify
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 from tests.interop.config_differential.keepalived import USERS
-from tests.interop.config_differential.keepalived_values import FLAGS, Things, Values
+from tests.interop.config_differential.keepalived_values import FLAGS, Objects, Values
 
 _TRACKED: Final = {
     TrackerKind.INTERFACE: "Tracked interfaces",
@@ -41,27 +41,27 @@ _TRACKED: Final = {
 _CHECKSUMS: Final = {"nocsum": "no checksum", "csum": "checksum", "remcsum": "remote checksum"}
 
 
-def things(model: Configuration) -> Things:
+def objects(model: Configuration) -> Objects:
     """Return the objects of a model."""
     defs, static = model.global_defs, model.static
-    things: Things = {("global_defs",): _global_defs(defs)}
+    objects: Objects = {("global_defs",): _global_defs(defs)}
     if static:
-        things["static",] = {
+        objects["static",] = {
             "Addresses": sorted(_address(address, "") for address in static.addresses),
             "Routes": sorted(map(_route, static.routes)),
             "Rules": sorted(map(_rule, static.rules)),
         }
     for instance in model.vrrp_instances:
-        things["vrrp_instance", instance.name] = _instance(instance, defs) | _adverts(instance)
+        objects["vrrp_instance", instance.name] = _instance(instance, defs) | _adverts(instance)
     for group in model.sync_groups:
-        things["vrrp_sync_group", group.name] = {
+        objects["vrrp_sync_group", group.name] = {
             "VRRP member instances": list(group.members),
             "Using smtp notification": group.smtp_alert,
             **_notify(group.notify, defs),
         }
     for service in model.virtual_servers:
-        things |= _service(service, defs)
-    return things | _trackers(model)
+        objects |= _service(service, defs)
+    return objects | _trackers(model)
 
 
 def _command(script: Script | None, defs: GlobalDefs) -> tuple[tuple[str, ...], str] | None:
@@ -166,7 +166,7 @@ def _adverts(instance: VrrpInstance) -> Values:
 
 
 def _password(text: str) -> str:
-    return bytes_of(text)[:8].decode("utf-8", "surrogateescape")
+    return encode_lossless(text)[:8].decode("utf-8", "surrogateescape")
 
 
 def _weighted(name: str, weight: int, reverse: bool, comma: str = "") -> str:
@@ -187,10 +187,10 @@ def _rule(rule: Rule) -> tuple[object, ...]:
     return rule.priority, rule.source, rule.destination, rule.table
 
 
-def _trackers(model: Configuration) -> Things:
-    things: Things = {("track_file", file.name): {"File": file.path} for file in model.trackers.files}
+def _trackers(model: Configuration) -> Objects:
+    objects: Objects = {("track_file", file.name): {"File": file.path} for file in model.trackers.files}
     for script in model.trackers.scripts:
-        things["vrrp_script", script.name] = {
+        objects["vrrp_script", script.name] = {
             "Command": _command(script.script, model.global_defs),
             "Interval": int(script.interval_s),  # the dump has whole seconds
             "Timeout": int(script.timeout_s),
@@ -199,7 +199,7 @@ def _trackers(model: Configuration) -> Things:
             "Init state": "INIT/FAILED" if script.init_fail else "INIT",
         }
     for process in model.trackers.processes:
-        things["vrrp_track_process", process.name] = {
+        objects["vrrp_track_process", process.name] = {
             "Process": process.process,
             "Parameters": " ".join(process.parameters),
             "Min processes": process.quorum,
@@ -208,7 +208,7 @@ def _trackers(model: Configuration) -> Things:
             "Terminate delay": process.terminate_delay_s,
             "Full command": process.full_command,
         }
-    return things
+    return objects
 
 
 def _forwarding(forwarding: Forwarding, tunnel: Tunnel) -> str:
@@ -219,11 +219,11 @@ def _forwarding(forwarding: Forwarding, tunnel: Tunnel) -> str:
     return f"TUN, type = {tunnel.kind.name}{port}{checksum}"
 
 
-def _pair(endpoint: Endpoint) -> str:
+def _format_endpoint(endpoint: Endpoint) -> str:
     return f"[{endpoint.address}]:{endpoint.port}"
 
 
-def _service(service: VirtualServer, defs: GlobalDefs) -> Things:
+def _service(service: VirtualServer, defs: GlobalDefs) -> Objects:
     ipv6 = service.keys[0].is_ipv6
     protocol = "none" if all(key.mark for key in service.keys) else service.protocol.lower()
     if service.group:
@@ -235,7 +235,7 @@ def _service(service: VirtualServer, defs: GlobalDefs) -> Things:
     length, sorry = service.persistence_granularity, service.sorry_server
     granularity = None if length == (128 if ipv6 else 32) else length if ipv6 else str(ipaddress.ip_network((0, length)).netmask)
     values: Values = {
-        "members": sorted({f"FWM {key.mark}" if key.mark else _pair(key.endpoint) for key in service.members}),
+        "members": sorted({f"FWM {key.mark}" if key.mark else _format_endpoint(key.endpoint) for key in service.members}),
         "lvs_sched": service.scheduler,
         "flags": {FLAGS[flag] for flag in service.scheduler_flags} - ({3} if service.scheduler in ("sh", "mh") else set()),
         "One packet scheduling": service.one_packet,
@@ -255,17 +255,17 @@ def _service(service: VirtualServer, defs: GlobalDefs) -> Things:
         own = service.sorry_forwarding
         method = _forwarding(own, service.sorry_tunnel) if own else _forwarding(service.forwarding, service.tunnel)
         values |= {"sorry forwarding method": method, "sorry Inhibit on failure": service.sorry_server_inhibit}
-    things: Things = {("virtual_server", identity): values}
+    objects: Objects = {("virtual_server", identity): values}
     for server in service.real_servers:
-        way = ("virtual_server", identity, "real_server", f"[{server.endpoint.address}]:{protocol}:{server.endpoint.port}")
-        things |= _server(way, server, defs)
-    return things
+        path = ("virtual_server", identity, "real_server", f"[{server.endpoint.address}]:{protocol}:{server.endpoint.port}")
+        objects |= _server(path, server, defs)
+    return objects
 
 
-def _server(way: tuple[str, ...], server: RealServer, defs: GlobalDefs) -> Things:
+def _server(path: tuple[str, ...], server: RealServer, defs: GlobalDefs) -> Objects:
     files = [check for check in server.checks if isinstance(check, FileCheck)]
-    things: Things = {
-        way: {
+    objects: Objects = {
+        path: {
             "initial weight": server.weight,
             "forwarding method": _forwarding(server.forwarding, server.tunnel),
             "connection limit range": f"{server.lower_threshold} -> {server.upper_threshold}",
@@ -276,14 +276,14 @@ def _server(way: tuple[str, ...], server: RealServer, defs: GlobalDefs) -> Thing
             "Tracked Files": [_weighted(check.track_file, check.weight, check.reverse, ",") for check in files],
         }
     }
-    for number, check in enumerate((check for check in server.checks if isinstance(check, AskedCheck | MiscCheck)), 1):
-        things[*way, "check", str(number)] = _check(check) | _question(check, defs)
+    for number, check in enumerate((check for check in server.checks if isinstance(check, ProbeCheck | MiscCheck)), 1):
+        objects[*path, "check", str(number)] = _check(check) | _protocol_values(check, defs)
         for page, url in enumerate(check.urls if isinstance(check, HttpCheck) else (), 1):
-            things[*way, "check", str(number), "url", str(page)] = _url(url, check)
-    return things
+            objects[*path, "check", str(number), "url", str(page)] = _url(url, check)
+    return objects
 
 
-def _check(check: AskedCheck | MiscCheck) -> Values:
+def _check(check: ProbeCheck | MiscCheck) -> Values:
     timing = check.timing
     values: Values = {
         "Keepalive method": check.name,
@@ -296,8 +296,8 @@ def _check(check: AskedCheck | MiscCheck) -> Values:
     }
     if isinstance(check, NetworkCheck):
         values |= {
-            "Dest": _pair(check.connect),
-            "Bind to": check.bind and _pair(check.bind),
+            "Dest": _format_endpoint(check.connect),
+            "Bind to": check.bind and _format_endpoint(check.bind),
             "Bind i/f": check.device,
             "Mark": check.fwmark,
             "Timeout": check.connect_timeout_s,
@@ -305,7 +305,7 @@ def _check(check: AskedCheck | MiscCheck) -> Values:
     return values
 
 
-def _question(check: AskedCheck | MiscCheck, defs: GlobalDefs) -> Values:
+def _protocol_values(check: ProbeCheck | MiscCheck, defs: GlobalDefs) -> Values:
     match check:
         case HttpCheck():
             return {"Keepalive method": f"{check.name}, http protocol {check.http_protocol}", "Enable SNI set": check.enable_sni}

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
-from tests.interop.failover_differential.run_seeds import Trial, shrunk, trial_of, tried
+from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of
 
 
 def main() -> int:
@@ -24,10 +24,10 @@ def main() -> int:
     if os.geteuid() != 0 or keepalived is None:
         parser.error("root and keepalived are required")
     trials = []
-    for trial in tried((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
+    for trial in run_trials((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
         trials.append(trial)
-        if any(verdict.differences for verdict in trial.verdicts):
-            print(shrunk(trial) if trial.differs and not options.whole else trial, flush=True)  # noqa: T201
+        if any(result.differences for result in trial.results):
+            print(shrink_trial(trial) if trial.differs and not options.whole else trial, flush=True)  # noqa: T201
     print("\n".join(_summary(trials)))  # noqa: T201
     return 0 if all(trial.agrees for trial in trials) else 1
 
@@ -38,12 +38,12 @@ def _summary(trials: list[Trial]) -> Iterator[str]:
         agreed, differing = [trial for trial in own if trial.agrees], sum(trial.differs for trial in own)
         yield (
             f"{program or 'Relevo'}: {sum(len(trial.events) for trial in own)} events; {len(agreed)} seeds agree "
-            f"({sum(len(trial.verdicts) > 1 for trial in agreed)} in the second run), {differing} differ, "
+            f"({sum(len(trial.results) > 1 for trial in agreed)} in the second run), {differing} differ, "
             f"{len(own) - len(agreed) - differing} are inconclusive; time without replies while a reachable node held the VIP: "
-            f"{sum(trial.verdicts[-1].needless_s for trial in agreed):.0f} s"
+            f"{sum(trial.results[-1].avoidable_outage_s for trial in agreed):.0f} s"
         )
-    if gaps := [gap for trial in trials if trial.agrees for gap in trial.verdicts[-1].gaps]:
-        errors, worst = [_error(gap) for gap in gaps], max(gaps, key=_error)
+    if gaps := [gap for trial in trials if trial.agrees for gap in trial.results[-1].gaps]:
+        errors, worst = [_relative_error(gap) for gap in gaps], max(gaps, key=_relative_error)
         yield (
             f"{len(gaps)} failover gaps: median simulation error {statistics.median(errors):.1%}, "
             f"{sum(error > 0.05 for error in errors)} above 5 %; "
@@ -51,7 +51,7 @@ def _summary(trials: list[Trial]) -> Iterator[str]:
         )
 
 
-def _error(gap: tuple[float, float]) -> float:
+def _relative_error(gap: tuple[float, float]) -> float:
     return abs(gap[0] - gap[1]) / gap[1]
 
 

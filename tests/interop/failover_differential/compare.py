@@ -15,14 +15,14 @@ from random import Random
 
 from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged
 from relevo.sim.cluster import Cluster, VirtualRouter
-from relevo.sim.events import Trouble
-from relevo.sim.fault_injection import Stage
+from relevo.sim.events import Fault
+from relevo.sim.fault_injection import SimulatedCluster
 from tests.interop.failover_differential import known_differences
-from tests.interop.failover_differential.real_cluster import PING_S, SLACK_S, Edge, Record
+from tests.interop.failover_differential.real_cluster import PING_S, TOLERANCE_S, Edge, Record
 
-UNCERTAIN_S = 0.03
+UNCERTAINTY_S = 0.03
 """Maximum delay between an event and its observation by the test."""
-JITTERS_S = (0.002, UNCERTAIN_S)
+JITTERS_S = (0.002, UNCERTAINTY_S)
 """Delay until a daemon reads a packet, on an idle and on a busy host. It decides between backups of equal priority."""
 SIMULATIONS = 120
 """Enough to cover every outcome of a three-way tie. Only a run that differs needs them all."""
@@ -37,23 +37,23 @@ class Difference:
 
 
 @dataclass
-class Verdict:
+class RunResult:
     differences: list[Difference]
     gaps: list[tuple[float, float]] = field(default_factory=list)
     """Simulated and measured durations, in seconds, for which the client could reach no master."""
-    needless_s: float = 0.0
+    avoidable_outage_s: float = 0.0
     """Seconds for which the client got no reply although a reachable node held the VIP."""
     timeline: str = ""
 
 
-def judge(cluster: Cluster, real: Record, is_keepalived: bool) -> Verdict:
+def compare_run(cluster: Cluster, real: Record, is_keepalived: bool) -> RunResult:
     """Return the comparison with the simulation that best matches a real run."""
-    cluster, verdicts = known_differences.undone(cluster) if is_keepalived else cluster, []
+    cluster, results = known_differences.as_keepalived(cluster) if is_keepalived else cluster, []
     for number in range(SIMULATIONS):
-        verdicts.append(_Simulation(cluster, real, number, is_keepalived).compare())
-        if not verdicts[-1].differences:
-            return verdicts[-1]
-    return max(verdicts, key=lambda verdict: (round(verdict.differences[0].at), -len(verdict.differences)))
+        results.append(_Simulation(cluster, real, number, is_keepalived).compare())
+        if not results[-1].differences:
+            return results[-1]
+    return max(results, key=lambda result: (round(result.differences[0].at), -len(result.differences)))
 
 
 class _Simulation:
@@ -61,65 +61,65 @@ class _Simulation:
 
     def __init__(self, cluster: Cluster, real: Record, number: int, is_keepalived: bool) -> None:
         self._number, self._is_keepalived = number, is_keepalived
-        self._stage, self._real, self._record = Stage(cluster, number), real, Record()
+        self._scenario, self._real, self._record = SimulatedCluster(cluster, number), real, Record()
         self._lines: list[tuple[float, str]] = []
         self._served: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
         self._reached: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
-        simulation, draw = self._stage.simulation, Random(number)
-        for name, host in self._stage.hosts.items():
-            host.listener = partial(self._listen, name)
+        simulation, rng = self._scenario.simulation, Random(number)
+        for name, host in self._scenario.hosts.items():
+            host.listener = partial(self._record_effect, name)
         before: dict[str, float] = {}  # a node's events keep their order, except for lost adverts
         for edge in real.edges:
-            at = draw.uniform(edge.earliest - UNCERTAIN_S, edge.latest + UNCERTAIN_S) if number else edge.earliest
-            if edge.event.trouble is not Trouble.CUT_OUT:
+            at = rng.uniform(edge.earliest - UNCERTAINTY_S, edge.latest + UNCERTAINTY_S) if number else edge.earliest
+            if edge.event.trouble is not Fault.CUT_OUT:
                 at = before[edge.event.node] = max(at, before.get(edge.event.node, 0.0))
-            simulation.at(at, partial(self._act, edge))
+            simulation.at(at, partial(self._apply_edge, edge))
         if number:
-            send, jitter_s = simulation.send, draw.choice(JITTERS_S)
-            simulation.send = lambda *packet: simulation.at(simulation.now + draw.uniform(0, jitter_s), partial(send, *packet))
+            send, jitter_s = simulation.send, rng.choice(JITTERS_S)
+            simulation.send = lambda *packet: simulation.at(simulation.now + rng.uniform(0, jitter_s), partial(send, *packet))
         while (at := simulation.next_event()) <= real.ends_at:
             simulation.run(max(at, simulation.now))
             for router in cluster.routers:
-                self._look(router)
+                self._record_vip_state(router)
 
-    def _act(self, edge: Edge) -> None:
-        if not edge.begins and edge.event not in self._stage.troubles:  # the first start
-            self._stage.troubles.append(edge.event)
-        host, what = self._stage.hosts[edge.event.node], (edge.event.trouble, edge.begins)
-        if self._is_keepalived and what == (Trouble.PAUSE, False):
-            known_differences.goes_on(host)
-        renews = self._is_keepalived and what in ((Trouble.RELOAD, True), (Trouble.EDIT, True), (Trouble.EDIT, False))
+    def _apply_edge(self, edge: Edge) -> None:
+        if not edge.begins and edge.event not in self._scenario.active_faults:  # the first start
+            self._scenario.active_faults.append(edge.event)
+        host, what = self._scenario.hosts[edge.event.node], (edge.event.trouble, edge.begins)
+        if self._is_keepalived and what == (Fault.PAUSE, False):
+            known_differences.ignore_pause(host)
+        renews = self._is_keepalived and what in ((Fault.RELOAD, True), (Fault.EDIT, True), (Fault.EDIT, False))
         if renews:
             known_differences.renew_timers(host)
-        self._stage.act(edge.event, begins=edge.begins)
+        self._scenario.apply(edge.event, begins=edge.begins)
         if renews:
             known_differences.renew_timers(host)
-        if words := edge.event.words(begins=edge.begins):
-            self._lines.append((self._stage.simulation.now, f"{edge.event.node} {words}"))
+        if description := edge.event.describe(begins=edge.begins):
+            self._lines.append((self._scenario.simulation.now, f"{edge.event.node} {description}"))
 
-    def _listen(self, node: str, effect: Effect) -> None:
+    def _record_effect(self, node: str, effect: Effect) -> None:
         if isinstance(effect, InstanceChanged | GroupChanged):
-            self._record.scripts[node, effect.name].append((self._stage.simulation.now, effect.state))
-            self._lines.append((self._stage.simulation.now, f"    simulated: {node} {effect.name} is {effect.state}"))
+            self._record.scripts[node, effect.name].append((self._scenario.simulation.now, effect.state))
+            self._lines.append((self._scenario.simulation.now, f"    simulated: {node} {effect.name} is {effect.state}"))
 
-    def _look(self, router: VirtualRouter) -> None:
-        stage, address, now = self._stage, router.address, self._stage.simulation.now
+    def _record_vip_state(self, router: VirtualRouter) -> None:
+        stage, address, now = self._scenario, router.address, self._scenario.simulation.now
         holders = [node for node, host in stage.hosts.items() if any(a.set.address == address for a in host.kernel.addresses)]
-        reached = [node for node in holders if stage.hosts[node].has(address) and stage.has_clients(node, router)]
+        reached = [node for node in holders if stage.hosts[node].has(address) and stage.reaches_clients(node, router)]
         # The simulator does not model which of two VIP holders a client uses, or when the client repeats ARP by itself.
-        is_served = reached == holders == [stage.simulation.segment(router.segment).owners.get(address)]
+        is_served = reached == holders == [stage.simulation.segment(router.segment).arp_cache.get(address)]
         facts = [(self._record.holds[node, address], node in holders) for node in stage.hosts]
         for changes, is_true in (*facts, (self._reached[address], bool(reached)), (self._served[address], is_served)):
             if is_true != len(changes) % 2:
                 changes.append(now)
 
-    def compare(self) -> Verdict:
-        verdict = Verdict([*self._compare_addresses(), *self._compare_scripts()])
+    def compare(self) -> RunResult:
+        result = RunResult([*self._compare_addresses(), *self._compare_scripts()])
         for address in self._served:
-            self._compare_answers(address, verdict)
-        verdict.differences.sort()
-        verdict.timeline = "\n".join(f"{at:7.3f} {text}" for at, text in sorted(self._lines, key=lambda line: line[0]))
-        return verdict
+            self._compare_answers(address, result)
+        result.differences.sort()
+        result.timeline = "\n".join(f"{at:7.3f} {text}" for at, text in sorted(self._lines, key=lambda line: line[0]))
+        return result
 
     def _compare_addresses(self) -> Iterator[Difference]:
         for (node, address), simulated in self._record.holds.items():
@@ -129,8 +129,8 @@ class _Simulation:
             )
             for begins, ends in _spans(sorted((*simulated, *measured)), self._real.ends_at):
                 has = sum(at <= begins for at in measured) % 2
-                if ends - begins > SLACK_S and (
-                    has or not (self._is_keepalived and known_differences.leaves(node, begins, ends, self._real))
+                if ends - begins > TOLERANCE_S and (
+                    has or not (self._is_keepalived and known_differences.is_graceful_stop(node, begins, ends, self._real))
                 ):
                     yield Difference(begins, f"{node} {('does not hold', 'holds')[has]} {address} for {ends - begins:.2f} s")
 
@@ -139,28 +139,29 @@ class _Simulation:
             ran, simulated = self._real.scripts[node, name], [state for _, state in self._record.scripts[node, name]]
             states = [state for _, state in ran]
             if self._is_keepalived and (
-                known_differences.in_any_order(ran, simulated) or known_differences.is_of_owner(self._stage.cluster, node, name)
+                known_differences.in_any_order(ran, simulated)
+                or known_differences.is_owner_group(self._scenario.cluster, node, name)
             ):
                 continue
             if states != simulated:
                 text = f"{node} runs the script of {name} for {' '.join(states)}; simulated: {' '.join(simulated)}"
                 yield Difference(self._real.ends_at, text)
 
-    def _compare_answers(self, address: str, verdict: Verdict) -> None:
+    def _compare_answers(self, address: str, result: RunResult) -> None:
         ends_at, served, reached = self._real.ends_at, self._served[address], self._reached[address]
         gaps = [gap for gap in _spans(reached[1:], ends_at) if _is_between(gap, served)]
-        for last, at in pairwise((*self._real.answers[address], ends_at)):
+        for last, at in pairwise((*self._real.replies[address], ends_at)):
             begins, ends = silence = last + PING_S / 2, at - PING_S / 2
-            if ends - begins <= SLACK_S:
+            if ends - begins <= TOLERANCE_S:
                 continue
             self._lines.append((begins, f"        real: no reply from {address} for {ends - begins:.2f} s"))
-            verdict.needless_s += _overlap_s(silence, reached, ends_at)
+            result.avoidable_outage_s += _overlap_s(silence, reached, ends_at)
             if self._is_keepalived:
                 continue
-            if (lacking_s := _overlap_s(silence, served, ends_at)) > SLACK_S:
-                verdict.differences.append(Difference(begins, f"{address} does not reply for {lacking_s:.2f} s"))
+            if (unserved_s := _overlap_s(silence, served, ends_at)) > TOLERANCE_S:
+                result.differences.append(Difference(begins, f"{address} does not reply for {unserved_s:.2f} s"))
             if not self._number:
-                verdict.gaps += [(gap[1] - gap[0], ends - begins) for gap in gaps if abs(gap[0] - begins) < SLACK_S]
+                result.gaps += [(gap[1] - gap[0], ends - begins) for gap in gaps if abs(gap[0] - begins) < TOLERANCE_S]
 
 
 def _is_between(gap: Span, served: list[float]) -> bool:

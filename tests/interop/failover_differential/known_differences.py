@@ -4,45 +4,45 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from relevo.fsm.vrrp import Order, Reconfigure, State
+from relevo.fsm.vrrp import GroupCommand, Reconfigure, State
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.sim.build_cluster import cluster_of
+from relevo.sim.build_cluster import build_cluster
 from relevo.sim.cluster import Cluster
-from relevo.sim.events import Event, Trouble
+from relevo.sim.events import Event, Fault
 from relevo.sim.host import Host
-from tests.interop.failover_differential.real_cluster import SLACK_S, Record
+from tests.interop.failover_differential.real_cluster import TOLERANCE_S, Record
 
 QUEUED_S = 3.0
 """How long the kernel queues a packet while it resolves a neighbour (arp(7), mcast_solicit)."""
 
 
-def is_alike(event: Event, cluster: Cluster) -> bool:
+def is_comparable(event: Event, cluster: Cluster) -> bool:
     """Whether both programs handle an event alike.
 
     They do not for a VIP removed by another program, a short carrier loss with unicast peers, or a planned failover, which
     keepalived does not have.
     """
-    if event.trouble is Trouble.LINK_DOWN and event.lasts_s < QUEUED_S:
+    if event.trouble is Fault.LINK_DOWN and event.lasts_s < QUEUED_S:
         return not any(instance.unicast_peers for instance in cluster.nodes[event.node].configuration.vrrp_instances)
-    return event.trouble not in (Trouble.HAND_OVER, Trouble.ADDRESS_REMOVED)
+    return event.trouble not in (Fault.HAND_OVER, Fault.ADDRESS_REMOVED)
 
 
-def undone(cluster: Cluster) -> Cluster:
+def as_keepalived(cluster: Cluster) -> Cluster:
     """Return the cluster as keepalived runs it: `state MASTER` with a priority below 255 waits like ``state BACKUP``."""
     files = {}
     for name, node in cluster.nodes.items():
         instances = (replace(i, starts_as_master=i.priority == PRIORITY_OWNER) for i in node.configuration.vrrp_instances)
         files[name] = replace(node.configuration, vrrp_instances=tuple(instances))
-    return cluster_of(files)
+    return build_cluster(files)
 
 
-def leaves(node: str, begins: float, ends: float, real: Record) -> bool:
+def is_graceful_stop(node: str, begins: float, ends: float, real: Record) -> bool:
     """Whether an interval is part of a graceful stop, in which keepalived releases the VIPs up to a second before Relevo."""
-    stops = (edge for edge in real.edges if edge.begins and (edge.event.trouble, edge.event.node) == (Trouble.STOP, node))
-    return any(stop.earliest - SLACK_S < begins and ends < stop.latest + 1 + SLACK_S for stop in stops)
+    stops = (edge for edge in real.edges if edge.begins and (edge.event.trouble, edge.event.node) == (Fault.STOP, node))
+    return any(stop.earliest - TOLERANCE_S < begins and ends < stop.latest + 1 + TOLERANCE_S for stop in stops)
 
 
-def goes_on(host: Host) -> None:
+def ignore_pause(host: Host) -> None:
     """Hide a pause of the host from a simulated backup, because keepalived does not detect it."""
     host.paused_at = None
 
@@ -52,8 +52,8 @@ def renew_timers(host: Host) -> None:
     for router in host.director.routers.values():
         router.machine.preemption.reset()
         is_backup = router.machine.state is State.BACKUP
-        anew = Order(State.BACKUP) if is_backup else Reconfigure(router.instance, router.machine.grouped)
-        host.director.virtual_routers.feed(router, anew, host.simulation.now)
+        event = GroupCommand(State.BACKUP) if is_backup else Reconfigure(router.instance, router.machine.grouped)
+        host.director.virtual_routers.feed(router, event, host.simulation.now)
     host.observe()
     host.expire()
 
@@ -61,11 +61,11 @@ def renew_timers(host: Host) -> None:
 def in_any_order(ran: list[tuple[float, str]], simulated: list[str]) -> bool:
     """Whether the notify scripts match apart from their order. keepalived starts simultaneous ones concurrently."""
     states = [state for _, state in ran]
-    ends = [n for n in range(1, len(ran)) if ran[n][0] - ran[n - 1][0] > SLACK_S]
+    ends = [n for n in range(1, len(ran)) if ran[n][0] - ran[n - 1][0] > TOLERANCE_S]
     return all(sorted(states[:end]) == sorted(simulated[:end]) for end in (*ends, None))
 
 
-def is_of_owner(cluster: Cluster, node: str, name: str) -> bool:
+def is_owner_group(cluster: Cluster, node: str, name: str) -> bool:
     """Whether this is a sync group that starts with priority 255, for which keepalived runs no scripts."""
     configuration = cluster.nodes[node].configuration
     is_owner = any(instance.priority == PRIORITY_OWNER for instance in configuration.vrrp_instances)

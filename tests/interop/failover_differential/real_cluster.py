@@ -22,11 +22,11 @@ from random import Random
 from msgspec.structs import replace
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces
-from relevo.sim.events import OF_DAEMON, Event, Trouble
+from relevo.sim.events import DAEMON_FAULTS, Event, Fault
 from relevo.sim.generator import random_cluster, random_files
 from relevo.sim.invariant_checker import limits_of
 from relevo.wire import arp, ndp
@@ -34,13 +34,13 @@ from tests.conftest import program
 from tests.interop.failover_differential.switch import VRRP, Port, Switch
 
 PING_S = 0.01
-SLACK_S = 0.1
+TOLERANCE_S = 0.1
 """Tolerance for the times of a real run: one fifth of the shortest advert interval."""
-LOST_S = 0.03
+LOSS_WINDOW_S = 0.03
 """A link that loses an advert drops all output for this long, because the simulator cannot drop a given single packet."""
-PATIENCE_S = 60.0
-CLIENT, STRANGER = "client", bytes.fromhex("020000000099")
-TIED = ("setpriv", "--pdeathsig", "TERM")
+TIMEOUT_S = 60.0
+CLIENT, FOREIGN_MAC = "client", bytes.fromhex("020000000099")
+DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "TERM")
 """Command prefix that terminates a daemon when the test process dies."""
 ADDRESS_GROUPS = 0x10 | 0x100
 """RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR."""
@@ -59,75 +59,75 @@ class Edge:
 
 @dataclass
 class Record:
-    """The observations of one run. ``late_s`` is the longest scheduling delay of the test process."""
+    """The observations of one run. ``max_delay_s`` is the longest scheduling delay of the test process."""
 
     edges: list[Edge] = field(default_factory=list)
     holds: dict[tuple[str, str], list[float]] = field(default_factory=partial(defaultdict, list))
     """By node and VIP: the times at which the node alternately acquired and released it."""
     scripts: dict[tuple[str, str], list[tuple[float, str]]] = field(default_factory=partial(defaultdict, list))
     """By node and instance or group: the time and state of each notify script run."""
-    answers: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
+    replies: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
     """By VIP: the times at which the client received a reply."""
     ends_at: float = 0.0
-    late_s: float = 0.0
+    max_delay_s: float = 0.0
 
 
 def run(seed: int, events: Sequence[Event], keepalived: str = "") -> Record:
     """Run the cluster of a seed with Relevo, or with the given ``keepalived``. This process acts as the switch."""
 
-    async def through() -> Record:
+    async def run_events() -> Record:
         with contextlib.ExitStack() as stack:
-            return await _Machines(seed, keepalived, stack).through(events)
+            return await _RealCluster(seed, keepalived, stack).run_events(events)
 
     with contextlib.suppress(PermissionError):  # real-time priority, like the daemons
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
-    return asyncio.run(through())
+    return asyncio.run(run_events())
 
 
-class _Machines:
+class _RealCluster:
     def __init__(self, seed: int, keepalived: str, stack: contextlib.ExitStack) -> None:
         self._keepalived, self._stack = keepalived, stack
-        self._loop, self._draw, self._record = asyncio.get_running_loop(), Random(seed), Record()
-        self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-cluster-")))
-        self._cluster, self._files = random_cluster(seed), random_files(seed, str(self._folder))
+        self._loop, self._rng, self._record = asyncio.get_running_loop(), Random(seed), Record()
+        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-cluster-")))
+        self._cluster, self._files = random_cluster(seed), random_files(seed, str(self._directory))
         self._namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
         segments = {router.segment for router in self._cluster.routers}
         self._switches = {segment: stack.enter_context(contextlib.closing(Switch())) for segment in segments}
         self._ports: dict[str, dict[str, Port]] = {}
         self._tables: dict[str, AddressTable] = {}
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
-        self._told_at: dict[str, float] = {}  # time of each node's last notify script
-        self._begun = time.monotonic()
+        self._notified_at: dict[str, float] = {}  # time of each node's last notify script
+        self._started = time.monotonic()
         stack.callback(lambda: [self._kill(node) for node in list(self._daemons)])
 
     @property
     def now(self) -> float:
-        return time.monotonic() - self._begun
+        return time.monotonic() - self._started
 
-    async def through(self, events: Sequence[Event]) -> Record:
+    async def run_events(self, events: Sequence[Event]) -> Record:
         for node, declared in self._cluster.nodes.items():
-            await self._build(node, {link: (port.segment, port.addresses) for link, port in declared.ports.items()})
+            await self._build(node, {link: (port.segment, port.addresses) for link, port in declared.interfaces.items()})
             self._watch(node)
         clients = await self._client()
         self._stack.callback(asyncio.create_task(self._ping(clients)).cancel)
-        await asyncio.gather(*(self._happen(Event(0.0, Trouble.CRASH, node), begins=False) for node in self._files))
+        await asyncio.gather(*(self._run_event(Event(0.0, Fault.CRASH, node), begins=False) for node in self._files))
         limits = limits_of(self._cluster)
-        await asyncio.sleep(limits.none_s)
+        await asyncio.sleep(limits.no_master_s)
         edges = [(event.at, True, event) for event in events] + [(event.at + event.lasts_s, False, event) for event in events]
         before = min((event.at for event in events), default=0.0)
         for at, begins, event in sorted(edges, key=lambda edge: (edge[0], not edge[1])):
             await asyncio.sleep(at - before)
-            await self._happen(event, begins=begins)
+            await self._run_event(event, begins=begins)
             before = at
         delay_s = max(i.preempt_delay_s for router in self._cluster.routers for i in router.instances.values())
-        await asyncio.sleep(limits.none_s + delay_s + 2 * limits.two_s)
+        await asyncio.sleep(limits.no_master_s + delay_s + 2 * limits.two_masters_s)
         self._record.ends_at = self.now
         return self._record
 
     # -- hosts -------------------------------------------------------------------------------------------------
 
     async def _build(self, node: str, links: dict[str, tuple[str, Sequence[tuple[str, int]]]]) -> None:
-        self._namespaces.make(node)
+        self._namespaces.create(node)
         with self._namespaces.inside(node):
             for name, value in SYSCTLS.items():
                 Path("/proc/sys/net", name).write_text(str(value))
@@ -151,7 +151,7 @@ class _Machines:
                 clients.append(client := self._stack.enter_context(socket.socket(family, socket.SOCK_RAW, protocol)))
             client.setblocking(False)
             client.connect((router.address, 0))
-            self._when_readable(client.fileno(), partial(self._hear_answer, client, router.address))
+            self._when_readable(client.fileno(), partial(self._receive_reply, client, router.address))
         return clients
 
     async def _ping(self, clients: list[socket.socket]) -> None:
@@ -162,37 +162,37 @@ class _Machines:
                     client.send(requests[client.family])
             due = self.now + PING_S
             await asyncio.sleep(PING_S)
-            self._record.late_s = max(self._record.late_s, self.now - due)
+            self._record.max_delay_s = max(self._record.max_delay_s, self.now - due)
 
-    def _hear_answer(self, client: socket.socket, address: str) -> None:
+    def _receive_reply(self, client: socket.socket, address: str) -> None:
         with contextlib.suppress(OSError):
             packet = client.recv(2048)
             if packet[0] == 129 if client.family == socket.AF_INET6 else packet[20] == 0:  # an echo reply
-                self._record.answers[address].append(self.now)
+                self._record.replies[address].append(self.now)
 
     def _watch(self, node: str) -> None:
         with self._namespaces.inside(node):
             self._tables[node] = self._stack.enter_context(contextlib.closing(AddressTable()))
-            notices = self._stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE))
-        notices.bind((0, ADDRESS_GROUPS))
-        self._when_readable(notices.fileno(), partial(self._look, node, notices))
-        pipe, script = self._folder / f"{node}.pipe", self._folder / f"{node}.sh"
-        os.mkfifo(pipe)
-        self._stack.callback(os.close, descriptor := os.open(pipe, os.O_RDWR | os.O_CLOEXEC))
-        self._when_readable(descriptor, partial(self._hear_scripts, node, descriptor))
-        script.write_text(f'#!/bin/sh\necho "$2 $3" >{pipe}\n')
+            netlink_socket = self._stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE))
+        netlink_socket.bind((0, ADDRESS_GROUPS))
+        self._when_readable(netlink_socket.fileno(), partial(self._record_vips, node, netlink_socket))
+        fifo, script = self._directory / f"{node}.pipe", self._directory / f"{node}.sh"
+        os.mkfifo(fifo)
+        self._stack.callback(os.close, descriptor := os.open(fifo, os.O_RDWR | os.O_CLOEXEC))
+        self._when_readable(descriptor, partial(self._read_notifications, node, descriptor))
+        script.write_text(f'#!/bin/sh\necho "$2 $3" >{fifo}\n')
         script.chmod(0o755)
 
-    def _look(self, node: str, notices: socket.socket) -> None:
-        notices.recv(4096)
+    def _record_vips(self, node: str, netlink_socket: socket.socket) -> None:
+        netlink_socket.recv(4096)
         present = {observed.set.address for observed in self._tables[node].addresses({})}
         for router in self._cluster.routers:
             changes = self._record.holds[node, router.address]
             if (router.address in present) != len(changes) % 2:
                 changes.append(self.now)
 
-    def _hear_scripts(self, node: str, descriptor: int) -> None:
-        self._told_at[node] = self.now
+    def _read_notifications(self, node: str, descriptor: int) -> None:
+        self._notified_at[node] = self.now
         for name, state in map(str.split, os.read(descriptor, 4096).decode().splitlines()):
             self._record.scripts[node, name].append((self.now, state))
 
@@ -205,43 +205,43 @@ class _Machines:
             ip = subprocess.Popen([program("ip"), "-force", "-batch", "-"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
         with ip.stdin:
             ip.stdin.write("\n".join((*lines, "")).encode())
-        await self._until(node, lambda: ip.poll() is not None)
+        await self._wait_until(node, lambda: ip.poll() is not None)
 
-    async def _until(self, node: str, is_done: Callable[[], bool]) -> None:
-        ends = self.now + PATIENCE_S
+    async def _wait_until(self, node: str, is_done: Callable[[], bool]) -> None:
+        deadline = self.now + TIMEOUT_S
         while not is_done():
-            assert self.now < ends, self._log(node)
+            assert self.now < deadline, self._log(node)
             await asyncio.sleep(0.003)
 
     # -- daemons -----------------------------------------------------------------------------------------------
 
     def _write_file(self, node: str, priority: int = 0) -> str:
-        text = re.sub(r"(?m)^vrrp_(instance|sync_group) .*", rf"\g<0>\n    notify {self._folder}/{node}.sh", self._files[node])
-        path = self._folder / f"{node}.conf"
+        text = re.sub(r"(?m)^vrrp_(instance|sync_group) .*", rf"\g<0>\n    notify {self._directory}/{node}.sh", self._files[node])
+        path = self._directory / f"{node}.conf"
         path.write_text(re.sub(r" priority (?!255)\d+", f" priority {priority}", text) if priority else text)
         return str(path)
 
     async def _start(self, node: str) -> float:
         """Start a daemon and wait for its first script; return when it opened its socket. Instances start between the two."""
         if node in self._daemons:
-            await self._until(node, lambda: self._daemons[node].poll() is not None)
+            await self._wait_until(node, lambda: self._daemons[node].poll() is not None)
             await asyncio.sleep(0.1)  # let its stop scripts finish
-        own, spawned_at = f"{self._folder}/{node}", self.now
+        own, spawned_at = f"{self._directory}/{node}", self.now
         argv = [sys.executable, "-m", "relevo", "run", "--run-dir", f"{own}.run", "--state-dir", f"{own}.state"]
         if self._keepalived:  # a killed keepalived leaves its PID files behind and does not start while they exist
             argv = [self._keepalived, "-n", "-D", "-P", "-G", "-p", f"{own}.{spawned_at}.pid", "-r", f"{own}.{spawned_at}.vrrp"]
         with self._namespaces.inside(node), open(f"{own}.log", "ab") as log:
             argv += ["-l", "-f", self._write_file(node)]
-            self._daemons[node] = subprocess.Popen([*TIED, *argv], stdout=log, stderr=log, start_new_session=True)
+            self._daemons[node] = subprocess.Popen([*DIE_WITH_PARENT, *argv], stdout=log, stderr=log, start_new_session=True)
         tables = [Path(f"/proc/{self._daemons[node].pid}/net/{name}") for name in ("raw", "raw6")]
 
-        def has_told() -> bool:
-            return self._told_at.get(node, 0.0) > spawned_at
+        def has_notified() -> bool:
+            return self._notified_at.get(node, 0.0) > spawned_at
 
         # An instance in FAULT may have no socket.
-        await self._until(node, lambda: has_told() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
+        await self._wait_until(node, lambda: has_notified() or any(f":{VRRP:04X} " in table.read_text() for table in tables))
         opened_at = self.now
-        await self._until(node, has_told)
+        await self._wait_until(node, has_notified)
         return opened_at
 
     async def _reload(self, node: str, priority: int = 0) -> None:
@@ -249,7 +249,7 @@ class _Machines:
         before = self._log(node).count(line)
         self._write_file(node, priority)
         self._daemons[node].send_signal(signal.SIGHUP)
-        await self._until(node, lambda: self._log(node).count(line) > before)
+        await self._wait_until(node, lambda: self._log(node).count(line) > before)
 
     def _kill(self, node: str) -> None:
         daemon = self._daemons.pop(node)
@@ -259,68 +259,70 @@ class _Machines:
         self._loop.run_in_executor(None, daemon.wait)
 
     def _log(self, node: str) -> str:
-        return log.read_text(errors="replace") if (log := self._folder / f"{node}.log").exists() else ""
+        return log.read_text(errors="replace") if (log := self._directory / f"{node}.log").exists() else ""
 
     # -- events ------------------------------------------------------------------------------------------------
 
-    async def _happen(self, event: Event, *, begins: bool) -> None:
+    async def _run_event(self, event: Event, *, begins: bool) -> None:
         earliest = self.now
-        await self._act(event, begins)
-        if event.trouble in (Trouble.CRASH, Trouble.KILL, Trouble.STOP) and not begins:
+        await self._apply_fault(event, begins)
+        if event.trouble in (Fault.CRASH, Fault.KILL, Fault.STOP) and not begins:
             earliest = await self._start(event.node)
-        if event.trouble is not Trouble.LOSS:
+        if event.trouble is not Fault.LOSS:
             self._record.edges.append(Edge(event, begins, earliest, self.now))
 
-    async def _act(self, event: Event, begins: bool) -> None:
+    async def _apply_fault(self, event: Event, begins: bool) -> None:
         ports = self._ports[event.node]
         for port in (ports[event.subject],) if event.subject in ports else ports.values():
-            port.troubles.pop(event.trouble, None)
-            port.troubles |= {event.trouble: event.amount} if begins else {}
-        await (self._on_daemon if event.trouble in OF_DAEMON else self._on_host)(event, begins)
+            port.faults.pop(event.trouble, None)
+            port.faults |= {event.trouble: event.amount} if begins else {}
+        await (self._on_daemon if event.trouble in DAEMON_FAULTS else self._on_host)(event, begins)
 
     async def _on_daemon(self, event: Event, begins: bool) -> None:
         node = event.node
         match event.trouble, begins:
-            case Trouble.CRASH, True:
+            case Fault.CRASH, True:
                 self._kill(node)
                 self._remove(node, *(router.address for router in self._cluster.routers))
                 instances = self._cluster.nodes[node].configuration.vrrp_instances
                 await self._ip(node, *(f"link del {link.name}" for instance in instances for link in instance.virtual_links))
-            case Trouble.KILL, True:
+            case Fault.KILL, True:
                 self._kill(node)
-            case Trouble.STOP, True:
+            case Fault.STOP, True:
                 self._daemons[node].terminate()
-            case Trouble.PAUSE, _:
+            case Fault.PAUSE, _:
                 await self._match_carriers(node)
                 os.killpg(self._daemons[node].pid, signal.SIGSTOP if begins else signal.SIGCONT)
                 if begins:  # wake up select(2): it would resume with its remaining timeout, which a real pause uses up
                     await self._ip(node, f"link set lo alias {self.now}")
-            case (Trouble.RELOAD, True) | (Trouble.EDIT, _):
+            case (Fault.RELOAD, True) | (Fault.EDIT, _):
                 await self._reload(node, int(event.amount) * begins)
-            case Trouble.HAND_OVER, _:
+            case Fault.HAND_OVER, _:
                 for instance in self._cluster.nodes[node].configuration.vrrp_instances:
-                    self._loop.run_in_executor(None, self._hand_over, node, schema.Failover(instance.name, back=not begins))
+                    self._loop.run_in_executor(
+                        None, self._planned_failover, node, schema.Failover(instance.name, back=not begins)
+                    )
 
     async def _on_host(self, event: Event, begins: bool) -> None:
         node, ports = event.node, self._ports[event.node]
         match event.trouble, begins:
-            case Trouble.CHECK_FAILS, _:
-                (self._folder / f"{node}.check").write_text(f"{begins:d}\n")
-            case Trouble.ADDRESS_REMOVED, True:
+            case Fault.CHECK_FAILS, _:
+                (self._directory / f"{node}.check").write_text(f"{begins:d}\n")
+            case Fault.ADDRESS_REMOVED, True:
                 self._remove(node, event.subject)
-            case Trouble.ADDRESS_CLAIMED, True:
+            case Fault.ADDRESS_CLAIMED, True:
                 announcement = ndp.neighbour_advertisement if ":" in event.subject else arp.gratuitous_arp
                 segment = next(router.segment for router in self._cluster.routers if router.address == event.subject)
-                self._switches[segment].forward(announcement(STRANGER, event.subject))
-            case Trouble.LINK_DOWN, _:
+                self._switches[segment].forward(announcement(FOREIGN_MAC, event.subject))
+            case Fault.LINK_DOWN, _:
                 await self._match_carriers(node)
-            case Trouble.LOSS, _:
-                ports[event.subject].before_advert = partial(self._lose, event) if begins else lambda: None
+            case Fault.LOSS, _:
+                ports[event.subject].before_advert = partial(self._maybe_drop_advert, event) if begins else lambda: None
 
     async def _match_carriers(self, node: str) -> None:
         for link, port in self._ports[node].items():
-            if Trouble.PAUSE not in port.troubles:  # the kernel of a paused host does not see carrier changes
-                port.set_carrier(Trouble.LINK_DOWN not in port.troubles)
+            if Fault.PAUSE not in port.faults:  # the kernel of a paused host does not see carrier changes
+                port.set_carrier(Fault.LINK_DOWN not in port.faults)
                 await self._ip(node, f"link show {link}")  # otherwise the kernel may report the change a second later
 
     def _remove(self, node: str, *addresses: str) -> None:
@@ -329,14 +331,14 @@ class _Machines:
             if observed.set.address in addresses:
                 table.remove(observed.set)
 
-    def _hand_over(self, node: str, request: schema.Failover) -> None:
+    def _planned_failover(self, node: str, request: schema.Failover) -> None:
         with contextlib.suppress(ControlError):  # the node is not master
-            ask(self._folder / f"{node}.run", request, PATIENCE_S)
+            send_request(self._directory / f"{node}.run", request, TIMEOUT_S)
 
-    def _lose(self, loss: Event) -> None:
+    def _maybe_drop_advert(self, loss: Event) -> None:
         port = self._ports[loss.node][loss.subject]
-        if Trouble.CUT_OUT not in port.troubles and self._draw.random() < loss.amount:
-            port.troubles[Trouble.CUT_OUT] = 0.0
-            self._loop.call_later(LOST_S, port.troubles.pop, Trouble.CUT_OUT, None)
-            cut, begins, ends = replace(loss, trouble=Trouble.CUT_OUT), self.now - 3 * LOST_S, self.now + 2 * LOST_S
+        if Fault.CUT_OUT not in port.faults and self._rng.random() < loss.amount:
+            port.faults[Fault.CUT_OUT] = 0.0
+            self._loop.call_later(LOSS_WINDOW_S, port.faults.pop, Fault.CUT_OUT, None)
+            cut, begins, ends = replace(loss, trouble=Fault.CUT_OUT), self.now - 3 * LOSS_WINDOW_S, self.now + 2 * LOSS_WINDOW_S
             self._record.edges += [Edge(cut, True, begins, begins), Edge(cut, False, ends, ends)]

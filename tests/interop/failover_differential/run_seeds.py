@@ -11,15 +11,15 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, replace
 from multiprocessing import get_context
 
-from relevo.sim.events import Event, Trouble
+from relevo.sim.events import Event, Fault
 from relevo.sim.generator import random_cluster, random_events, random_files
 from relevo.sim.scenario import shrink
 from tests.interop.failover_differential import known_differences
-from tests.interop.failover_differential.compare import Verdict, judge
-from tests.interop.failover_differential.real_cluster import SLACK_S, run
+from tests.interop.failover_differential.compare import RunResult, compare_run
+from tests.interop.failover_differential.real_cluster import TOLERANCE_S, run
 
-SERIES_S = 20.0
-RUNS = 4
+SCENARIO_S = 20.0
+MAX_RUNS = 4
 STAGGER_S = 1.0
 """Delay between the starts of trials, because starting the daemons is the CPU-intensive phase."""
 
@@ -31,18 +31,18 @@ class Trial:
     seed: int
     events: tuple[Event, ...]
     keepalived: str = ""
-    verdicts: list[Verdict] = field(default_factory=list)
+    results: list[RunResult] = field(default_factory=list)
 
     @property
     def agrees(self) -> bool:
-        return any(not verdict.differences for verdict in self.verdicts)
+        return any(not result.differences for result in self.results)
 
     @property
     def differs(self) -> bool:
-        return len(self.verdicts) > 1 and not self.agrees
+        return len(self.results) > 1 and not self.agrees
 
     def __str__(self) -> str:
-        first = next(verdict for verdict in self.verdicts if verdict.differences)
+        first = next(result for result in self.results if result.differences)
         lines = [f"seed {self.seed} with {self.keepalived or 'Relevo'} differs {'twice' if self.differs else 'once'}"]
         lines += (f"{difference.at:7.3f} {difference.text}" for difference in first.differences)
         return "\n".join((*lines, random_files(self.seed)["lb1"], first.timeline))
@@ -51,28 +51,28 @@ class Trial:
 def trial_of(seed: int, keepalived: str = "") -> Trial:
     """Return the trial for a seed. It has no clock steps, because namespaces share the wall clock."""
     cluster = random_cluster(seed)
-    events = random_events(cluster, seed, seconds=SERIES_S, incidents=2, troubles=set(Trouble) - {Trouble.CLOCK})
+    events = random_events(cluster, seed, seconds=SCENARIO_S, incidents=2, faults=set(Fault) - {Fault.CLOCK})
     return Trial(
-        seed, tuple(event for event in events if not keepalived or known_differences.is_alike(event, cluster)), keepalived
+        seed, tuple(event for event in events if not keepalived or known_differences.is_comparable(event, cluster)), keepalived
     )
 
 
-def tried(trials: Iterable[Trial], at_once: int = 8) -> Iterator[Trial]:
+def run_trials(trials: Iterable[Trial], parallel: int = 8) -> Iterator[Trial]:
     """Run the trials and yield them with their results."""
-    with ProcessPoolExecutor(at_once, get_context("fork")) as pool:
-        begun = []
+    with ProcessPoolExecutor(parallel, get_context("fork")) as pool:
+        futures = []
         for trial in trials:
-            time.sleep(STAGGER_S * (0 < len(begun) < at_once))
-            begun.append(pool.submit(_try, trial))
-        yield from (future.result() for future in begun)
+            time.sleep(STAGGER_S * (0 < len(futures) < parallel))
+            futures.append(pool.submit(_run_trial, trial))
+        yield from (future.result() for future in futures)
 
 
-def shrunk(trial: Trial) -> Trial:
+def shrink_trial(trial: Trial) -> Trial:
     """Return a trial that still differs with as few events as possible."""
     smallest = [trial]
 
     def differs(events: tuple[Event, ...]) -> bool:
-        (smaller,) = tried([Trial(trial.seed, events, trial.keepalived)], at_once=1)
+        (smaller,) = run_trials([Trial(trial.seed, events, trial.keepalived)], parallel=1)
         smallest.extend([smaller] * smaller.differs)
         return smaller.differs
 
@@ -80,11 +80,13 @@ def shrunk(trial: Trial) -> Trial:
     return smallest[-1]
 
 
-def _try(trial: Trial) -> Trial:
-    for _ in range(RUNS):
+def _run_trial(trial: Trial) -> Trial:
+    for _ in range(MAX_RUNS):
         record = run(trial.seed, trial.events, trial.keepalived)
-        if record.late_s < SLACK_S:
-            trial = replace(trial, verdicts=[*trial.verdicts, judge(random_cluster(trial.seed), record, bool(trial.keepalived))])
+        if record.max_delay_s < TOLERANCE_S:
+            trial = replace(
+                trial, results=[*trial.results, compare_run(random_cluster(trial.seed), record, bool(trial.keepalived))]
+            )
         if trial.agrees or trial.differs:
             break
     return trial

@@ -10,16 +10,16 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from relevo.sim.events import Trouble
+from relevo.sim.events import Fault
 
 TUN = "/dev/net/tun"
 TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0x1000
 """From linux/if_tun.h."""
-PROTOCOL_AT = {b"\x08\x00": 23, b"\x86\xdd": 20}
+PROTOCOL_OFFSET = {b"\x08\x00": 23, b"\x86\xdd": 20}
 """Offset of the IP protocol number in a frame, by EtherType."""
 VRRP = 112
-MUTE = {Trouble.CRASH, Trouble.PAUSE, Trouble.LINK_DOWN, Trouble.CUT, Trouble.CUT_OUT}
-DEAF = {Trouble.CRASH, Trouble.PAUSE, Trouble.LINK_DOWN, Trouble.CUT, Trouble.CUT_IN}
+BLOCKS_SENDING = {Fault.CRASH, Fault.PAUSE, Fault.LINK_DOWN, Fault.CUT, Fault.CUT_OUT}
+BLOCKS_RECEIVING = {Fault.CRASH, Fault.PAUSE, Fault.LINK_DOWN, Fault.CUT, Fault.CUT_IN}
 
 
 @dataclass(eq=False)
@@ -27,7 +27,7 @@ class Port:
     """A switch port, with its active faults and their parameters."""
 
     descriptor: int
-    troubles: dict[Trouble, float] = field(default_factory=dict)
+    faults: dict[Fault, float] = field(default_factory=dict)
     before_advert: Callable[[], None] = lambda: None
 
     def set_carrier(self, present: bool) -> None:
@@ -38,7 +38,7 @@ class Switch:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._ports: list[Port] = []
-        self._learnt: dict[bytes, Port] = {}
+        self._mac_table: dict[bytes, Port] = {}
 
     def plug(self, link: str) -> Port:
         """Create a TAP interface in the current thread's namespace and attach it to the switch."""
@@ -50,10 +50,10 @@ class Switch:
 
     def forward(self, frame: bytes, sender: Port | None = None) -> None:
         if sender is not None:
-            self._learnt[frame[6:12]] = sender
-        known = self._learnt.get(frame[:6])
-        for port in self._ports if known is None or Trouble.LINK_DOWN in known.troubles else (known,):
-            if port is not sender and not _drops(port, frame, DEAF):
+            self._mac_table[frame[6:12]] = sender
+        known = self._mac_table.get(frame[:6])
+        for port in self._ports if known is None or Fault.LINK_DOWN in known.faults else (known,):
+            if port is not sender and not _drops(port, frame, BLOCKS_RECEIVING):
                 with contextlib.suppress(OSError):  # the interface is not up yet
                     os.write(port.descriptor, frame)
 
@@ -62,24 +62,24 @@ class Switch:
             descriptor = self._ports.pop().descriptor
             self._loop.remove_reader(descriptor)
             os.close(descriptor)
-        self._learnt.clear()
+        self._mac_table.clear()
 
     def _receive(self, port: Port) -> None:
         frame = os.read(port.descriptor, 2048)
         if _is_advert(frame):
             port.before_advert()
-        if _drops(port, frame, MUTE):
+        if _drops(port, frame, BLOCKS_SENDING):
             return
-        for _ in range(1 + (Trouble.DUPLICATES in port.troubles)):
-            if Trouble.DELAY in port.troubles:
-                self._loop.call_later(port.troubles[Trouble.DELAY], self.forward, frame, port)
+        for _ in range(1 + (Fault.DUPLICATES in port.faults)):
+            if Fault.DELAY in port.faults:
+                self._loop.call_later(port.faults[Fault.DELAY], self.forward, frame, port)
             else:
                 self.forward(frame, port)
 
 
-def _drops(port: Port, frame: bytes, troubles: set[Trouble]) -> bool:
-    return not troubles.isdisjoint(port.troubles) or (Trouble.FILTER in port.troubles and _is_advert(frame))
+def _drops(port: Port, frame: bytes, faults: set[Fault]) -> bool:
+    return not faults.isdisjoint(port.faults) or (Fault.FILTER in port.faults and _is_advert(frame))
 
 
 def _is_advert(frame: bytes) -> bool:
-    return frame[12:14] in PROTOCOL_AT and frame[PROTOCOL_AT[frame[12:14]]] == VRRP
+    return frame[12:14] in PROTOCOL_OFFSET and frame[PROTOCOL_OFFSET[frame[12:14]]] == VRRP

@@ -8,10 +8,10 @@ import os
 import shutil
 import sys
 
-from relevo.lab.namespaces import own_bpf_file_system
+from relevo.lab.namespaces import mount_private_bpffs
 from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
-from tests.interop.packet_differential.compare import Ipvs, judge
+from tests.interop.packet_differential.compare import Ipvs, compare_seeds
 
 
 def main() -> int:
@@ -25,11 +25,11 @@ def main() -> int:
     if os.geteuid() != 0 or kernel is None:
         parser.error("root and the Debian package user-mode-linux are required")
     os.environ["PATH"] = PATH
-    own_bpf_file_system()
+    mount_private_bpffs()
     with contextlib.closing(Ipvs(kernel)) as ipvs:
-        report = judge(ipvs, options.seeds, options.dialogues, options.faults, shrink=not options.whole)
+        report = compare_seeds(ipvs, options.seeds, options.dialogues, options.faults, shrink=not options.whole)
     print(report)  # noqa: T201
-    return 1 if report.faults else 0
+    return 1 if report.unexpected else 0
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ def _rules(*rules: str) -> str:
     )
 
 
-def _from(port: int) -> list[str]:
+def _port_matches(port: int) -> list[str]:
     return [f"-p {protocol} --dport {port}:9999" for protocol in ("tcp", "udp")]
 
 
@@ -33,13 +33,13 @@ TRAITS: Final = {
     "accepts all": _rules("-A INPUT -i lo -j ACCEPT"),
     "tracks connections": _rules("-A INPUT -m conntrack --ctstate INVALID"),
     "opens its ports": _rules(
-        "-P INPUT DROP", "-A INPUT -p {icmp} -j ACCEPT", *(f"-A INPUT {ports} -j ACCEPT" for ports in _from(1000))
+        "-P INPUT DROP", "-A INPUT -p {icmp} -j ACCEPT", *(f"-A INPUT {ports} -j ACCEPT" for ports in _port_matches(1000))
     ),
     "forwards for servers only": _rules("-P FORWARD DROP", "-A FORWARD -i inside -j ACCEPT"),
     "bans early": _rules("-t raw -A PREROUTING -s {banned} -j DROP"),
     "bans": _rules("-I INPUT -s {banned} -j DROP"),
     "rejects": _rules("-I INPUT -s {banned} -j REJECT"),
-    "marks": _rules(*(f"-t mangle -A PREROUTING {ports} -j MARK --set-mark {MARK}" for ports in _from(MARKED_PORTS))),
+    "marks": _rules(*(f"-t mangle -A PREROUTING {ports} -j MARK --set-mark {MARK}" for ports in _port_matches(MARKED_PORTS))),
     "null route": "ip route add blackhole 10.7.0.66; sysctl -w net.ipv4.conf.all.rp_filter=2",
     "strict rp_filter": "sysctl -w net.ipv4.conf.all.rp_filter=1",
     "strict rp_filter per interface, as on Red Hat": "sysctl -w net.ipv4.conf.outside.rp_filter=1 net.ipv4.conf.lo.rp_filter=1",
@@ -54,7 +54,7 @@ Host = tuple[str, ...]
 """Names of ``DEVICES`` and ``TRAITS``."""
 
 
-class Act(enum.StrEnum):
+class Action(enum.StrEnum):
     """The action of a step. A server replies to the source of the last packet that it received from that client, if any."""
 
     SYN = "SYN"
@@ -90,14 +90,14 @@ class Step(msgspec.Struct, frozen=True):
     """One step. Clients 0 and 1 are two ports of one address; client 2 is the address that the ban rules match."""
 
     client: int
-    act: Act
+    act: Action
     form: Form = Form.PLAIN
 
     def __str__(self) -> str:
         return f"{self.client}: {self.act}" + ("" if self.form is Form.PLAIN else f", {self.form}")
 
 
-class Dialogue(msgspec.Struct, frozen=True):
+class Scenario(msgspec.Struct, frozen=True):
     """A service with two servers, and the steps run against it. IPVS has no FULLNAT, so its NAT serves as the reference."""
 
     version: int
@@ -113,44 +113,54 @@ class Dialogue(msgspec.Struct, frozen=True):
         return f"IPv{self.version} {self.protocol} {self.forwarding} {self.scheduler}{more}"
 
 
-_ENDS: Final = ((Act.FIN, Act.SERVER_FIN, Act.SEND), (Act.SERVER_FIN, Act.FIN, Act.ANSWER), (Act.RESET,), (Act.SERVER_RESET,), ())
-_EVENTS: Final = (Act.TOO_BIG, Act.CLOSED, Act.DRAIN, Act.REMOVE, Act.RESTORE)
-_SILENT: Final = 0.02
+_CLOSE_SEQUENCES: Final = (
+    (Action.FIN, Action.SERVER_FIN, Action.SEND),
+    (Action.SERVER_FIN, Action.FIN, Action.ANSWER),
+    (Action.RESET,),
+    (Action.SERVER_RESET,),
+    (),
+)
+_EVENTS: Final = (Action.TOO_BIG, Action.CLOSED, Action.DRAIN, Action.REMOVE, Action.RESTORE)
+_IDLE_FRACTION: Final = 0.02
 """Fraction of scenarios with an idle period, which takes seconds."""
 
 
-def generate(seed: int, count: int) -> tuple[Host, list[Dialogue]]:
+def generate(seed: int, count: int) -> tuple[Host, list[Scenario]]:
     """Return a host setup and ``count`` scenarios. A larger count starts with the same scenarios."""
-    lot = random.Random(seed)
-    host = tuple(lot.sample([*DEVICES, *TRAITS], lot.choice((0, 1, 2, 3, 4, 6))))
-    return host, [_dialogue(lot, by_mark="marks" in host and lot.random() < 0.5) for _ in range(count)]
+    rng = random.Random(seed)
+    host = tuple(rng.sample([*DEVICES, *TRAITS], rng.choice((0, 1, 2, 3, 4, 6))))
+    return host, [_scenario(rng, by_mark="marks" in host and rng.random() < 0.5) for _ in range(count)]
 
 
-def _dialogue(lot: random.Random, *, by_mark: bool) -> Dialogue:
-    protocol = lot.choice((Protocol.TCP, Protocol.TCP, Protocol.UDP))
-    scripts = [_script(lot, client, protocol) for client in lot.sample(range(3), lot.randint(1, 3))]
+def _scenario(rng: random.Random, *, by_mark: bool) -> Scenario:
+    protocol = rng.choice((Protocol.TCP, Protocol.TCP, Protocol.UDP))
+    scripts = [_client_steps(rng, client, protocol) for client in rng.sample(range(3), rng.randint(1, 3))]
     steps = []
     while scripts := [script for script in scripts if script]:
-        steps.append(lot.choice(scripts).pop(0))
-    if lot.random() < _SILENT:
-        steps.insert(at := lot.randint(1, len(steps)), Step(steps[at - 1].client, Act.SILENCE))
-    forwarding, scheduler = lot.choice(list(Forwarding)), lot.choice(("rr", "wrr", "lc", "wlc"))
-    return Dialogue(lot.choice((4, 6)), protocol, forwarding, scheduler, lot.random() < 0.2, by_mark, tuple(steps))
+        steps.append(rng.choice(scripts).pop(0))
+    if rng.random() < _IDLE_FRACTION:
+        steps.insert(at := rng.randint(1, len(steps)), Step(steps[at - 1].client, Action.SILENCE))
+    forwarding, scheduler = rng.choice(list(Forwarding)), rng.choice(("rr", "wrr", "lc", "wlc"))
+    return Scenario(rng.choice((4, 6)), protocol, forwarding, scheduler, rng.random() < 0.2, by_mark, tuple(steps))
 
 
-def _script(lot: random.Random, client: int, protocol: Protocol) -> list[Step]:
+def _client_steps(rng: random.Random, client: int, protocol: Protocol) -> list[Step]:
     """Return the steps of one client port: a regular exchange, with random losses, duplicates and events added."""
-    acts: list[Act] = []
-    for _ in range(lot.choice((1, 1, 2))):  # two iterations reuse the port
-        talk = lot.choices((Act.SEND, Act.ANSWER), k=lot.randint(0, 3))
-        acts += (Act.SYN, Act.ACCEPT, Act.SEND, *talk, *lot.choice(_ENDS)) if protocol is Protocol.TCP else (Act.SEND, *talk)
-    acts = [act for act in acts for _ in range(lot.choices((0, 1, 2), (1, 18, 1))[0])]
-    for event in lot.choices(_EVENTS, k=lot.choice((0, 0, 1, 2))):
-        acts.insert(lot.randint(0, len(acts)), event)
+    acts: list[Action] = []
+    for _ in range(rng.choice((1, 1, 2))):  # two iterations reuse the port
+        data = rng.choices((Action.SEND, Action.ANSWER), k=rng.randint(0, 3))
+        acts += (
+            (Action.SYN, Action.ACCEPT, Action.SEND, *data, *rng.choice(_CLOSE_SEQUENCES))
+            if protocol is Protocol.TCP
+            else (Action.SEND, *data)
+        )
+    acts = [act for act in acts for _ in range(rng.choices((0, 1, 2), (1, 18, 1))[0])]
+    for event in rng.choices(_EVENTS, k=rng.choice((0, 0, 1, 2))):
+        acts.insert(rng.randint(0, len(acts)), event)
     steps = []
     for act in acts:
         # Only data packets are large, and TCP splits data into segments instead of fragments.
-        forms = [Form.TWICE, Form.OPTIONS, Form.MARKED, Form.LAST_HOP, *[Form.LARGE] * (act in (Act.SEND, Act.ANSWER))]
+        forms = [Form.TWICE, Form.OPTIONS, Form.MARKED, Form.LAST_HOP, *[Form.LARGE] * (act in (Action.SEND, Action.ANSWER))]
         forms += [Form.FRAGMENTS, Form.LAST_FIRST] * (protocol is Protocol.UDP)
-        steps.append(Step(client, act, lot.choice(forms) if act not in _EVENTS and lot.random() < 0.2 else Form.PLAIN))
+        steps.append(Step(client, act, rng.choice(forms) if act not in _EVENTS and rng.random() < 0.2 else Form.PLAIN))
     return steps

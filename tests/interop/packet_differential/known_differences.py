@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from relevo.model import Forwarding, Protocol
-from tests.interop.packet_differential.generate import Act, Dialogue, Form, Host, Step
-from tests.interop.packet_differential.packets import Seen
+from tests.interop.packet_differential.generate import Action, Form, Host, Scenario, Step
+from tests.interop.packet_differential.packets import ReceivedPacket
 from tests.interop.packet_differential.player import Transcript
 
 
@@ -18,27 +18,27 @@ class Difference:
     """The packets seen only with IPVS and only with Relevo after step ``at``. The connection table follows the last step."""
 
     host: Host
-    dialogue: Dialogue
+    scenario: Scenario
     at: int
-    theirs: list[Seen]
-    ours: list[Seen]
+    theirs: list[ReceivedPacket]
+    ours: list[ReceivedPacket]
 
     @property
     def step(self) -> Step | None:
-        return self.dialogue.steps[self.at] if self.at < len(self.dialogue.steps) else None
+        return self.scenario.steps[self.at] if self.at < len(self.scenario.steps) else None
 
     @property
     def before(self) -> tuple[Step, ...]:
-        return self.dialogue.steps[: self.at]
+        return self.scenario.steps[: self.at]
 
     @property
     def fields(self) -> list[str]:
         """The fields that differ, if each side produced one packet of the same type."""
         if len(self.theirs) != 1 or len(self.ours) != 1 or self.theirs[0].what != self.ours[0].what:
             return []
-        return [name for name in Seen.__struct_fields__ if getattr(self.theirs[0], name) != getattr(self.ours[0], name)]
+        return [name for name in ReceivedPacket.__struct_fields__ if getattr(self.theirs[0], name) != getattr(self.ours[0], name)]
 
-    def shows(self, theirs: str, *ours: str) -> bool:
+    def produced(self, theirs: str, *ours: str) -> bool:
         """Whether each side produced one packet whose type has the given prefix. An empty prefix means no packet."""
         one, other = (" and ".join(seen.what for seen in side) for side in (self.theirs, self.ours))
         return all(
@@ -53,108 +53,112 @@ class Difference:
         return f"{theirs} with different {' and '.join(self.fields)}" if self.fields else f"IPVS: {theirs}; Relevo: {ours}"
 
     def __str__(self) -> str:
-        lines = [f"{self.dialogue} on a host with {', '.join(self.host) or 'default settings'}: {self.kind}"]
-        lines += [f"  {step}" for step in self.dialogue.steps[: self.at + 1]]
+        lines = [f"{self.scenario} on a host with {', '.join(self.host) or 'default settings'}: {self.kind}"]
+        lines += [f"  {step}" for step in self.scenario.steps[: self.at + 1]]
         lines += [f"    {name}: {seen}" for name, side in (("IPVS", self.theirs), ("Relevo", self.ours)) for seen in side]
         return "\n".join(lines)
 
 
-def differences(host: Host, dialogue: Dialogue, theirs: Transcript, ours: Transcript) -> Iterator[Difference]:
+def differences(host: Host, scenario: Scenario, theirs: Transcript, ours: Transcript) -> Iterator[Difference]:
     """Yield the differences in step order."""
     for at, (one, other) in enumerate(zip(theirs, ours, strict=True)):
         if one != other:
-            yield Difference(host, dialogue, at, [*(Counter(one) - Counter(other))], [*(Counter(other) - Counter(one))])
+            yield Difference(host, scenario, at, [*(Counter(one) - Counter(other))], [*(Counter(other) - Counter(one))])
 
 
 @dataclass(frozen=True)
-class Reason:
-    """A row of docs/reference/keepalived-differences.md. If ``lasts`` is set, later steps cannot be compared."""
+class KnownDifference:
+    """A row of docs/reference/keepalived-differences.md. If ``ends_comparison`` is set, later steps cannot be compared."""
 
     row: str
     applies: Callable[[Difference], bool]
-    lasts: bool = False
+    ends_comparison: bool = False
 
 
-def _own_error(difference: Difference) -> bool:
-    passed_on = difference.step is not None and difference.step.act in (Act.TOO_BIG, Act.CLOSED)
+def _director_icmp_error(difference: Difference) -> bool:
+    passed_on = difference.step is not None and difference.step.act in (Action.TOO_BIG, Action.CLOSED)
     return not passed_on and difference.fields in (["at"], ["source"]) and difference.ours[0].what.startswith("error")
 
 
 def _error_about_options(difference: Difference) -> bool:
-    return difference.shows("error", "", "error") and any(step.form is Form.OPTIONS for step in difference.before)
+    return difference.produced("error", "", "error") and any(step.form is Form.OPTIONS for step in difference.before)
 
 
 def _error_of_ipv6_server(difference: Difference) -> bool:
-    return difference.shows("", "error 1/4") and difference.dialogue.steps[difference.at].act is Act.CLOSED
+    return difference.produced("", "error 1/4") and difference.scenario.steps[difference.at].act is Action.CLOSED
 
 
 def _above_mtu_of_route(difference: Difference) -> bool:
-    too_big = difference.shows("error 3/4", "segment", "datagram") or difference.shows("error 2/0", "segment", "datagram")
+    too_big = difference.produced("error 3/4", "segment", "datagram") or difference.produced("error 2/0", "segment", "datagram")
     return too_big and "low client MTU" in difference.host
 
 
-def _joined_by_bridge(difference: Difference) -> bool:
-    return difference.shows("datagram", "error 2/0") and "bridge" in difference.host
+def _reassembled_by_bridge(difference: Difference) -> bool:
+    return difference.produced("datagram", "error 2/0") and "bridge" in difference.host
 
 
-def _answer_past_null_route(difference: Difference) -> bool:
+def _reply_bypasses_null_route(difference: Difference) -> bool:
     """The kernel routes a reply before IPVS rewrites its source to the VIP, so a routing rule for the VIP does not apply."""
     to_banned = all(seen.at == "second router" and seen.destination.startswith("10.7.0.66") for seen in difference.ours)
     return not difference.theirs and to_banned and "null route" in difference.host
 
 
-def _of_removed_server(difference: Difference) -> bool:
+def _uses_removed_server(difference: Difference) -> bool:
     """Whether the client may have been using the removed server. With persistence, that includes its other ports."""
-    removals = [at for at, step in enumerate(difference.before) if step.act is Act.REMOVE]
+    removals = [at for at, step in enumerate(difference.before) if step.act is Action.REMOVE]
     if not removals or not all(seen.intact for seen in difference.ours):
         return False
     early = {step.client for step in difference.before[: removals[-1]]}
-    return difference.step is None or difference.dialogue.persistent or difference.step.client in early
+    return difference.step is None or difference.scenario.persistent or difference.step.client in early
 
 
-def _port_used_again(difference: Difference) -> bool:
+def _port_reused(difference: Difference) -> bool:
     """IPVS keeps the previous connection slightly longer: it affects scheduling, and stays if no server is available."""
-    dialogue, acts = difference.dialogue, Counter(step.act for step in difference.before)
-    syns = Counter(step.client for step in dialogue.steps[: difference.at + 1] if step.act is Act.SYN)
-    stays = dialogue.forwarding is Forwarding.FULLNAT and acts[Act.RESET] + acts[Act.SERVER_RESET] > 0
-    picked = "at" in difference.fields and ("lc" in dialogue.scheduler or stays)
-    refused = acts[Act.DRAIN] > 1 and difference.shows("segment", "reset")
+    scenario, acts = difference.scenario, Counter(step.act for step in difference.before)
+    syns = Counter(step.client for step in scenario.steps[: difference.at + 1] if step.act is Action.SYN)
+    stays = scenario.forwarding is Forwarding.FULLNAT and acts[Action.RESET] + acts[Action.SERVER_RESET] > 0
+    picked = "at" in difference.fields and ("lc" in scenario.scheduler or stays)
+    refused = acts[Action.DRAIN] > 1 and difference.produced("segment", "reset")
     return max(syns.values(), default=0) > 1 and (picked or refused)
 
 
 def _syn_to_drained_server(difference: Difference) -> bool:
     step, before = difference.step, difference.before
-    if step is None or step.act is not Act.SYN or not any(earlier.act is Act.DRAIN for earlier in before):
+    if step is None or step.act is not Action.SYN or not any(earlier.act is Action.DRAIN for earlier in before):
         return False
-    return any((earlier.client, earlier.act) == (step.client, Act.SYN) for earlier in before)
+    return any((earlier.client, earlier.act) == (step.client, Action.SYN) for earlier in before)
 
 
-def _half_closed_and_silent(difference: Difference) -> bool:
+def _half_closed_and_idle(difference: Difference) -> bool:
     """If only the client has closed, IPVS is in CLOSE_WAIT, whose timeout is not configurable."""
     acts = [step.act for step in difference.before]
-    return Act.SILENCE in acts and Act.FIN in acts[: acts.index(Act.SILENCE)] and difference.shows("segment", "reset")
+    return Action.SILENCE in acts and Action.FIN in acts[: acts.index(Action.SILENCE)] and difference.produced("segment", "reset")
 
 
 def _after_extension_header(difference: Difference) -> bool:
     """``set_tcp_state`` in ip_vs_proto_tcp.c reads the TCP flags directly after the fixed IPv6 header."""
-    version, protocol = difference.dialogue.version, difference.dialogue.protocol
+    version, protocol = difference.scenario.version, difference.scenario.protocol
     return (version, protocol) == (6, Protocol.TCP) and any(step.form is Form.OPTIONS for step in difference.before)
 
 
-REASONS: Final = (
-    Reason("the director's own ICMP errors", _own_error),
-    Reason("an ICMP error about a packet with options of IP", _error_about_options),
-    Reason("a server's ICMPv6 error, by NAT", _error_of_ipv6_server),
-    Reason("a route with an `mtu`", _above_mtu_of_route, lasts=True),
-    Reason("fragments of IPv6 on a bridge with `br_netfilter`", _joined_by_bridge, lasts=True),
-    Reason("a client with a null route, and a table for the virtual address without it", _answer_past_null_route, lasts=True),
-    Reason("a connection whose server was removed", _of_removed_server, lasts=True),
-    Reason("a closed connection whose port is used again", _port_used_again, lasts=True),
-    Reason("a SYN on a half-closed connection whose server has weight 0", _syn_to_drained_server, lasts=True),
-    Reason("half-closed connections", _half_closed_and_silent, lasts=True),
-    Reason("TCP behind extension headers of IPv6", _after_extension_header, lasts=True),
+KNOWN_DIFFERENCES: Final = (
+    KnownDifference("the director's own ICMP errors", _director_icmp_error),
+    KnownDifference("an ICMP error about a packet with options of IP", _error_about_options),
+    KnownDifference("a server's ICMPv6 error, by NAT", _error_of_ipv6_server),
+    KnownDifference("a route with an `mtu`", _above_mtu_of_route, ends_comparison=True),
+    KnownDifference("fragments of IPv6 on a bridge with `br_netfilter`", _reassembled_by_bridge, ends_comparison=True),
+    KnownDifference(
+        "a client with a null route, and a table for the virtual address without it",
+        _reply_bypasses_null_route,
+        ends_comparison=True,
+    ),
+    KnownDifference("a connection whose server was removed", _uses_removed_server, ends_comparison=True),
+    KnownDifference("a closed connection whose port is used again", _port_reused, ends_comparison=True),
+    KnownDifference("a SYN on a half-closed connection whose server has weight 0", _syn_to_drained_server, ends_comparison=True),
+    KnownDifference("half-closed connections", _half_closed_and_idle, ends_comparison=True),
+    KnownDifference("TCP behind extension headers of IPv6", _after_extension_header, ends_comparison=True),
 )
 
 
-def reason_of(difference: Difference) -> Reason | None:
-    return next((reason for reason in REASONS if reason.applies(difference)), None)
+def find_known(difference: Difference) -> KnownDifference | None:
+    return next((reason for reason in KNOWN_DIFFERENCES if reason.applies(difference)), None)

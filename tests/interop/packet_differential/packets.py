@@ -22,22 +22,22 @@ from scapy.packet import Packet, Raw
 
 from relevo.model import Endpoint, Protocol
 from relevo.wire.checksum import internet_checksum
-from tests.interop.packet_differential.generate import Act, Form
+from tests.interop.packet_differential.generate import Action, Form
 
 FLAGS: Final = {
-    Act.SYN: "S",
-    Act.ACCEPT: "SA",
-    Act.SEND: "A",
-    Act.ANSWER: "A",
-    Act.FIN: "FA",
-    Act.SERVER_FIN: "FA",
-    Act.RESET: "R",
-    Act.SERVER_RESET: "RA",
+    Action.SYN: "S",
+    Action.ACCEPT: "SA",
+    Action.SEND: "A",
+    Action.ANSWER: "A",
+    Action.FIN: "FA",
+    Action.SERVER_FIN: "FA",
+    Action.RESET: "R",
+    Action.SERVER_RESET: "RA",
 }
 _ICMP: Final = (1, 58)
 
 
-class Seen(msgspec.Struct, frozen=True, order=True):
+class ReceivedPacket(msgspec.Struct, frozen=True, order=True):
     """A packet as its receiver sees it, after decapsulation and reassembly."""
 
     at: str
@@ -51,25 +51,25 @@ class Seen(msgspec.Struct, frozen=True, order=True):
         return f"{self.at}: {self.what} {self.source} > {self.destination} {self.content}" + " WRONG CHECKSUM" * (not self.intact)
 
 
-def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Act, form: Form, number: int) -> list[Packet]:
+def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Action, form: Form, number: int) -> list[Packet]:
     """Return the packets to send for one step. ``number`` makes them distinguishable from those of other steps.
 
     A packet that a director may reject is resent in an acceptable form, because even a rejected segment changes the IPVS state.
     """
     hops, traffic_class = 60, 0xBA if form is Form.MARKED else 0
     ends = {"src": source.address, "dst": destination.address}
-    in_pieces = form in (Form.FRAGMENTS, Form.LAST_FIRST)
+    fragmented = form in (Form.FRAGMENTS, Form.LAST_FIRST)
     if ":" in source.address:
         header = IPv6(**ends, hlim=hops, tc=traffic_class)
         header = header / IPv6ExtHdrDestOpt() if form is Form.OPTIONS else header
-        header = header / IPv6ExtHdrFragment(id=number) if in_pieces else header
+        header = header / IPv6ExtHdrFragment(id=number) if fragmented else header
     else:
         options = [IPOption_NOP()] * 4 * (form is Form.OPTIONS)
-        header = IP(**ends, ttl=hops, tos=traffic_class, id=number, flags="" if in_pieces else "DF", options=options)
+        header = IP(**ends, ttl=hops, tos=traffic_class, id=number, flags="" if fragmented else "DF", options=options)
     ports = {"sport": source.port, "dport": destination.port}
     transport = TCP(**ports, flags=FLAGS[act], seq=1000 + number, ack=7) if protocol is Protocol.TCP else UDP(**ports)
     packet = header / transport
-    size = 3000 if in_pieces else 1500 - len(packet) if form is Form.LARGE else 9 * (act in (Act.SEND, Act.ANSWER))
+    size = 3000 if fragmented else 1500 - len(packet) if form is Form.LARGE else 9 * (act in (Action.SEND, Action.ANSWER))
     packet /= Raw((b"%d " % number * size)[:size])
     if form is Form.LARGE:
         return [packet, *packets(source, destination, protocol, act, Form.PLAIN, number)]
@@ -77,10 +77,10 @@ def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Ac
         short_lived = packet.copy()
         short_lived.setfieldval("hlim" if IPv6 in packet else "ttl", 1)
         return [short_lived, packet]
-    if not in_pieces:
+    if not fragmented:
         return [packet] * (2 if form is Form.TWICE else 1)
-    pieces = fragment6(packet, 1280) if IPv6 in packet else fragment(packet, 1200)
-    return pieces if form is Form.FRAGMENTS else pieces[::-1]
+    fragments = fragment6(packet, 1280) if IPv6 in packet else fragment(packet, 1200)
+    return fragments if form is Form.FRAGMENTS else fragments[::-1]
 
 
 def error(sender: str, about: Packet, *, too_big: bool) -> Packet:
@@ -93,10 +93,10 @@ def error(sender: str, about: Packet, *, too_big: bool) -> Packet:
 
 def received(datagrams: Iterable[bytes]) -> list[tuple[Packet, bool]]:
     """Return the reassembled packets that one host received, and whether each was tunnelled."""
-    outer = _whole(map(_decoded, datagrams))
+    outer = _reassemble(map(_decoded, datagrams))
     tunnelled = [bytes(packet.payload) for packet in outer if _protocol(packet) in (4, 41)]
     plain = [(packet, False) for packet in outer if _protocol(packet) not in (4, 41)]
-    return plain + [(packet, True) for packet in _whole(map(_decoded, tunnelled))]
+    return plain + [(packet, True) for packet in _reassemble(map(_decoded, tunnelled))]
 
 
 def _decoded(datagram: bytes) -> Packet:
@@ -107,19 +107,19 @@ def _protocol(packet: Packet) -> int:
     return int(packet.nh if isinstance(packet, IPv6) else packet.proto)
 
 
-def _whole(arrived: Iterable[Packet]) -> list[Packet]:
+def _reassemble(arrived: Iterable[Packet]) -> list[Packet]:
     """Reassemble fragments and discard incomplete packets, whose gaps scapy would fill."""
-    whole = []
-    pieces: dict[int, list[tuple[int, bool, bytes, Packet]]] = {}  # offset, whether more follow, data, the fragment
+    complete = []
+    fragments: dict[int, list[tuple[int, bool, bytes, Packet]]] = {}  # offset, whether more follow, data, the fragment
     for packet in arrived:
         if isinstance(packet, IPv6) and packet.nh == 44:
             header = packet[IPv6ExtHdrFragment]
-            pieces.setdefault(header.id, []).append((header.offset * 8, header.m, bytes(header.payload), packet))
+            fragments.setdefault(header.id, []).append((header.offset * 8, header.m, bytes(header.payload), packet))
         elif isinstance(packet, IP) and (packet.frag or packet.flags.MF):
-            pieces.setdefault(packet.id, []).append((packet.frag * 8, packet.flags.MF, bytes(packet.payload), packet))
+            fragments.setdefault(packet.id, []).append((packet.frag * 8, packet.flags.MF, bytes(packet.payload), packet))
         else:
-            whole.append(packet)
-    for parts in pieces.values():
+            complete.append(packet)
+    for parts in fragments.values():
         offsets, more, data, (first, *_) = zip(*sorted(parts, key=itemgetter(0)), strict=True)
         if not more[-1] and offsets == tuple(accumulate(map(len, data[:-1]), initial=0)):
             common = {"src": first.src, "dst": first.dst}
@@ -127,11 +127,11 @@ def _whole(arrived: Iterable[Packet]) -> list[Packet]:
                 header = IPv6(**common, hlim=first.hlim, tc=first.tc, nh=first[IPv6ExtHdrFragment].nh)
             else:
                 header = IP(**common, ttl=first.ttl, tos=first.tos, proto=first.proto)
-            whole.append(_decoded(bytes(header / Raw(b"".join(data)))))
-    return whole
+            complete.append(_decoded(bytes(header / Raw(b"".join(data)))))
+    return complete
 
 
-def describe(at: str, packet: Packet) -> Seen:
+def describe(at: str, packet: Packet) -> ReceivedPacket:
     """Return the fields of a packet that matter to its receiver: for an ICMP error, its type and the quoted packet."""
     protocol, segment = _transport(bytes(packet))
     ipv6 = isinstance(packet, IPv6)
@@ -141,14 +141,14 @@ def describe(at: str, packet: Packet) -> Seen:
     if protocol in _ICMP:
         source, destination = ends(_decoded(segment[8:]))
         content = f"value {int.from_bytes(segment[4:8])}, about {source} > {destination}"
-        return Seen(at, f"error {segment[0]}/{segment[1]}", packet.src, packet.dst, content, intact)
+        return ReceivedPacket(at, f"error {segment[0]}/{segment[1]}", packet.src, packet.dst, content, intact)
     what, data = "datagram", segment[8:]
     if protocol == 6:
         what, data = "reset" if segment[13] & 4 else "segment", segment[4:14] + segment[(segment[12] >> 4) * 4 :]
     source, destination = map(str, ends(packet))
     hops, traffic_class = (packet.hlim, packet.tc) if ipv6 else (packet.ttl, packet.tos)
     content = f"hops {hops}, class {traffic_class}, {len(segment)} bytes {zlib.crc32(data):08x}"
-    return Seen(at, what, source, destination, content, intact)
+    return ReceivedPacket(at, what, source, destination, content, intact)
 
 
 def ends(packet: Packet) -> tuple[Endpoint, Endpoint]:

@@ -43,8 +43,8 @@ from relevo.model.service_table import (
 from relevo.planes.interface import Plane
 from relevo.planes.ipvs.plane import IpvsPlane
 from tests.interop.packet_differential import packets
-from tests.interop.packet_differential.generate import DEVICES, MARK, MARKED_PORTS, TRAITS, Act, Dialogue, Form, Host, Step
-from tests.interop.packet_differential.packets import Seen
+from tests.interop.packet_differential.generate import DEVICES, MARK, MARKED_PORTS, TRAITS, Action, Form, Host, Scenario, Step
+from tests.interop.packet_differential.packets import ReceivedPacket
 
 DIRECTOR: Final = bytes.fromhex("020000000001")
 NEIGHBOURS: Final = {2: "router", 3: "second router", 11: "server 1", 12: "server 2"}
@@ -67,23 +67,23 @@ route add fd00:7::/64 via fd00:1::2
 END
 """
 PAUSE_S: Final = 0.03
-SILENCE_S: Final = 2.5
+IDLE_S: Final = 2.5
 """Long enough for a timeout of one second to expire, given the kernel's coarse timers."""
 _ETH_P_ALL, _SIOCETHTOOL, _ETHTOOL_STXCSUM, _PACKET_IGNORE_OUTGOING, _SOL_PACKET = 3, 0x8946, 0x17, 23, 263
-_ASK: Final = bytes(
+_ARP_REQUEST: Final = bytes(
     Ether(src="02:00:00:00:00:02", dst="02:00:00:00:00:01") / ARP(hwsrc="02:00:00:00:00:02", psrc="10.1.0.2", pdst="10.1.0.1")
 )
 
 
-class Play(msgspec.Struct, frozen=True):
+class Batch(msgspec.Struct, frozen=True):
     """A batch of scenarios for one host. ``slowly`` adds a pause after each step."""
 
     host: Host
-    dialogues: list[Dialogue]
+    scenarios: list[Scenario]
     slowly: bool = False
 
 
-Transcript = list[list[Seen]]
+Transcript = list[list[ReceivedPacket]]
 """The packets received after each step, followed by the contents of the connection table."""
 
 
@@ -92,7 +92,7 @@ def address(version: int, network: int, host: int) -> str:
     return f"10.{network}.0.{host}" if version == 4 else f"fd00:{network}::{host}"
 
 
-class Cables:
+class Links:
     """The peer ends of the director's two links."""
 
     def __init__(self, *, slowly: bool) -> None:
@@ -109,18 +109,18 @@ class Cables:
 
     async def send(self, sender: int, sent: list[Packet]) -> dict[int, list[bytes]]:
         """Send packets from a neighbour; return what each neighbour has received once no packet is in flight."""
-        cable, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
+        link, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
         for packet in sent:
             with contextlib.suppress(OSError):  # exceeds the director's MTU: a real link would drop it silently
-                cable.send(addresses + (b"\x08\x00" if packet.version == 4 else b"\x86\xdd") + bytes(packet))
+                link.send(addresses + (b"\x08\x00" if packet.version == 4 else b"\x86\xdd") + bytes(packet))
         await asyncio.sleep(PAUSE_S if self._slowly or len(sent) > 2 else 0)  # fragments may pass through user space
         frames, outside = [], self._ends["outside"]
         # A CPU has one backlog queue for all devices, and no IP filter blocks ARP. Each ARP reply therefore proves that the
         # packets have advanced two more hops. The path through ``lo`` has five.
         for _ in range(3):
             await asyncio.sleep(0)  # let the data plane work, for example on packets that filters have queued
-            outside.send(_ASK)
-            while (frame := outside.recv(9000))[12:14] != _ASK[12:14]:
+            outside.send(_ARP_REQUEST)
+            while (frame := outside.recv(9000))[12:14] != _ARP_REQUEST[12:14]:
                 frames.append(frame)
         for end in self._ends.values():
             with contextlib.suppress(BlockingIOError):
@@ -133,18 +133,18 @@ class Cables:
         return arrived
 
 
-class Performance:
+class ScenarioRunner:
     """Runs one scenario with its own service and ports."""
 
-    def __init__(self, plane: Plane, cables: Cables, dialogue: Dialogue, number: int) -> None:
-        self._plane, self._cables, self._dialogue = plane, cables, dialogue
-        version, forwarding = dialogue.version, dialogue.forwarding
+    def __init__(self, plane: Plane, links: Links, scenario: Scenario, number: int) -> None:
+        self._plane, self._links, self._scenario = plane, links, scenario
+        version, forwarding = scenario.version, scenario.forwarding
         if forwarding not in plane.capabilities().forwarding:
             forwarding = Forwarding.NAT
-        self._virtual = Endpoint(address(version, 1, 240), (MARKED_PORTS if dialogue.by_mark else 1000) + number)
-        self._key = ServiceKey(dialogue.protocol, self._virtual)
-        if dialogue.by_mark:
-            self._key = ServiceKey(dialogue.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
+        self._virtual = Endpoint(address(version, 1, 240), (MARKED_PORTS if scenario.by_mark else 1000) + number)
+        self._key = ServiceKey(scenario.protocol, self._virtual)
+        if scenario.by_mark:
+            self._key = ServiceKey(scenario.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
         self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
         self._translates = forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
         # Use a unique port: IPVS restores a removed server with its connections if it recognises the address and port.
@@ -155,120 +155,120 @@ class Performance:
         }
         self._removed: set[int] = set()
         self._served: dict[int, tuple[int, Packet]] = {}  # by client: its last packet and the server that received it
-        self._answers: dict[int, Packet] = {}
+        self._replies: dict[int, Packet] = {}
         self._aliases: dict[str, Endpoint] = {}  # maps FULLNAT source endpoints to clients
         self._numbers = itertools.count(100 * number + 1)
 
-    async def play(self) -> Transcript:
-        dialogue = self._dialogue
+    async def run(self) -> Transcript:
+        scenario = self._scenario
         service = ServiceEntry(
             key=self._key,
-            scheduler=dialogue.scheduler,
-            persistence_timeout_s=300 * dialogue.persistent,
-            persistence_granularity=32 if dialogue.version == 4 else 128,
+            scheduler=scenario.scheduler,
+            persistence_timeout_s=300 * scenario.persistent,
+            persistence_granularity=32 if scenario.version == 4 else 128,
         )
         await self._apply(AddService(service), *(AddServer(self._key, server) for server in self._servers.values()))
-        steps = [sorted(await self._take(step)) for step in dialogue.steps]
+        steps = [sorted(await self._run_step(step)) for step in scenario.steps]
         listed = await self._plane.connections()
         ours = [entry for entry in listed if entry.client in self._clients and not entry.template]
         await self._apply(DeleteService(self._key))
-        return [*steps, sorted(Seen("the table", entry.state, str(entry.client), str(entry.server)) for entry in ours)]
+        return [*steps, sorted(ReceivedPacket("the table", entry.state, str(entry.client), str(entry.server)) for entry in ours)]
 
     async def _apply(self, *operations: Operation) -> None:
         refused = await self._plane.apply(operations)
         assert not refused, refused
 
-    async def _take(self, step: Step) -> list[Seen]:
-        client, protocol = self._clients[step.client], self._dialogue.protocol
+    async def _run_step(self, step: Step) -> list[ReceivedPacket]:
+        client, protocol = self._clients[step.client], self._scenario.protocol
         server, last = self._served.get(step.client, (0, None))
         number = next(self._numbers)
         match step.act:
-            case Act.SYN | Act.SEND | Act.FIN | Act.RESET:
+            case Action.SYN | Action.SEND | Action.FIN | Action.RESET:
                 return await self._send(step, 2, packets.packets(client, self._virtual, protocol, step.act, step.form, number))
-            case Act.ACCEPT | Act.ANSWER | Act.SERVER_FIN | Act.SERVER_RESET if last and self._translates:
+            case Action.ACCEPT | Action.ANSWER | Action.SERVER_FIN | Action.SERVER_RESET if last and self._translates:
                 peer, own = packets.ends(last)  # with DR and TUN, replies bypass the director
                 return await self._send(step, server, packets.packets(own, peer, protocol, step.act, step.form, number))
-            case Act.CLOSED if last and self._translates:
+            case Action.CLOSED if last and self._translates:
                 return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
-            case Act.TOO_BIG if last:
-                (direct,) = packets.packets(self._virtual, client, protocol, Act.ANSWER, Form.PLAIN, number)
-                answer = self._answers.get(step.client, direct)
-                return await self._send(step, 2, [packets.error(address(self._dialogue.version, 7, 9), answer, too_big=True)])
-            case Act.SILENCE:
+            case Action.TOO_BIG if last:
+                (direct,) = packets.packets(self._virtual, client, protocol, Action.ANSWER, Form.PLAIN, number)
+                reply = self._replies.get(step.client, direct)
+                return await self._send(step, 2, [packets.error(address(self._scenario.version, 7, 9), reply, too_big=True)])
+            case Action.SILENCE:
                 await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))  # applies to a connection from its next packet
-                seen = await self._take(Step(step.client, Act.SEND))
+                seen = await self._run_step(Step(step.client, Action.SEND))
                 await self._plane.set_timeouts(KERNEL_TIMEOUTS)
-                await asyncio.sleep(SILENCE_S)
+                await asyncio.sleep(IDLE_S)
                 await self._plane.observe()  # the balancer process polls continuously
                 self._served.pop(step.client, None)  # a reply without a connection is routed, not load-balanced
                 return seen
-            case Act.DRAIN if server and server not in self._removed:
+            case Action.DRAIN if server and server not in self._removed:
                 await self._apply(EditServer(self._key, msgspec.structs.replace(self._servers[server], weight=0)))
-            case Act.REMOVE if server and server not in self._removed:
+            case Action.REMOVE if server and server not in self._removed:
                 self._removed.add(server)
                 await self._apply(DeleteServer(self._key, self._servers[server].endpoint))
-            case Act.RESTORE:
+            case Action.RESTORE:
                 for host, entry in self._servers.items():
                     await self._apply((AddServer if host in self._removed else EditServer)(self._key, entry))
                 self._removed.clear()
         return []
 
-    async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[Seen]:
+    async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[ReceivedPacket]:
         seen = []
-        for receiver, datagrams in (await self._cables.send(sender, sent)).items():
+        for receiver, datagrams in (await self._links.send(sender, sent)).items():
             for packet, tunnelled in packets.received(datagrams):
                 description = packets.describe(NEIGHBOURS[receiver] + " by tunnel" * tunnelled, packet)
                 if not description.what.startswith("error"):
                     self._remember(step.client, sender, receiver, packet)
-                seen.append(self._as_by_nat(description))
+                seen.append(self._undo_fullnat(description))
         return seen
 
     def _remember(self, client: int, sender: int, receiver: int, packet: Packet) -> None:
         if sender not in self._servers and receiver in self._servers:
             self._served[client] = receiver, packet
             source, _ = packets.ends(packet)
-            if source.address == address(self._dialogue.version, 2, 1):
+            if source.address == address(self._scenario.version, 2, 1):
                 self._aliases[str(source)] = self._clients[client]
         elif sender in self._servers and receiver not in self._servers:
-            self._answers[client] = packet
+            self._replies[client] = packet
 
-    def _as_by_nat(self, seen: Seen) -> Seen:
+    def _undo_fullnat(self, seen: ReceivedPacket) -> ReceivedPacket:
         """Return the packet with the FULLNAT source address and port replaced by those of the client."""
         text = msgspec.json.encode(seen).decode()
         for alias, client in self._aliases.items():
             text = text.replace(alias, str(client))
-        return msgspec.json.decode(text, type=Seen)
+        return msgspec.json.decode(text, type=ReceivedPacket)
 
 
 @contextlib.asynccontextmanager
-async def _host(play: Play) -> AsyncIterator[Cables]:
+async def _host(batch: Batch) -> AsyncIterator[Links]:
     """Create the director's namespace and enter it."""
     neighbours = (
-        f"neighbour add {address(version, network, host)} lladdr 02:00:00:00:00:{host:02x} dev {cable}"
+        f"neighbour add {address(version, network, host)} lladdr 02:00:00:00:00:{host:02x} dev {link}"
         for version in (4, 6)
-        for network, cable, hosts in ((1, "outside", (2, 3)), (2, "inside", (11, 12)))
+        for network, link, hosts in ((1, "outside", (2, 3)), (2, "inside", (11, 12)))
         for host in hosts
     )
-    devices = [DEVICES[name] for name in play.host if name in DEVICES]
-    with contextlib.closing(NetworkNamespaces()) as spaces:
-        spaces.make("ends")
-        spaces.make("director")
-        ends = f"/proc/{os.getpid()}/fd/{spaces.descriptor('ends')}"
-        with spaces.inside("director"):
+    devices = [DEVICES[name] for name in batch.host if name in DEVICES]
+    with contextlib.closing(NetworkNamespaces()) as namespaces:
+        namespaces.create("ends")
+        namespaces.create("director")
+        ends = f"/proc/{os.getpid()}/fd/{namespaces.descriptor('ends')}"
+        with namespaces.inside("director"):
             _run(*(f"ip link add {name} type veth peer {name} netns {ends}" for name in ("outside", "inside")))
-            _write_checksums("outside", "inside")
-        with spaces.inside("ends"):
+            _disable_checksum_offload("outside", "inside")
+        with namespaces.inside("ends"):
             _run("sysctl -w net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
             _run("ip link set outside up", "ip link set inside up")
-            cables = Cables(slowly=play.slowly)
-        with spaces.inside("director"), contextlib.closing(cables):
+            links = Links(slowly=batch.slowly)
+        with namespaces.inside("director"), contextlib.closing(links):
             _run(
                 *devices,
                 ADDRESSES.format(neighbours="\n".join(neighbours)),
-                *(TRAITS[name] for name in play.host if name in TRAITS),
+                *(TRAITS[name] for name in batch.host if name in TRAITS),
             )
             _run("for link in outside inside; do until ip link show $link | grep -q 'state UP'; do sleep 0.05; done; done")
-            yield cables
+            yield links
 
 
 def _run(*commands: str) -> None:
@@ -276,7 +276,7 @@ def _run(*commands: str) -> None:
     assert done.returncode == 0, f"{commands}: {done.stderr}"
 
 
-def _write_checksums(*interfaces: str) -> None:
+def _disable_checksum_offload(*interfaces: str) -> None:
     """Disable checksum offload, because a veth device does not compute the offloaded checksums."""
     off = ctypes.create_string_buffer(struct.pack("II", _ETHTOOL_STXCSUM, 0))
     with socket.socket() as any_socket:
@@ -284,29 +284,29 @@ def _write_checksums(*interfaces: str) -> None:
             fcntl.ioctl(any_socket, _SIOCETHTOOL, struct.pack("16sP16x", name.encode(), ctypes.addressof(off)))
 
 
-async def perform(plane: Plane, play: Play) -> list[Transcript]:
+async def run_batch(plane: Plane, batch: Batch) -> list[Transcript]:
     """Run all scenarios through a data plane that has not been opened yet, then remove it."""
-    processors = os.sched_getaffinity(0)
-    async with _host(play) as cables:
+    cpus = os.sched_getaffinity(0)
+    async with _host(batch) as links:
         try:
             await plane.observe()
-            os.sched_setaffinity(0, {max(processors)})  # see ``Cables.send``
-            return [await Performance(plane, cables, dialogue, number).play() for number, dialogue in enumerate(play.dialogues)]
+            os.sched_setaffinity(0, {max(cpus)})  # see ``Links.send``
+            return [await ScenarioRunner(plane, links, scenario, number).run() for number, scenario in enumerate(batch.scenarios)]
         finally:
-            os.sched_setaffinity(0, processors)
+            os.sched_setaffinity(0, cpus)
             await plane.remove()
 
 
-def answer_for_ipvs(folder: Path) -> None:
+def serve_ipvs_requests(directory: Path) -> None:
     """Process the request files ``play-0``, ``play-1`` … as they appear, until the guest is powered off."""
     _run("modprobe -a ipv6 ip_vs")
     for number in itertools.count():
-        while not (asked := folder / f"play-{number}").exists():
+        while not (request := directory / f"play-{number}").exists():
             time.sleep(0.02)
-        transcripts = asyncio.run(perform(IpvsPlane(PlaneTimeouts()), msgspec.json.decode(asked.read_bytes(), type=Play)))
-        (folder / "part").write_bytes(msgspec.json.encode(transcripts))
-        (folder / "part").rename(folder / f"transcripts-{number}")
+        transcripts = asyncio.run(run_batch(IpvsPlane(PlaneTimeouts()), msgspec.json.decode(request.read_bytes(), type=Batch)))
+        (directory / "part").write_bytes(msgspec.json.encode(transcripts))
+        (directory / "part").rename(directory / f"transcripts-{number}")
 
 
 if __name__ == "__main__":
-    answer_for_ipvs(Path(sys.argv[1]))
+    serve_ipvs_requests(Path(sys.argv[1]))

@@ -13,9 +13,9 @@ def keeps_the_address():
 
 def no_announcement():
     """A master sends no gratuitous ARP, so neighbours keep sending to the previous master."""
-    from relevo.host.sockets.garp_sender import NeighbourSender
+    from relevo.host.sockets.garp_sender import GarpSender
 
-    NeighbourSender.send = lambda self, link, address: ""
+    GarpSender.send = lambda self, link, address: ""
 
 
 def forgets_connections():

@@ -19,7 +19,7 @@ from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.host.files.configuration_file import read_configuration
 from relevo.model import Endpoint, Mail
-from tests.unit.fake_reporter import Heard
+from tests.unit.fake_reporter import FakeReporter
 
 ADDRESS = "127.0.0.1"
 
@@ -112,7 +112,7 @@ def server_tls(certificate: str, key: str) -> ssl.SSLContext:
     return context
 
 
-class Log(Heard):
+class Log(FakeReporter):
     """The reports of an outbox."""
 
     @property
@@ -120,17 +120,17 @@ class Log(Heard):
         return "\n".join(self)
 
 
-def outbox(folder: Path, server: Endpoint | None, **mail: object) -> tuple[MailOutbox, Log]:
+def outbox(directory: Path, server: Endpoint | None, **mail: object) -> tuple[MailOutbox, Log]:
     """Return an outbox for ``server`` with short timeouts, and its log."""
     log = Log()
 
     async def password() -> str:
         return read_configuration(file).rstrip("\r\n") if (file := str(mail.get("password_file", ""))) else ""
 
-    made = MailOutbox(Spool(folder), log, password)
-    made.spool.recover()
-    made.configure(settings(server, **mail), "LVS_1")
-    return made, log
+    box = MailOutbox(Spool(directory), log, password)
+    box.spool.recover()
+    box.configure(settings(server, **mail), "LVS_1")
+    return box, log
 
 
 def queue(box: Outbox, alert: Alert, at: float | None = None) -> None:

@@ -23,14 +23,14 @@ from relevo.model import (
     VrrpInstance,
     VrrpNotify,
 )
-from relevo.model.reason import in_words
+from relevo.model.reason import text_reason
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed
 from tests.unit.reasons import because
 
 SERVICE, A, B = "[192.0.2.10]:tcp:80", "[10.0.0.1]:tcp:80", "[10.0.0.2]:tcp:80"
 
 
-class Box:
+class FakeOutbox:
     """Replaces the outbox."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Box:
         (self.sent if mail else self.posted).append(alert)
 
 
-class Runner:
+class FakeNotifier:
     """Replaces the notifier."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Runner:
     def configure(self, global_defs: GlobalDefs) -> None:
         self.configured.append(global_defs)
 
-    def begin(self, subject: str) -> None:
+    def begin_state(self, subject: str) -> None:
         assert subject
 
     def run(self, subject: str, script: Script | None, *arguments: str) -> None:
@@ -64,7 +64,7 @@ class Runner:
             self.ran.append(" ".join((*script.argv, *arguments)))
 
 
-class Pipes:
+class FakeFifos:
     """Replaces the notify FIFOs."""
 
     repeats_states = True
@@ -72,10 +72,10 @@ class Pipes:
     def __init__(self) -> None:
         self.lines: list[str] = []
 
-    def vrrp(self, kind: str, name: str, what: str, priority: int) -> None:
+    def write_vrrp(self, kind: str, name: str, what: str, priority: int) -> None:
         self.lines.append(f"{kind} {name} {what} {priority}")
 
-    def services(self, line: str) -> None:
+    def write_service(self, line: str) -> None:
         self.lines.append(line)
 
 
@@ -115,12 +115,12 @@ def configuration(**globals_: Any) -> Configuration:
     )
 
 
-class Office:
+class Harness:
     """A dispatcher with a fake outbox and notifier."""
 
     def __init__(self, **globals_: Any) -> None:
-        self.box, self.runner = Box(), Runner()
-        self.pipes = Pipes()
+        self.box, self.runner = FakeOutbox(), FakeNotifier()
+        self.pipes = FakeFifos()
         self.events: list[tuple[str, ...]] = []
         self.dispatcher = Dispatcher(self.box, self.runner, self.pipes, lambda *event: self.events.append(event))  # type: ignore[arg-type]
         self.dispatcher.configure(configuration(**globals_))
@@ -133,8 +133,8 @@ class Office:
 
 
 @pytest.fixture
-def office() -> Office:
-    return Office()
+def harness() -> Harness:
+    return Harness()
 
 
 @pytest.mark.parametrize(
@@ -146,157 +146,160 @@ def office() -> Office:
         ("STOP", "Stopping"),
     ],
 )
-def test_transition_sends_email_and_runs_state_script_then_generic_script(office: Office, state: str, subject: str) -> None:
-    office.dispatcher.hear(InstanceChanged("VI_1", state, 150, because("because")))
+def test_transition_sends_email_and_runs_state_script_then_generic_script(harness: Harness, state: str, subject: str) -> None:
+    harness.dispatcher.receive(InstanceChanged("VI_1", state, 150, because("because")))
     expected = [f"i-{state.lower()}", f"i-any INSTANCE VI_1 {state} 150"]
-    assert office.alerts() == ([f"VRRP Instance VI_1 - {subject}"], expected)
-    office.dispatcher.hear(GroupChanged("VG_1", state))
-    assert office.alerts() == ([f"VRRP Group VG_1 - {subject}"], [f"g-{state.lower()}", f"g-any GROUP VG_1 {state} 0"])
+    assert harness.alerts() == ([f"VRRP Instance VI_1 - {subject}"], expected)
+    harness.dispatcher.receive(GroupChanged("VG_1", state))
+    assert harness.alerts() == ([f"VRRP Group VG_1 - {subject}"], [f"g-{state.lower()}", f"g-any GROUP VG_1 {state} 0"])
 
 
-def test_email_contains_reason(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("VI_1", "FAULT", 150, because("eth0 is down")))
-    assert office.box.sent[0].body.endswith("Reason: eth0 is down")
+def test_email_contains_reason(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("VI_1", "FAULT", 150, because("eth0 is down")))
+    assert harness.box.sent[0].body.endswith("Reason: eth0 is down")
 
 
-def test_repeated_state_is_not_alerted_again(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
-    office.alerts()
-    office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("worker restarted")))
-    office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
-    office.alerts()
-    office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
-    assert office.alerts() == ([], [])
+def test_repeated_state_is_not_alerted_again(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, because("")))
+    harness.alerts()
+    harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, because("worker restarted")))
+    harness.dispatcher.receive(GroupChanged("VG_1", "MASTER"))
+    harness.alerts()
+    harness.dispatcher.receive(GroupChanged("VG_1", "MASTER"))
+    assert harness.alerts() == ([], [])
 
 
-def test_every_transition_is_alerted_including_fault(office: Office) -> None:
+def test_every_transition_is_alerted_including_fault(harness: Harness) -> None:
     states = ["BACKUP", "FAULT", "BACKUP", "MASTER", "FAULT", "MASTER", "BACKUP", "STOP"]
     for state in states:
-        office.dispatcher.hear(InstanceChanged("VI_1", state, 100, because("")))
-    subjects, _ = office.alerts()
+        harness.dispatcher.receive(InstanceChanged("VI_1", state, 100, because("")))
+    subjects, _ = harness.alerts()
     assert [subject.removeprefix("VRRP Instance VI_1 - ") for subject in subjects] == [
         "Stopping" if state == "STOP" else f"Entering {state} state" for state in states
     ]
 
 
 def test_no_email_faults_suppresses_only_the_fault_email() -> None:
-    office = Office(no_email_faults=True)
+    harness = Harness(no_email_faults=True)
     for state in ("BACKUP", "FAULT", "BACKUP"):
-        office.dispatcher.hear(InstanceChanged("VI_1", state, 100, because("")))
-        office.dispatcher.hear(GroupChanged("VG_1", state))
-    subjects, ran = office.alerts()
+        harness.dispatcher.receive(InstanceChanged("VI_1", state, 100, because("")))
+        harness.dispatcher.receive(GroupChanged("VG_1", state))
+    subjects, ran = harness.alerts()
     assert subjects == [f"VRRP {kind} - Entering BACKUP state" for kind in ("Instance VI_1", "Group VG_1")] * 2
     assert "i-fault" in ran
     assert "g-fault" in ran
 
 
-def test_no_email_without_smtp_alert_or_for_unknown_objects(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("QUIET", "MASTER", 100, because("")))
-    office.dispatcher.hear(InstanceChanged("UNKNOWN", "MASTER", 100, because("")))
-    office.dispatcher.hear(GroupChanged("SILENT", "MASTER"))
-    office.dispatcher.hear(GroupChanged("UNKNOWN", "MASTER"))
-    office.dispatcher.hear(ServerChanged(SERVICE, "[10.9.9.9]:tcp:80", True, True, "TCP_CHECK", because("")))
-    office.dispatcher.hear(ServerChanged("[192.0.2.99]:tcp:80", A, True, True, "TCP_CHECK", because("")))
-    office.dispatcher.hear(QuorumChanged("[192.0.2.99]:tcp:80", True, 1))
-    office.dispatcher.hear(QuorumChanged("[192.0.2.11]:udp:53", False, 0))
-    office.dispatcher.shutdown({"[192.0.2.99]:tcp:80": (A,)})
-    assert office.alerts() == ([], [])
+def test_no_email_without_smtp_alert_or_for_unknown_objects(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("QUIET", "MASTER", 100, because("")))
+    harness.dispatcher.receive(InstanceChanged("UNKNOWN", "MASTER", 100, because("")))
+    harness.dispatcher.receive(GroupChanged("SILENT", "MASTER"))
+    harness.dispatcher.receive(GroupChanged("UNKNOWN", "MASTER"))
+    harness.dispatcher.receive(ServerChanged(SERVICE, "[10.9.9.9]:tcp:80", True, True, "TCP_CHECK", because("")))
+    harness.dispatcher.receive(ServerChanged("[192.0.2.99]:tcp:80", A, True, True, "TCP_CHECK", because("")))
+    harness.dispatcher.receive(QuorumChanged("[192.0.2.99]:tcp:80", True, 1))
+    harness.dispatcher.receive(QuorumChanged("[192.0.2.11]:udp:53", False, 0))
+    harness.dispatcher.shutdown({"[192.0.2.99]:tcp:80": (A,)})
+    assert harness.alerts() == ([], [])
 
 
-def test_webhook_receives_alerts_that_are_not_emailed(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("QUIET", "MASTER", 100, because("")))
-    office.dispatcher.hear(ServerChanged(SERVICE, B, False, True, "TCP_CHECK", because("timeout")))
-    assert office.alerts()[0] == []
-    assert [alert.subject for alert in office.box.posted] == [
+def test_webhook_receives_alerts_that_are_not_emailed(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("QUIET", "MASTER", 100, because("")))
+    harness.dispatcher.receive(ServerChanged(SERVICE, B, False, True, "TCP_CHECK", because("timeout")))
+    assert harness.alerts()[0] == []
+    assert [alert.subject for alert in harness.box.posted] == [
         "VRRP Instance QUIET - Entering MASTER state",
         f"Realserver {B} of virtual server {SERVICE} - DOWN",
     ]
 
 
-def test_server_transition_sends_email_and_runs_script(office: Office) -> None:
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "HTTP_GET", because("connection refused")))
-    assert office.box.sent[0].body == "=> HTTP GET failed on service <=\n\nReason: connection refused"
-    assert office.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], ["down"])
-    office.dispatcher.hear(ServerChanged(SERVICE, A, True, True, "HTTP_GET", because("")))
-    assert office.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - UP"], ["up own"])
+def test_server_transition_sends_email_and_runs_script(harness: Harness) -> None:
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "HTTP_GET", because("connection refused")))
+    assert harness.box.sent[0].body == "=> HTTP GET failed on service <=\n\nReason: connection refused"
+    assert harness.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], ["down"])
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, True, True, "HTTP_GET", because("")))
+    assert harness.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - UP"], ["up own"])
 
 
-def test_server_without_smtp_alert_still_runs_script(office: Office) -> None:
-    office.dispatcher.hear(ServerChanged(SERVICE, B, False, True, "TCP_CHECK", because("")))
-    assert office.alerts() == ([], ["down"])
+def test_server_without_smtp_alert_still_runs_script(harness: Harness) -> None:
+    harness.dispatcher.receive(ServerChanged(SERVICE, B, False, True, "TCP_CHECK", because("")))
+    assert harness.alerts() == ([], ["down"])
 
 
-def test_check_change_without_transition_is_emailed_unless_no_checker_emails(office: Office) -> None:
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", because("")))
-    assert office.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], [])
-    strict = Office(no_checker_emails=True)
-    strict.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", because("")))
+def test_check_change_without_transition_is_emailed_unless_no_checker_emails(harness: Harness) -> None:
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", because("")))
+    assert harness.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], [])
+    strict = Harness(no_checker_emails=True)
+    strict.dispatcher.receive(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", because("")))
     assert strict.alerts() == ([], [])
-    strict.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("")))
+    strict.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("")))
     assert strict.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], ["down"])
 
 
-def test_quorum_change_sends_email_and_runs_script(office: Office) -> None:
-    office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
-    office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
-    bodies = [alert.body for alert in office.box.sent]
+def test_quorum_change_sends_email_and_runs_script(harness: Harness) -> None:
+    harness.dispatcher.receive(QuorumChanged(SERVICE, True, 3))
+    harness.dispatcher.receive(QuorumChanged(SERVICE, False, 0))
+    bodies = [alert.body for alert in harness.box.sent]
     assert bodies == ["=> Gained quorum 2+1=3 <= 3 <=", "=> Lost quorum 2-1=1 > 0 <="]
-    assert office.alerts() == ([f"Virtualserver {SERVICE} - UP", f"Virtualserver {SERVICE} - DOWN"], ["quorum-up", "quorum-down"])
+    assert harness.alerts() == (
+        [f"Virtualserver {SERVICE} - UP", f"Virtualserver {SERVICE} - DOWN"],
+        ["quorum-up", "quorum-down"],
+    )
 
 
-def test_shutdown_with_omega_alerts_servers_then_service(office: Office) -> None:
-    office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
-    office.alerts()
-    office.dispatcher.shutdown({SERVICE: (A, B)})
-    assert [alert.body for alert in office.box.sent] == [
+def test_shutdown_with_omega_alerts_servers_then_service(harness: Harness) -> None:
+    harness.dispatcher.receive(QuorumChanged(SERVICE, False, 0))
+    harness.alerts()
+    harness.dispatcher.shutdown({SERVICE: (A, B)})
+    assert [alert.body for alert in harness.box.sent] == [
         "=> shutdown failed on service <=\n\nReason: the daemon is stopping",
         "=> Shutting down <=",
     ]
     subjects = [f"Realserver {A} of virtual server {SERVICE} - DOWN", f"Virtualserver {SERVICE} - DOWN"]
-    assert office.alerts() == (subjects, ["down", "down", "quorum-down"])
+    assert harness.alerts() == (subjects, ["down", "down", "quorum-down"])
 
 
-def test_quorum_repeated_by_restarted_balancer_is_not_alerted(office: Office) -> None:
+def test_quorum_repeated_by_restarted_balancer_is_not_alerted(harness: Harness) -> None:
     """A server failure is alerted again: the new balancer assumes that the server is up, without reporting it."""
     for _ in range(2):
-        office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
-        office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("timeout")))
-    assert office.alerts()[1] == ["quorum-up", "down", "down"]
+        harness.dispatcher.receive(QuorumChanged(SERVICE, True, 3))
+        harness.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("timeout")))
+    assert harness.alerts()[1] == ["quorum-up", "down", "down"]
 
 
-def test_quorum_of_readded_service_is_alerted(office: Office) -> None:
-    office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
+def test_quorum_of_readded_service_is_alerted(harness: Harness) -> None:
+    harness.dispatcher.receive(QuorumChanged(SERVICE, True, 3))
     for services in ((), (), configuration().virtual_servers):  # a removed service's last events follow the first reload
-        office.dispatcher.configure(msgspec.structs.replace(configuration(), virtual_servers=services))
-    office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
-    assert office.alerts()[1] == ["quorum-up", "quorum-up"]
+        harness.dispatcher.configure(msgspec.structs.replace(configuration(), virtual_servers=services))
+    harness.dispatcher.receive(QuorumChanged(SERVICE, True, 3))
+    assert harness.alerts()[1] == ["quorum-up", "quorum-up"]
 
 
-def test_reload_keeps_states_and_uses_new_scripts(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
-    office.alerts()
+def test_reload_keeps_states_and_uses_new_scripts(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, because("")))
+    harness.alerts()
     new = configuration()
     first = msgspec.structs.replace(new.vrrp_instances[0], notify=scripts("new"), smtp_alert=False)
-    office.dispatcher.configure(msgspec.structs.replace(new, vrrp_instances=(first,)))
-    office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
-    office.dispatcher.hear(InstanceChanged("VI_1", "BACKUP", 90, because("")))
-    assert office.alerts() == ([], ["new-backup", "new-any INSTANCE VI_1 BACKUP 90"])
-    assert office.box.configured[-1] == (Mail(), "R")
-    assert office.runner.configured[-1].router_id == "R"
+    harness.dispatcher.configure(msgspec.structs.replace(new, vrrp_instances=(first,)))
+    harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, because("")))
+    harness.dispatcher.receive(InstanceChanged("VI_1", "BACKUP", 90, because("")))
+    assert harness.alerts() == ([], ["new-backup", "new-any INSTANCE VI_1 BACKUP 90"])
+    assert harness.box.configured[-1] == (Mail(), "R")
+    assert harness.runner.configured[-1].router_id == "R"
 
 
-# -- FIFOs and other events --------- -----------------------------------------------------------------------------------
+# -- FIFOs and other events ---------------------------------------------------------------------------------------------
 
 
-def test_every_event_writes_a_fifo_line(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
-    office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("refused")))
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "HTTP_GET", because("no transition")))
-    office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
-    office.dispatcher.hear(InstanceNoticed("VI_1", "MASTER_PRIORITY", 120))
-    office.dispatcher.shutdown({SERVICE: (B,)})
-    assert office.pipes.lines == [
+def test_every_event_writes_a_fifo_line(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, because("")))
+    harness.dispatcher.receive(GroupChanged("VG_1", "MASTER"))
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("refused")))
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, False, "HTTP_GET", because("no transition")))
+    harness.dispatcher.receive(QuorumChanged(SERVICE, False, 0))
+    harness.dispatcher.receive(InstanceNoticed("VI_1", "MASTER_PRIORITY", 120))
+    harness.dispatcher.shutdown({SERVICE: (B,)})
+    assert harness.pipes.lines == [
         "INSTANCE VI_1 MASTER 150",
         "GROUP VG_1 MASTER 0",
         f"RS {A} {SERVICE} DOWN",
@@ -307,49 +310,49 @@ def test_every_event_writes_a_fifo_line(office: Office) -> None:
     ]
 
 
-def test_reload_can_repeat_states_to_fifo(office: Office) -> None:
-    office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
-    office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
-    office.dispatcher.hear(InstanceNoticed("VI_1", "MASTER_PRIORITY", 120))
-    office.pipes.lines.clear()
-    office.dispatcher.repeat_states()
-    assert office.pipes.lines == ["INSTANCE VI_1 MASTER 120", "GROUP VG_1 MASTER 0"]
+def test_reload_can_repeat_states_to_fifo(harness: Harness) -> None:
+    harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, because("")))
+    harness.dispatcher.receive(GroupChanged("VG_1", "MASTER"))
+    harness.dispatcher.receive(InstanceNoticed("VI_1", "MASTER_PRIORITY", 120))
+    harness.pipes.lines.clear()
+    harness.dispatcher.repeat_states()
+    assert harness.pipes.lines == ["INSTANCE VI_1 MASTER 120", "GROUP VG_1 MASTER 0"]
 
 
 def test_lower_priority_advert_runs_its_script() -> None:
-    office = Office()
+    harness = Harness()
     changed = configuration()
     notify = msgspec.structs.replace(changed.vrrp_instances[0].notify, lower_priority=Script(("lower",)))
     instance = msgspec.structs.replace(changed.vrrp_instances[0], notify=notify)
-    office.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=(instance,)))
-    office.dispatcher.hear(InstanceNoticed(instance.name, "MASTER_RX_LOWER_PRI", 150))
-    assert office.alerts() == ([], ["lower"])
-    assert office.pipes.lines == [f"INSTANCE {instance.name} MASTER_RX_LOWER_PRI 150"]
+    harness.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=(instance,)))
+    harness.dispatcher.receive(InstanceNoticed(instance.name, "MASTER_RX_LOWER_PRI", 150))
+    assert harness.alerts() == ([], ["lower"])
+    assert harness.pipes.lines == [f"INSTANCE {instance.name} MASTER_RX_LOWER_PRI 150"]
 
 
 @pytest.mark.parametrize(("notify_deleted", "state", "script"), [(False, "FAULT", "i-fault"), (True, "DELETED", "gone")])
 def test_removed_instance_is_reported_as_fault_or_deleted(notify_deleted: bool, state: str, script: str) -> None:
-    office = Office()
+    harness = Harness()
     changed = configuration()
     notify = msgspec.structs.replace(changed.vrrp_instances[0].notify, deleted=Script(("gone",)))
     instance = msgspec.structs.replace(changed.vrrp_instances[0], notify=notify, notify_deleted=notify_deleted)
-    office.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=(instance,)))
-    office.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=()))
-    office.dispatcher.hear(InstanceChanged(instance.name, "DELETED", 150, because("stopped")))
-    subjects, ran = office.alerts()
+    harness.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=(instance,)))
+    harness.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=()))
+    harness.dispatcher.receive(InstanceChanged(instance.name, "DELETED", 150, because("stopped")))
+    subjects, ran = harness.alerts()
     assert ran == [script, f"i-any INSTANCE {instance.name} {state} 150"]
     assert subjects == [f"VRRP Instance {instance.name} - {'Deleted' if notify_deleted else 'Entering FAULT state'}"]
 
 
-def test_every_change_is_recorded_once(office: Office) -> None:
+def test_every_change_is_recorded_once(harness: Harness) -> None:
     for _ in range(2):
-        office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, in_words("no more adverts")))
-        office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
-        office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", in_words("timeout")))
-    office.dispatcher.hear(ServerChanged(SERVICE, B, True, False, "PING_CHECK", None))
-    office.dispatcher.hear(InstanceContested("VI_1", "host 02:00:00:00:00:01 also uses VIP 192.0.2.1"))
-    assert [(kind, name, state, str(reason), server) for kind, name, state, reason, server in office.events] == [
+        harness.dispatcher.receive(InstanceChanged("VI_1", "MASTER", 150, text_reason("no more adverts")))
+        harness.dispatcher.receive(GroupChanged("VG_1", "MASTER"))
+        harness.dispatcher.receive(QuorumChanged(SERVICE, False, 0))
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", text_reason("timeout")))
+    harness.dispatcher.receive(ServerChanged(SERVICE, B, True, False, "PING_CHECK", None))
+    harness.dispatcher.receive(InstanceContested("VI_1", "host 02:00:00:00:00:01 also uses VIP 192.0.2.1"))
+    assert [(kind, name, state, str(reason), server) for kind, name, state, reason, server in harness.events] == [
         ("instance", "VI_1", "MASTER", "no more adverts", ""),
         ("group", "VG_1", "MASTER", "", ""),
         ("service", SERVICE, "DOWN", "total weight 0, quorum 2", ""),
@@ -359,10 +362,10 @@ def test_every_change_is_recorded_once(office: Office) -> None:
     ]
 
 
-def test_maintenance_alert_names_the_override_and_later_check_failure_sends_none(office: Office) -> None:
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "relevo server", in_words("maint by anna: disk swap")))
-    office.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", in_words("timeout"), in_maintenance=True))
-    assert [alert.body for alert in (*office.box.sent, *office.box.posted)] == [
+def test_maintenance_alert_names_the_override_and_later_check_failure_sends_none(harness: Harness) -> None:
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, True, "relevo server", text_reason("maint by anna: disk swap")))
+    harness.dispatcher.receive(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", text_reason("timeout"), in_maintenance=True))
+    assert [alert.body for alert in (*harness.box.sent, *harness.box.posted)] == [
         "=> An administrator (relevo server) has taken it out of service <=\n\nReason: maint by anna: disk swap"
     ]
-    assert [event[2] for event in office.events] == ["DOWN", "check down"]
+    assert [event[2] for event in harness.events] == ["DOWN", "check down"]

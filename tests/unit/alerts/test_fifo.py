@@ -16,31 +16,31 @@ from relevo.alerts import fifo
 from relevo.alerts.fifo import Fifos
 from relevo.model import GlobalDefs, Script
 from relevo.model.process import NotifyFifo, NotifyFifos
-from tests.unit.fake_reporter import Heard
+from tests.unit.fake_reporter import FakeReporter
 
-OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
+SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
 
 
-class Office:
+class Harness:
     """The FIFOs, and the lines that they logged."""
 
     def __init__(self) -> None:
-        self.lines = Heard()
+        self.lines = FakeReporter()
         self.fifos = Fifos(self.lines)
 
     def configure(self, **declared: NotifyFifo) -> None:
-        self.fifos.configure(GlobalDefs(fifos=NotifyFifos(**declared), **OWN))  # type: ignore[arg-type]
+        self.fifos.configure(GlobalDefs(fifos=NotifyFifos(**declared), **SCRIPT_USER))  # type: ignore[arg-type]
 
 
-def run(work: Callable[[Office], Coroutine[Any, Any, None]]) -> list[str]:
-    office = Office()
+def run(work: Callable[[Harness], Coroutine[Any, Any, None]]) -> list[str]:
+    harness = Harness()
 
     async def main() -> None:
-        await work(office)
-        await office.fifos.close(2.0)
+        await work(harness)
+        await harness.fifos.close(2.0)
 
     asyncio.run(main())
-    return office.lines
+    return harness.lines
 
 
 def read(path: Path) -> str:
@@ -63,12 +63,12 @@ async def wait_for(condition: Callable[[], bool]) -> None:
 def test_each_fifo_gets_its_events_in_order_and_is_removed_on_close(tmp_path: Path) -> None:
     pipes = {name: tmp_path / name for name in ("everything", "vrrp", "services")}
 
-    async def work(office: Office) -> None:
-        office.configure(**{name: NotifyFifo(path=str(path)) for name, path in pipes.items()})
+    async def work(harness: Harness) -> None:
+        harness.configure(**{name: NotifyFifo(path=str(path)) for name, path in pipes.items()})
         assert stat.S_IMODE(pipes["vrrp"].stat().st_mode) == 0o600
-        office.fifos.vrrp("INSTANCE", "VI 1", "MASTER", 150)
-        office.fifos.services("VS [192.0.2.1]:tcp:80 UP")
-        office.fifos.vrrp("GROUP", "G", "MASTER", 0)
+        harness.fifos.write_vrrp("INSTANCE", "VI 1", "MASTER", 150)
+        harness.fifos.write_service("VS [192.0.2.1]:tcp:80 UP")
+        harness.fifos.write_vrrp("GROUP", "G", "MASTER", 0)
         assert read(pipes["everything"]) == 'INSTANCE "VI 1" MASTER 150\nVS [192.0.2.1]:tcp:80 UP\nGROUP "G" MASTER 0\n'
         assert read(pipes["vrrp"]) == 'INSTANCE "VI 1" MASTER 150\nGROUP "G" MASTER 0\n'
         assert read(pipes["services"]) == "VS [192.0.2.1]:tcp:80 UP\n"
@@ -82,10 +82,10 @@ def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
     count = 5000  # more than a pipe holds
     found: list[str] = []
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path)))
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path)))
         for number in range(count):
-            office.fifos.vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
+            harness.fifos.write_vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
 
         def all_read() -> bool:
             found.extend(read(path).splitlines())
@@ -98,13 +98,13 @@ def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
 
 
 def test_unread_lines_are_dropped_at_the_limit_and_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fifo, "MAX_WAITING", 10)
+    monkeypatch.setattr(fifo, "MAX_QUEUED", 10)
     path = tmp_path / "pipe"
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path)))
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path)))
         for number in range(5000):
-            office.fifos.vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
+            harness.fifos.write_vrrp("INSTANCE", f"V{number:04}", "BACKUP", 100)
         read(path)
 
     begun, ended, lost = run(work)
@@ -118,20 +118,20 @@ def test_reload_with_changed_settings_keeps_fifo_and_lines(tmp_path: Path) -> No
     node: list[int] = []
     count = 3000  # more than a pipe holds
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path)))
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path)))
         node.append(path.stat().st_ino)
         for number in range(count):
-            office.fifos.vrrp("INSTANCE", "a rather long name of an instance", "MASTER", number)
-        office.configure(vrrp=NotifyFifo(path=str(path), user="root"))
-        office.fifos.vrrp("INSTANCE", "last", "MASTER", count)
+            harness.fifos.write_vrrp("INSTANCE", "a rather long name of an instance", "MASTER", number)
+        harness.configure(vrrp=NotifyFifo(path=str(path), user="root"))
+        harness.fifos.write_vrrp("INSTANCE", "last", "MASTER", count)
         text = ""
         async with asyncio.timeout(10.0):
             while '"last"' not in text:
                 text += read(path)
                 await asyncio.sleep(0.01)
         assert [int(line.split()[-1]) for line in text.splitlines()] == list(range(count + 1))
-        await wait_for(lambda: not office.fifos._tasks)
+        await wait_for(lambda: not harness.fifos._tasks)
         assert path.stat().st_ino == node[0], "closing the replaced FIFO must not remove the file"
 
     run(work)
@@ -148,16 +148,16 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
         return Script((str(script),))
 
     def lines(name: str) -> list[str]:
-        heard = tmp_path / f"{name}.lines"
-        return heard.read_text().splitlines() if heard.exists() else []
+        output = tmp_path / f"{name}.lines"
+        return output.read_text().splitlines() if output.exists() else []
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path), script=reader("old")))
-        office.fifos.vrrp("INSTANCE", "V", "MASTER", 0)
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path), script=reader("old")))
+        harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", 0)
         await wait_for(lambda: bool(lines("old")))
-        office.configure(vrrp=NotifyFifo(path=str(path), script=reader("new")))
+        harness.configure(vrrp=NotifyFifo(path=str(path), script=reader("new")))
         for number in range(1, count):
-            office.fifos.vrrp("INSTANCE", "V", "MASTER", number)
+            harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", number)
         await wait_for(lambda: len(lines("new")) == count - 1)
         assert len(lines("old")) == 1
 
@@ -167,27 +167,27 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
 def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> None:
     path, other = tmp_path / "pipe", tmp_path / "other"
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path)))
-        office.fifos.vrrp("INSTANCE", "A", "MASTER", 1)
-        office.configure(vrrp=NotifyFifo(path=str(path)), services=NotifyFifo(path=str(other)))
-        office.fifos.vrrp("INSTANCE", "B", "MASTER", 1)
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path)))
+        harness.fifos.write_vrrp("INSTANCE", "A", "MASTER", 1)
+        harness.configure(vrrp=NotifyFifo(path=str(path)), services=NotifyFifo(path=str(other)))
+        harness.fifos.write_vrrp("INSTANCE", "B", "MASTER", 1)
         assert read(path) == 'INSTANCE "A" MASTER 1\nINSTANCE "B" MASTER 1\n'
-        office.configure()
+        harness.configure()
         await wait_for(lambda: not path.exists() and not other.exists())
 
     assert run(work) == []
 
 
 def test_fifo_removed_by_reload_is_deleted_at_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fifo, "END_S", 0.1)
+    monkeypatch.setattr(fifo, "EXIT_TIMEOUT_S", 0.1)
     path = tmp_path / "pipe"
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path)))
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path)))
         for number in range(3000):  # more than a pipe holds, and there is no reader
-            office.fifos.vrrp("INSTANCE", "a rather long name of an instance", "MASTER", number)
-        office.configure()
+            harness.fifos.write_vrrp("INSTANCE", "a rather long name of an instance", "MASTER", number)
+        harness.configure()
 
     run(work)
     assert not path.exists()
@@ -198,26 +198,26 @@ def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
     script.write_text(f'#!/bin/sh\necho "$1" > {copy}\nexec cat "$2" >> {copy}\n')
     script.chmod(0o755)
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script), "word"))))
-        office.fifos.vrrp("INSTANCE", "A", "BACKUP", 1)
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script), "word"))))
+        harness.fifos.write_vrrp("INSTANCE", "A", "BACKUP", 1)
         await wait_for(lambda: copy.exists() and "BACKUP" in copy.read_text())
-        office.fifos.vrrp("INSTANCE", "A", "STOP", 1)
+        harness.fifos.write_vrrp("INSTANCE", "A", "STOP", 1)
 
     run(work)
     assert copy.read_text() == 'word\nINSTANCE "A" BACKUP 1\nINSTANCE "A" STOP 1\n'
 
 
 def test_reader_script_is_restarted_after_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fifo, "RESTART_S", 0.01)
+    monkeypatch.setattr(fifo, "RESTART_DELAY_S", 0.01)
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
     script.write_text(f'#!/bin/sh\nread line < "$1"\necho "$line" >> {copy}\n')
     script.chmod(0o755)
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script),))))
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path), script=Script((str(script),))))
         for number in range(2):
-            office.fifos.vrrp("INSTANCE", f"V{number}", "BACKUP", 1)
+            harness.fifos.write_vrrp("INSTANCE", f"V{number}", "BACKUP", 1)
             await wait_for(lambda number=number: copy.exists() and f"V{number}" in copy.read_text())  # type: ignore[misc]
 
     assert f"Reader script of {path} exited with status 0; restarting it" in run(work)
@@ -229,9 +229,9 @@ def test_path_that_is_not_a_fifo_is_not_written(tmp_path: Path) -> None:
     link = tmp_path / "link"
     link.symlink_to(path)
 
-    async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path)), services=NotifyFifo(path=str(link)))
-        office.fifos.vrrp("INSTANCE", "A", "BACKUP", 1)
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(path)), services=NotifyFifo(path=str(link)))
+        harness.fifos.write_vrrp("INSTANCE", "A", "BACKUP", 1)
 
     lines = run(work)
     assert len(lines) == 2
@@ -245,16 +245,16 @@ def test_fifo_is_closed_if_chown_fails(tmp_path: Path, monkeypatch: pytest.Monke
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
-    async def work(office: Office) -> None:
+    async def work(harness: Harness) -> None:
         open_before = len(os.listdir("/proc/self/fd"))
-        office.configure(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user="root"))
+        harness.configure(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user="root"))
         assert len(os.listdir("/proc/self/fd")) == open_before
 
     monkeypatch.setattr(os, "fchown", refuse)
     assert run(work) == [f"{tmp_path}/pipe is not delivering events to its reader: cannot open the FIFO: Operation not permitted"]
 
-    async def without_a_user(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(tmp_path / "other")))
+    async def without_a_user(harness: Harness) -> None:
+        harness.configure(vrrp=NotifyFifo(path=str(tmp_path / "other")))
 
     assert run(without_a_user) == []
 
@@ -262,9 +262,9 @@ def test_fifo_is_closed_if_chown_fails(tmp_path: Path, monkeypatch: pytest.Monke
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner of a FIFO requires root")
 @pytest.mark.parametrize(("user", "owner"), [("", "nobody"), ("daemon", "daemon")])
 def test_fifo_is_owned_by_its_user_or_the_script_user(tmp_path: Path, user: str, owner: str) -> None:
-    async def work(office: Office) -> None:
+    async def work(harness: Harness) -> None:
         fifos = NotifyFifos(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user=user))
-        office.fifos.configure(GlobalDefs(fifos=fifos, script_user="nobody"))
+        harness.fifos.configure(GlobalDefs(fifos=fifos, script_user="nobody"))
         assert (tmp_path / "pipe").owner() == owner
 
     assert run(work) == []

@@ -148,7 +148,7 @@ def test_echo_writes_each_line_once_to_stderr_and_syslog(
 
 
 def test_full_pipe_does_not_block_and_dropped_lines_are_counted(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal, "MAX_WAITING", 3)
+    monkeypatch.setattr(journal, "MAX_QUEUED", 3)
     log = Journal(console=True)
     assert log.write("first" + "." * 3000)
     assert not any(log.write(f"line {number}" + "." * 2000) for number in range(8))
@@ -196,9 +196,9 @@ def test_log_file_is_reopened_after_rotation(syslog: Syslog, tmp_path: Path) -> 
     file = tmp_path / "relevo.log"
     log = Journal(console=False, file=str(file))
     log.write("one")
-    former = file.rename(tmp_path / "relevo.log.1")
+    previous = file.rename(tmp_path / "relevo.log.1")
     log.write("two")
-    assert [path.read_text().split()[-1] for path in (former, file)] == ["one", "two"]
+    assert [path.read_text().split()[-1] for path in (previous, file)] == ["one", "two"]
     assert not log.file_error
 
 

@@ -15,14 +15,14 @@ from relevo.alerts import notify
 from relevo.alerts.notify import Notifier
 from relevo.host.processes import run_command
 from relevo.model import GlobalDefs, Script
-from tests.unit.fake_reporter import Heard
+from tests.unit.fake_reporter import FakeReporter
 
-OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
+SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
 """Scripts run as the user that runs the tests."""
 
 
-def script(folder: Path, name: str, body: str) -> Script:
-    path = folder / name
+def script(directory: Path, name: str, body: str) -> Script:
+    path = directory / name
     path.write_text(f"#!/bin/sh\n{body}\n")
     path.chmod(0o755)
     return Script((str(path),))
@@ -30,11 +30,11 @@ def script(folder: Path, name: str, body: str) -> Script:
 
 def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **globals_: object) -> tuple[Notifier, list[str]]:
     """Run scripts to completion; return the notifier and its log lines."""
-    lines = Heard()
+    lines = FakeReporter()
 
     async def work() -> Notifier:
         notifier = Notifier(lines)
-        notifier.configure(GlobalDefs(**{**OWN, **globals_}))  # type: ignore[arg-type]
+        notifier.configure(GlobalDefs(**{**SCRIPT_USER, **globals_}))  # type: ignore[arg-type]
         for one, arguments in jobs:
             notifier.run("VI_1", one, *arguments)
         await notifier.flush(limit_s)
@@ -76,8 +76,8 @@ def test_scripts_of_different_subjects_run_concurrently(tmp_path: Path) -> None:
     )
 
     async def work() -> int:
-        notifier = Notifier(Heard())
-        notifier.configure(GlobalDefs(**OWN, script_timeout_s=10))  # type: ignore[arg-type]
+        notifier = Notifier(FakeReporter())
+        notifier.configure(GlobalDefs(**SCRIPT_USER, script_timeout_s=10))  # type: ignore[arg-type]
         for name in "abc":
             notifier.run(name, meet, name)
         await notifier.flush(10.0)
@@ -182,9 +182,9 @@ def test_background_process_of_script_keeps_running(tmp_path: Path) -> None:
 
 def test_flush_returns_within_its_timeout(tmp_path: Path) -> None:
     hanging = script(tmp_path, "hanging", "exec sleep 2")
-    begun = time.monotonic()
+    started = time.monotonic()
     run((hanging, ()), limit_s=0.1)
-    assert time.monotonic() - begun < 1.5
+    assert time.monotonic() - started < 1.5
 
 
 def test_flush_timeout_terminates_script(tmp_path: Path) -> None:
@@ -206,7 +206,7 @@ def test_flush_timeout_terminates_script(tmp_path: Path) -> None:
 
 
 def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(notify, "MAX_WAITING", 3)
+    monkeypatch.setattr(notify, "MAX_QUEUED", 3)
     one = script(tmp_path, "one", "exit 0")
     notifier, lines = run(*((one, ()) for _ in range(5)))
     assert notifier.failed == 2
@@ -218,8 +218,8 @@ def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
     one = script(tmp_path, "one", f"echo $1 >> {out}")
 
     async def work() -> None:
-        notifier = Notifier(Heard())
-        notifier.configure(GlobalDefs(**OWN))
+        notifier = Notifier(FakeReporter())
+        notifier.configure(GlobalDefs(**SCRIPT_USER))
         for number in range(3):
             notifier.run("VI_1", one, str(number))
             await notifier.flush(5.0)
@@ -283,34 +283,34 @@ def test_background_process_can_write_to_stderr_after_daemon_exits(tmp_path: Pat
 
 
 def test_failure_is_a_problem_until_next_state_or_script_removal() -> None:
-    heard, failing = Heard(), shell("exit 1")
+    reports, failing = FakeReporter(), shell("exit 1")
 
     async def work() -> None:
-        notifier = Notifier(heard)
-        notifier.configure(GlobalDefs(**OWN))
+        notifier = Notifier(reports)
+        notifier.configure(GlobalDefs(**SCRIPT_USER))
         for subject in ("VI_1", "VI_2", "VI_3"):
             notifier.run(subject, failing)
             notifier.run(subject, shell("exit 0"))  # notify, after notify_master
-        notifier.begin("VI_3")  # while its scripts are still queued
+        notifier.begin_state("VI_3")  # while its scripts are still queued
         await notifier.flush(5.0)
-        assert sorted(line.split()[0] for line in heard.held) == ["VI_1", "VI_2"]
-        notifier.begin("VI_1")
-        notifier.keep_failures_of({failing})
-        assert [line.split()[0] for line in heard.held] == ["VI_2"]
-        notifier.keep_failures_of(set())
-        assert heard.held == []
+        assert sorted(line.split()[0] for line in reports.problems) == ["VI_1", "VI_2"]
+        notifier.begin_state("VI_1")
+        notifier.prune_failures({failing})
+        assert [line.split()[0] for line in reports.problems] == ["VI_2"]
+        notifier.prune_failures(set())
+        assert reports.problems == []
 
     asyncio.run(work())
 
 
 def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> None:
-    heard = Heard()
+    reports = FakeReporter()
 
     async def work() -> None:
-        notifier = Notifier(heard, exists=lambda subject: False)
-        notifier.configure(GlobalDefs(**OWN))
+        notifier = Notifier(reports, exists=lambda subject: False)
+        notifier.configure(GlobalDefs(**SCRIPT_USER))
         notifier.run("VI_1", shell("exit 1"))
         await notifier.flush(5.0)
 
     asyncio.run(work())
-    assert (heard, heard.held) == (["script /bin/sh: exited with status 1"], [])
+    assert (reports, reports.problems) == (["script /bin/sh: exited with status 1"], [])

@@ -38,10 +38,10 @@ from tests.unit.probes.certificates import self_signed
 
 
 @pytest.fixture(autouse=True)
-def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "LONGEST_RETRY_S", 0.2)
-    monkeypatch.setattr(credentials, "LOOK_S", 0.02)
+    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
+    monkeypatch.setattr(credentials, "POLL_INTERVAL_S", 0.02)
 
 
 @pytest.fixture
@@ -70,8 +70,8 @@ def labelled(*subjects: str) -> list[str]:
     return [f"[LVS_1] {subject}" for subject in subjects]
 
 
-def on_disk(folder: Path) -> int:
-    return len(list(folder.glob("*.mail")))
+def on_disk(directory: Path) -> int:
+    return len(list(directory.glob("*.mail")))
 
 
 def test_emails_arrive_once_in_order_and_are_removed_from_disk(tmp_path: Path) -> None:
@@ -125,9 +125,9 @@ def test_simultaneous_alerts_share_one_file(tmp_path: Path, closed_port: Endpoin
 def test_next_batch_follows_after_pause_or_immediately_on_flush(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flushed: bool
 ) -> None:
-    monkeypatch.setattr(mail_queue, "MANY", 1)
-    monkeypatch.setattr(mail_queue, "MOST_TOGETHER", 2)
-    monkeypatch.setattr(mail_queue, "GATHER_S", 60.0 if flushed else 0.01)
+    monkeypatch.setattr(mail_queue, "BATCH_THRESHOLD", 1)
+    monkeypatch.setattr(mail_queue, "MAX_BATCH_SIZE", 2)
+    monkeypatch.setattr(mail_queue, "BATCH_PAUSE_S", 60.0 if flushed else 0.01)
 
     async def test() -> None:
         inbox = Inbox()
@@ -146,9 +146,9 @@ def test_envelope_uses_bare_addresses(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
-            people = ("admin@example.com", "Night Shift <night@example.com>")
+            recipients = ("admin@example.com", "Night Shift <night@example.com>")
             box, _ = outbox(
-                tmp_path, server, recipients=people, sender="Relevo <relevo@example.com>", helo_name="director-1.test"
+                tmp_path, server, recipients=recipients, sender="Relevo <relevo@example.com>", helo_name="director-1.test"
             )
             send(box, "a")
             await until(lambda: box.delivered, "a mail")
@@ -232,7 +232,7 @@ def test_permanent_rejection_drops_only_that_email(tmp_path: Path) -> None:
         assert inbox.subjects == labelled("a", "c")
         assert (box.delivered, box.dropped, on_disk(tmp_path)) == (2, 1, 0)
         assert "SMTP alert dropped: 550 we do not like it" in log
-        assert log.held == [], "a later one was accepted"
+        assert log.problems == [], "a later one was accepted"
         assert "mails were rejected and are lost: 550 we do not like it" in log
 
     run(test())
@@ -267,7 +267,7 @@ def test_rejected_recipient_does_not_affect_others(tmp_path: Path) -> None:
 
 
 def test_restart_sends_previous_queue_before_new_alerts(tmp_path: Path, closed_port: Endpoint) -> None:
-    async def former() -> None:
+    async def previous() -> None:
         box, _ = outbox(tmp_path, closed_port)
         send(box, "a", "b")
         await until(lambda: box.machine.attempts, "an attempt")
@@ -285,7 +285,7 @@ def test_restart_sends_previous_queue_before_new_alerts(tmp_path: Path, closed_p
             assert log[0] == "Sending 2 alerts queued by a previous run"
         assert inbox.subjects == labelled("a", "b", "c")
 
-    run(former())
+    run(previous())
     assert on_disk(tmp_path) == 2
     run(next_())
     assert on_disk(tmp_path) == 0
@@ -325,7 +325,7 @@ def test_disk_error_is_logged_once_and_emails_are_still_sent(tmp_path: Path) -> 
 
 def test_flush_skips_backoff_and_respects_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 30.0)
-    monkeypatch.setattr(mail_queue, "LONGEST_RETRY_S", 30.0)
+    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 30.0)
 
     async def test() -> None:
         inbox = Inbox()
@@ -340,9 +340,9 @@ def test_flush_skips_backoff_and_respects_timeout(tmp_path: Path, monkeypatch: p
         async with scripted_server(lambda reader, writer: asyncio.sleep(5.0)) as silent:
             box.configure(settings(silent), "LVS_1")
             send(box, "c")
-            begun = asyncio.get_running_loop().time()
+            started = asyncio.get_running_loop().time()
             await box.flush(0.2)
-            assert asyncio.get_running_loop().time() - begun < 1.0
+            assert asyncio.get_running_loop().time() - started < 1.0
         assert on_disk(tmp_path) == 1
 
     run(test())
@@ -355,7 +355,7 @@ async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
     await asyncio.sleep(10.0)
 
 
-async def at_once_gone(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def closes_immediately(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     return
 
 
@@ -381,7 +381,7 @@ async def no_service(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
     await reader.read()
 
 
-async def gone_at_data(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def closes_during_data(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     writer.write(b"220 hello\r\n")
     for answer in (b"250 mail.test", b"250 OK", b"250 OK", b"354 go on"):
         await reader.readline()
@@ -389,7 +389,7 @@ async def gone_at_data(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
     await reader.readline()
 
 
-@pytest.mark.parametrize("serve", [silent, at_once_gone, garbage, endless, endless_lines, no_service, gone_at_data])
+@pytest.mark.parametrize("serve", [silent, closes_immediately, garbage, endless, endless_lines, no_service, closes_during_data])
 def test_misbehaving_server_postpones_email(tmp_path: Path, serve: object) -> None:
     async def test() -> None:
         inbox = Inbox()
@@ -408,23 +408,23 @@ def test_misbehaving_server_postpones_email(tmp_path: Path, serve: object) -> No
 
 
 def test_disconnect_after_acceptance_causes_no_duplicate(tmp_path: Path) -> None:
-    taken: list[bytes] = []
+    accepted: list[bytes] = []
 
-    async def rude(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def closes_after_data(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 hello\r\n")
         for answer in (b"250 mail.test", b"250 OK", b"250 OK", b"354 go on"):
             await reader.readline()
             writer.write(answer + b"\r\n")
-        taken.append(await reader.readuntil(b"\r\n.\r\n"))
+        accepted.append(await reader.readuntil(b"\r\n.\r\n"))
         writer.write(b"250 OK\r\n")
         await writer.drain()
 
     async def test() -> None:
-        async with scripted_server(rude) as server:
+        async with scripted_server(closes_after_data) as server:
             box, _ = outbox(tmp_path, server)
             send(box, "a", "b")
             await until(lambda: box.delivered == 2, "two mails")
-        assert len(taken) == 2
+        assert len(accepted) == 2
 
     run(test())
 

@@ -24,29 +24,29 @@ DAY, NIGHT = "day@example.com", "night@example.com"
 
 
 @pytest.fixture(autouse=True)
-def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "LONGEST_RETRY_S", 0.2)
-    monkeypatch.setattr(credentials, "LOOK_S", 0.02)
+    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
+    monkeypatch.setattr(credentials, "POLL_INTERVAL_S", 0.02)
 
 
-class Choosy(Inbox):
+class SelectiveInbox(Inbox):
     """Sends a configured reply for some recipients."""
 
     def __init__(self, **answers: str) -> None:
         super().__init__()
         self.to = answers
-        self.asked: list[str] = []
+        self.attempted: list[str] = []
 
     async def handle_RCPT(self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]) -> str:
-        who = address.partition("@")[0]
-        self.asked.append(who)
-        if who in self.to:
-            return self.to[who]
+        local_part = address.partition("@")[0]
+        self.attempted.append(local_part)
+        if local_part in self.to:
+            return self.to[local_part]
         envelope.rcpt_tos.append(address)
         return "250 OK"
 
-    def got(self, address: str) -> list[str]:
+    def received_by(self, address: str) -> list[str]:
         """Return the subjects that ``address`` has received."""
         mails = zip(self.subjects, self.envelopes, strict=True)
         return [subject.removeprefix("[LVS_1] ") for subject, envelope in mails if address in envelope.rcpt_tos]
@@ -54,17 +54,17 @@ class Choosy(Inbox):
 
 def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path) -> None:
     async def test() -> None:
-        inbox = Choosy(night="451 4.7.1 greylisted")
+        inbox = SelectiveInbox(night="451 4.7.1 greylisted")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a", "b", "c")
             await until(lambda: box.delivered == 3, "delivery to the day shift")
-            assert (inbox.got(DAY), inbox.got(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
+            assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
             assert f"SMTP alert to {NIGHT} not sent (451 4.7.1 greylisted): retrying in 0.05 s" in log.text
             assert "greylisted" in box.last_error
             del inbox.to["night"]
             await until(lambda: not box.waiting, "delivery to the night shift")
-        assert (inbox.got(DAY), inbox.got(NIGHT), box.last_error) == (["a", "b", "c"], ["a", "b", "c"], "")
+        assert (inbox.received_by(DAY), inbox.received_by(NIGHT), box.last_error) == (["a", "b", "c"], ["a", "b", "c"], "")
         assert list(tmp_path.iterdir()) == []
 
     run(test())
@@ -74,40 +74,40 @@ def test_deferred_recipient_is_not_retried_immediately(tmp_path: Path, monkeypat
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 60.0)
 
     async def test() -> None:
-        inbox = Choosy(night="452 4.2.2 mailbox full")
+        inbox = SelectiveInbox(night="452 4.2.2 mailbox full")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a")
             await until(lambda: "mailbox full" in log.text, "the deferral")
             send(box, "b")
             await until(lambda: box.delivered == 2, "delivery to the other recipient")
-            assert inbox.asked == ["day", "night", "day"]
+            assert inbox.attempted == ["day", "night", "day"]
 
     run(test())
 
 
 def test_restart_sends_backlog_of_one_recipient(tmp_path: Path) -> None:
     async def test() -> None:
-        inbox = Choosy(night="451 later")
+        inbox = SelectiveInbox(night="451 later")
         async with mail_server(inbox) as server:
-            people = {"recipients": (DAY, f"The Night Shift <{NIGHT}>")}
-            former, _ = outbox(tmp_path, server, **people)
-            send(former, "a", "b")
-            await until(lambda: former.delivered == 2, "delivery to the day shift")
-            await former.flush(1.0)
+            options = {"recipients": (DAY, f"The Night Shift <{NIGHT}>")}
+            previous, _ = outbox(tmp_path, server, **options)
+            send(previous, "a", "b")
+            await until(lambda: previous.delivered == 2, "delivery to the day shift")
+            await previous.flush(1.0)
             inbox.to.clear()
             box = MailOutbox(Spool(tmp_path), Log(), no_password)
-            box.configure(settings(server, **people), "LVS_1")
+            box.configure(settings(server, **options), "LVS_1")
             box.recover()
             await until(lambda: not box.waiting, "delivery to the night shift")
-        assert (inbox.got(DAY), inbox.got(NIGHT)) == (["a", "b"], ["a", "b"])
+        assert (inbox.received_by(DAY), inbox.received_by(NIGHT)) == (["a", "b"], ["a", "b"])
 
     run(test())
 
 
 def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_reported(tmp_path: Path) -> None:
     async def test() -> None:
-        inbox = Choosy(night="451 later")
+        inbox = SelectiveInbox(night="451 later")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a")
@@ -125,7 +125,7 @@ def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_reported(
 
 def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None:
     async def test() -> None:
-        inbox = Choosy(night="550 no such user")
+        inbox = SelectiveInbox(night="550 no such user")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a", "b")
@@ -138,25 +138,25 @@ def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None
 
 @pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS")
 def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path) -> None:
-    shown: list[bytes] = []
+    passwords: list[bytes] = []
 
-    def judge(server: SMTP, session: Session, envelope: Envelope, mechanism: str, data: LoginPassword) -> AuthResult:
-        shown.append(data.password)
+    def authenticate(server: SMTP, session: Session, envelope: Envelope, mechanism: str, data: LoginPassword) -> AuthResult:
+        passwords.append(data.password)
         return AuthResult(success=data.password == b"secret", handled=False)
 
     async def test() -> None:
         inbox, file = Inbox(), tmp_path / "password"
         file.write_text("expired")
-        options = {"authenticator": judge, "auth_required": True, "auth_require_tls": False}
+        options = {"authenticator": authenticate, "auth_required": True, "auth_require_tls": False}
         async with mail_server(inbox, **options) as server:
             box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
             send(box, "a")
             await until(lambda: box.machine.attempts, "a rejection")
-            tries = len(shown)
+            tries = len(passwords)
             box.configure(settings(server, user="relevo", password_file=str(file)), "other name")
             for _ in range(3):  # as a stop does
                 await box.flush(0.1)
-            assert (tries, len(shown)) == (2, 2), "PLAIN and LOGIN, once"
+            assert (tries, len(passwords)) == (2, 2), "PLAIN and LOGIN, once"
             assert f"fix the password in {file} to retry immediately): retrying in 900 s" in log.text
             send(box, "b")
             box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
@@ -238,12 +238,12 @@ def test_address_without_greeting_is_replaced_by_the_next(tmp_path: Path, monkey
 @pytest.mark.parametrize("offered", [True, False])
 def test_only_non_ascii_recipient_requires_smtputf8(tmp_path: Path, offered: bool) -> None:
     async def test() -> None:
-        inbox, other = Choosy(), "jörg@example.com"
+        inbox, other = SelectiveInbox(), "jörg@example.com"
         async with mail_server(inbox, enable_SMTPUTF8=offered) as server:
             box, log = outbox(tmp_path, server, recipients=(other, DAY))
             send(box, "a")
             await until(lambda: not box.waiting, "both queues")
-        assert (inbox.got(DAY), inbox.got(other)) == (["a"], ["a"] * offered)
+        assert (inbox.received_by(DAY), inbox.received_by(other)) == (["a"], ["a"] * offered)
         assert [envelope.smtp_utf8 for envelope in inbox.envelopes] == [False, True][: 1 + offered]
         assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
         assert (f"To: {other}, {DAY}".encode() in inbox.raw[-1]) == offered

@@ -14,13 +14,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.alerts.legacy_queue import SUFFIX, as_stored
+from relevo.alerts.legacy_queue import SUFFIX, convert_eml
 from relevo.alerts.message import StoredAlert
 from relevo.alerts.spool import Spool
 
 
-def spool(folder: Path) -> tuple[Spool, list[int]]:
-    made = Spool(folder)
+def spool(directory: Path) -> tuple[Spool, list[int]]:
+    made = Spool(directory)
     return made, made.recover()
 
 
@@ -28,14 +28,14 @@ def test_added_alert_is_written_immediately_with_private_permissions(tmp_path: P
     queue, found = spool(tmp_path / "deep" / "mail")
     assert found == []
     number = queue.add(b"first\r\n")
-    (path,) = queue.folder.iterdir()
+    (path,) = queue.directory.iterdir()
     assert path.name == "000000000001.mail"
     assert path.read_bytes() == b"first\r\n"
     assert path.stat().st_mode & 0o777 == 0o600
-    assert queue.folder.stat().st_mode & 0o777 == 0o700
+    assert queue.directory.stat().st_mode & 0o777 == 0o700
     assert queue.read(number) == b"first\r\n"
     queue.remove(number)
-    assert list(queue.folder.iterdir()) == []
+    assert list(queue.directory.iterdir()) == []
     assert queue.errors == 0
 
 
@@ -67,7 +67,7 @@ def test_batch_file_name_tracks_remaining_alerts(tmp_path: Path) -> None:
     assert found == list(range(1500, 2502))
     assert [again.read(number) for number in found] == [b"%d" % number for number in found]
     assert again.read(1499) is None
-    assert [again.holds(number) for number in (1499, 1501)] == [False, True]
+    assert [again.contains(number) for number in (1499, 1501)] == [False, True]
     assert again.add_all([b"one"]) == [2502]
     again.remove(*found, 2502)
     assert list(tmp_path.iterdir()) == []
@@ -81,7 +81,7 @@ def test_batch_is_kept_in_memory_when_disk_is_full(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
     assert [queue.read(number) for number in numbers] == [b"x" * 60, b"y" * 60]
     queue.remove(*numbers)
-    assert not any(queue.holds(number) for number in numbers)
+    assert not any(queue.contains(number) for number in numbers)
 
 
 def test_renamed_batch_is_synced(tmp_path: Path) -> None:
@@ -238,12 +238,12 @@ def test_oversized_file_is_read_only_up_to_the_limit(tmp_path: Path) -> None:
 def test_disk_matches_model_after_random_adds_removes_and_restarts(steps: list[bytes | int | None]) -> None:
     import tempfile
 
-    with tempfile.TemporaryDirectory() as folder:
-        queue, _ = spool(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        queue, _ = spool(Path(directory))
         left: dict[int, bytes] = {}
         for step in steps:
             if step is None:
-                queue, found = spool(Path(folder))
+                queue, found = spool(Path(directory))
                 assert found == sorted(left)
             elif isinstance(step, bytes):
                 number = queue.add(step)
@@ -264,7 +264,7 @@ def test_legacy_eml_files_are_recovered_first_and_once(tmp_path: Path) -> None:
             % number
         )
     (tmp_path / f"{1:012d}.mail").write_bytes(b"present")
-    spool = Spool(tmp_path, former=(SUFFIX, as_stored))
+    spool = Spool(tmp_path, legacy_format=(SUFFIX, convert_eml))
     numbers = spool.recover()
     first, second, last = map(spool.read, numbers)
     assert last == b"present"
@@ -277,4 +277,4 @@ def test_legacy_eml_files_are_recovered_first_and_once(tmp_path: Path) -> None:
     assert msgspec.json.decode(second, type=StoredAlert).identification == "<2@vm>"
     spool.remove(numbers[0])
     assert [path.name for path in sorted(tmp_path.iterdir())] == ["000000000001.mail", "000000000002.eml"]
-    assert not spool.holds(numbers[0])
+    assert not spool.contains(numbers[0])

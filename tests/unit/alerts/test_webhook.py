@@ -22,16 +22,16 @@ from tests.unit.alerts.smtp import Log, no_password, queue, until
 
 
 @pytest.fixture(autouse=True)
-def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "LONGEST_RETRY_S", 0.2)
+    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
 
 
 class Receiver:
-    """Records requests, and replies to each with the next of ``answers``, and then with 204."""
+    """Records requests, and replies to each with the next of ``responses``, and then with 204."""
 
-    def __init__(self, *answers: bytes) -> None:
-        self.answers = list(answers)
+    def __init__(self, *responses: bytes) -> None:
+        self.responses = list(responses)
         self.heads: list[str] = []
         self.bodies: list[dict[str, Any]] = []
 
@@ -40,7 +40,7 @@ class Receiver:
         length = next(int(line.split()[1]) for line in head.splitlines() if line.startswith("Content-Length"))
         self.heads.append(head)
         self.bodies.append(json.loads(await reader.readexactly(length)))
-        writer.write(self.answers.pop(0) if self.answers else b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.write(self.responses.pop(0) if self.responses else b"HTTP/1.1 204 No Content\r\n\r\n")
         writer.close()
 
     @property
@@ -63,14 +63,14 @@ def run(test: Coroutine[object, object, None]) -> None:
     asyncio.run(bounded())
 
 
-def outbox(folder: Path, url: str) -> tuple[WebhookOutbox, Log]:
+def outbox(directory: Path, url: str) -> tuple[WebhookOutbox, Log]:
     log = Log()
-    made = WebhookOutbox(Spool(folder, ".webhook"), log, no_password)
-    made.configure(Mail(webhook=url), "LVS_1")
-    return made, log
+    box = WebhookOutbox(Spool(directory, ".webhook"), log, no_password)
+    box.configure(Mail(webhook=url), "LVS_1")
+    return box, log
 
 
-def answer(status: int) -> bytes:
+def response(status: int) -> bytes:
     return f"HTTP/1.1 {status} x\r\nContent-Length: 0\r\n\r\n".encode()
 
 
@@ -99,7 +99,7 @@ def test_alert_is_posted_with_text_and_structured_fields(tmp_path: Path) -> None
 def test_teams_connector_error_with_status_200_is_retried(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver(
-            b"HTTP/1.1 200 OK\r\n\r\nMicrosoft Teams endpoint returned HTTP error 429 with ContextId", answer(202)
+            b"HTTP/1.1 200 OK\r\n\r\nMicrosoft Teams endpoint returned HTTP error 429 with ContextId", response(202)
         )
         async with listening(receiver) as url:
             box, log = outbox(tmp_path, url.replace("/hook", "/webhookb2/x/IncomingWebhook/y"))
@@ -127,7 +127,9 @@ def test_credentials_in_url_are_sent_as_basic_auth(tmp_path: Path) -> None:
 
 def test_after_failures_alerts_arrive_once_and_in_order(tmp_path: Path) -> None:
     async def test() -> None:
-        receiver = Receiver(answer(503), b"HTTP/1.1 100 Continue\r\n\r\n" + answer(500), b"", b"no http\r\n\r\n", answer(401))
+        receiver = Receiver(
+            response(503), b"HTTP/1.1 100 Continue\r\n\r\n" + response(500), b"", b"no http\r\n\r\n", response(401)
+        )
         async with listening(receiver) as url:
             box, log = outbox(tmp_path, url)
             for number in range(30):
@@ -155,7 +157,7 @@ def test_retry_after_is_honoured(tmp_path: Path) -> None:
 
 def test_rejected_credentials_are_not_retried_soon(tmp_path: Path) -> None:
     async def test() -> None:
-        receiver = Receiver(answer(401), answer(401))
+        receiver = Receiver(response(401), response(401))
         async with listening(receiver) as url:
             box, log = outbox(tmp_path, url.replace("//", "//me:secret@"))
             queue(box, Alert("a", ""))
@@ -170,7 +172,7 @@ def test_rejected_credentials_are_not_retried_soon(tmp_path: Path) -> None:
 
 def test_permanent_status_drops_only_that_alert(tmp_path: Path) -> None:
     async def test() -> None:
-        receiver = Receiver(answer(400))
+        receiver = Receiver(response(400))
         async with listening(receiver) as url:
             box, log = outbox(tmp_path, url)
             queue(box, Alert("a", ""))
@@ -199,7 +201,7 @@ def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: Path) 
 
 
 def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(webhooks, "LIMIT_S", 0.1)
+    monkeypatch.setattr(webhooks, "REQUEST_TIMEOUT_S", 0.1)
 
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while not reader.at_eof():

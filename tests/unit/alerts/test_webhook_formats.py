@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from relevo.alerts.message import StoredAlert
-from relevo.alerts.webhook_formats import MOST_SHOWN, receiver_of, request_body
+from relevo.alerts.webhook_formats import MAX_LISTED_ALERTS, receiver_of, request_body
 
 WORKFLOW = "https://a.example:443/powerautomate/automations/direct/workflows/1f/triggers/manual/paths/invoke/?api-version=1"
 CONNECTOR = "https://a.example/webhookb2/1f@2e/IncomingWebhook/3d/4c"
 GOOGLE_CHAT = "https://a.example/v1/spaces/AAAA/messages?key=1&token=2"
-FOR_PROGRAMS = {"text", "router_id", "alerts"}
+GENERIC_KEYS = {"text", "router_id", "alerts"}
 HOSTILE = "<users/all> <https://a.example|here> ``` **bold** [here](https://a.example) {{{DATE(2017-02-14T06:00:00Z)}}"
 
 
@@ -30,11 +30,11 @@ def card_of(body: bytes) -> Any:
 @pytest.mark.parametrize(
     ("url", "keys"),
     [
-        ("https://hooks.slack.com/services/T/B/x", {*FOR_PROGRAMS, "mrkdwn"}),
-        ("https://hooks.slack.com/workflows/T/A/1/x", FOR_PROGRAMS),
-        ("https://a.example/hooks/x?from=/workflows/", FOR_PROGRAMS),
-        ("https://a.example/workflows/1f/triggers/manual/paths/invoke", {*FOR_PROGRAMS, "type", "attachments"}),
-        (WORKFLOW, {*FOR_PROGRAMS, "type", "attachments"}),
+        ("https://hooks.slack.com/services/T/B/x", {*GENERIC_KEYS, "mrkdwn"}),
+        ("https://hooks.slack.com/workflows/T/A/1/x", GENERIC_KEYS),
+        ("https://a.example/hooks/x?from=/workflows/", GENERIC_KEYS),
+        ("https://a.example/workflows/1f/triggers/manual/paths/invoke", {*GENERIC_KEYS, "type", "attachments"}),
+        (WORKFLOW, {*GENERIC_KEYS, "type", "attachments"}),
         (CONNECTOR, {"type", "attachments"}),
         (GOOGLE_CHAT, {"text"}),
     ],
@@ -64,7 +64,7 @@ def test_google_chat_text_cannot_mention_users_or_leave_code_block() -> None:
 def test_thousand_long_alerts_fit_into_one_message(url: str, character: str) -> None:
     body = posted(url, character * 5000, character * 5000, 1000)
     assert len(body) < 28_000
-    assert f"and {1000 - MOST_SHOWN} more".encode() in body
+    assert f"and {1000 - MAX_LISTED_ALERTS} more".encode() in body
 
 
 def test_custom_workflow_gets_every_alert() -> None:

@@ -9,14 +9,14 @@ from click.testing import CliRunner
 
 from relevo.api import schema
 from relevo.cli import access
-from relevo.model.access_lists import Access, Ended, Listing, Listings
+from relevo.model.access_lists import Access, AccessEntry, AccessListSummary, TerminatedConnections
 
-FOUND = Listings(
+FOUND = AccessListSummary(
     denied=2,
     allowed=1,
     first=(
-        Listing(prefix="192.0.2.0/24", access=Access.DENY, packets=17, from_file=True),
-        Listing(prefix="2001:db8::1", access=Access.ALLOW),
+        AccessEntry(prefix="192.0.2.0/24", access=Access.DENY, packets=17, from_file=True),
+        AccessEntry(prefix="2001:db8::1", access=Access.ALLOW),
     ),
 )
 
@@ -24,7 +24,7 @@ FOUND = Listings(
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     requests: list[Any] = []
-    monkeypatch.setattr(access, "ask_daemon", lambda _, request: requests.append(request) or FOUND)
+    monkeypatch.setattr(access, "request_daemon", lambda _, request: requests.append(request) or FOUND)
     return requests
 
 
@@ -53,11 +53,13 @@ def changes(monkeypatch: pytest.MonkeyPatch) -> list[schema.Access]:
         if isinstance(request, schema.Connections):
             return schema.ConnectionList(total=7)
         requests.append(request)
-        return Listings(
-            denied=1, ended=Ended(clients=3, connections=7), everybody_denied=("IPv4",) * ("0.0.0.0/0" in request.deny)
+        return AccessListSummary(
+            denied=1,
+            ended=TerminatedConnections(clients=3, connections=7),
+            everybody_denied=("IPv4",) * ("0.0.0.0/0" in request.deny),
         )
 
-    monkeypatch.setattr(access, "ask_daemon", answer)
+    monkeypatch.setattr(access, "request_daemon", answer)
     return requests
 
 

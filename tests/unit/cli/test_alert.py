@@ -15,7 +15,7 @@ from tests.unit.cli.test_completion import SHOWN
 def test_webhook_result_depends_on_the_http_status(status: int, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     after = replace(SHOWN, mail=MailSnapshot(delivered=1), webhook=MailSnapshot(delivered=1, last_status=status))
     answers = iter([SHOWN, None, after])
-    monkeypatch.setattr(alert, "ask_daemon", lambda *_: next(answers))
+    monkeypatch.setattr(alert, "request_daemon", lambda *_: next(answers))
     result = CliRunner().invoke(alert.test)
     assert result.exit_code == 0
     assert result.output.startswith(f"mail: accepted\nwebhook: {message}")

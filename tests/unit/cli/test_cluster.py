@@ -17,7 +17,7 @@ OTHER = replace(OWN, name="lb2", address="192.0.2.2", heard_at=NOW - 5)
 
 
 def status(monkeypatch: pytest.MonkeyPatch, *options: str, **balancer: object) -> Result:
-    monkeypatch.setattr(cluster, "ask_daemon", lambda *_: node(balancer=balancer))
+    monkeypatch.setattr(cluster, "request_daemon", lambda *_: node(balancer=balancer))
     return CliRunner().invoke(cluster.cluster, ["status", *options])
 
 

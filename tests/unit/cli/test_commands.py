@@ -15,5 +15,5 @@ def test_closed_output_does_not_change_the_exit_status(closed: str, monkeypatch:
     ended: list[int] = []
     monkeypatch.setattr(os, "_exit", ended.append)
     monkeypatch.setattr(sys, closed, None)
-    main._leave(3)
+    main._exit_fast(3)
     assert ended == [3]

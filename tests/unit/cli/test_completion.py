@@ -14,18 +14,18 @@ from tests.unit.observe.test_health import node, server, service
 SHOWN = node(service(server(1), server(2)), service(server(3), address="192.0.2.81"))
 
 
-def completed(*words: str, begun: str = "") -> list[str]:
-    return [item.value for item in ShellComplete(relevo, {}, "relevo", "_X").get_completions(list(words), begun)]
+def completed(*words: str, incomplete: str = "") -> list[str]:
+    return [item.value for item in ShellComplete(relevo, {}, "relevo", "_X").get_completions(list(words), incomplete)]
 
 
 def test_names_of_the_daemon_are_completed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completion, "directory_of_daemon", lambda run_dir: run_dir)
-    monkeypatch.setattr(completion, "ask", lambda *_: SHOWN)
+    monkeypatch.setattr(completion, "send_request", lambda *_: SHOWN)
     assert completed("failover") == ["VI_1"]
-    assert completed("server", begun="192") == ["192.0.2.80:80", "192.0.2.81:80"]
+    assert completed("server", incomplete="192") == ["192.0.2.80:80", "192.0.2.81:80"]
     assert completed("server", "192.0.2.81:80") == ["10.0.0.3:80"]
-    assert completed("server", "192.0.2.80:80", begun="10.0.0.2:80,") == ["10.0.0.2:80,10.0.0.1:80"]
-    assert completed("status", begun="V") == ["VI_1"]
+    assert completed("server", "192.0.2.80:80", incomplete="10.0.0.2:80,") == ["10.0.0.2:80,10.0.0.1:80"]
+    assert completed("status", incomplete="V") == ["VI_1"]
 
 
 def test_without_a_daemon_nothing_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,10 +9,10 @@ import pytest
 from relevo.cli.connections import listing
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection
-from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, Running, connection, real_server
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, real_server
 
 
-def test_every_filter_applies_and_drop_needs_a_filter_or_all(running: Running, served_port: int) -> None:
+def test_every_filter_applies_and_drop_needs_a_filter_or_all(running: RunningDaemon, served_port: int) -> None:
     def count(*options: object) -> int:
         return int(running.relevo("connections", "--count", *options).out)
 

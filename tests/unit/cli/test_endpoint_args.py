@@ -6,7 +6,7 @@ import click
 import pytest
 
 from relevo.cli import endpoint_args
-from relevo.cli.endpoint_args import End, EndType, virtual_ends
+from relevo.cli.endpoint_args import EndpointArg, EndpointType, virtual_endpoints
 from relevo.errors import UnknownName
 from relevo.model import Protocol
 from tests.unit.observe.test_health import node, server, service
@@ -15,18 +15,18 @@ from tests.unit.observe.test_health import node, server, service
 @pytest.mark.parametrize(
     ("word", "end"),
     [
-        ("192.0.2.1", End("192.0.2.1")),
-        ("10.0.0.0/8", End("10.0.0.0/8")),
-        ("192.0.2.1:65535", End("192.0.2.1", 65_535)),
-        (":80", End("", 80)),
-        ("2001:db8::1:80", End("2001:db8::1:80")),
-        ("[2001:db8::1]:80", End("2001:db8::1", 80)),
-        ("[192.0.2.1]:udp:53", End("192.0.2.1", 53, Protocol.UDP)),
+        ("192.0.2.1", EndpointArg("192.0.2.1")),
+        ("10.0.0.0/8", EndpointArg("10.0.0.0/8")),
+        ("192.0.2.1:65535", EndpointArg("192.0.2.1", 65_535)),
+        (":80", EndpointArg("", 80)),
+        ("2001:db8::1:80", EndpointArg("2001:db8::1:80")),
+        ("[2001:db8::1]:80", EndpointArg("2001:db8::1", 80)),
+        ("[192.0.2.1]:udp:53", EndpointArg("192.0.2.1", 53, Protocol.UDP)),
         ("web", "web"),
     ],
 )
-def test_valid_endpoint_is_parsed(word: str, end: End | str) -> None:
-    assert EndType(or_group=True).convert(word, None, None) == end
+def test_valid_endpoint_is_parsed(word: str, end: EndpointArg | str) -> None:
+    assert EndpointType(or_group=True).convert(word, None, None) == end
 
 
 @pytest.mark.parametrize(
@@ -35,14 +35,17 @@ def test_valid_endpoint_is_parsed(word: str, end: End | str) -> None:
 )
 def test_invalid_endpoint_is_rejected(word: str, or_group: bool) -> None:
     with pytest.raises(click.BadParameter):
-        EndType(or_group=or_group).convert(word, None, None)
+        EndpointType(or_group=or_group).convert(word, None, None)
 
 
 def test_group_expands_to_its_members_unless_it_has_a_firewall_mark(monkeypatch: pytest.MonkeyPatch) -> None:
     members = [{"group": "web"}, {"group": "web", "port": 443, "protocol": "UDP"}, {"port": 25}, {"group": "marked", "mark": 7}]
-    monkeypatch.setattr(endpoint_args, "ask_daemon", lambda *_: node(*(service(server(1), **member) for member in members)))
-    assert virtual_ends("web", None) == [End("192.0.2.80", 80, Protocol.TCP), End("192.0.2.80", 443, Protocol.UDP)]
+    monkeypatch.setattr(endpoint_args, "request_daemon", lambda *_: node(*(service(server(1), **member) for member in members)))
+    assert virtual_endpoints("web", None) == [
+        EndpointArg("192.0.2.80", 80, Protocol.TCP),
+        EndpointArg("192.0.2.80", 443, Protocol.UDP),
+    ]
     with pytest.raises(click.UsageError, match="firewall mark"):
-        virtual_ends("marked", None)
+        virtual_endpoints("marked", None)
     with pytest.raises(UnknownName):
-        virtual_ends("nonesuch", None)
+        virtual_endpoints("nonesuch", None)

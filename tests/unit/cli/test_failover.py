@@ -13,7 +13,7 @@ from tests.unit.observe.test_health import node, server, service
 )
 def test_planned_failover_warns_about_drained_servers(monkeypatch, order, warning):
     state = node(service(server(1), server(2, order=order)), service(server(2, order=order), port=443))
-    monkeypatch.setattr(failover, "ask_daemon", lambda _, request: state if isinstance(request, schema.Status) else None)
+    monkeypatch.setattr(failover, "request_daemon", lambda _, request: state if isinstance(request, schema.Status) else None)
     done = CliRunner().invoke(failover.failover, ["VI_1"])
     assert (done.exit_code, done.stdout, done.stderr.partition("; check")[0]) == (
         0,

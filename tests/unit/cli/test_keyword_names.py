@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from relevo.cli.diff import diff
 from relevo.cli.keyword_names import consequence_in_keywords, step_in_keywords
-from relevo.model.plan import Certainty, Consequence, Do, Step
+from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
 
 INSTANCE = "vrrp_instance {name} {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n192.0.2.1\n}}\n@\n}}\n"
@@ -60,17 +60,17 @@ def test_json_of_diff_keeps_the_field_names(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("do", "detail", "expected"),
     [
-        (Do.EDIT_SERVER, "weight 1 → 2, upper_threshold 0 → 8", "weight 1 → 2, uthreshold 0 → 8"),
-        (Do.EDIT_SERVICE, "scheduler rr → wlc, refuses_by_reset off → on", "lb_algo rr → wlc, refuse_with icmp → reset"),
-        (Do.EDIT_CHECK, "timing delay_loop_s 6 → 3", "delay_loop 6 → 3"),
-        (Do.EDIT_CHECK, "urls 2 status_codes 200 201 → 200", "url 2 status_code 200 201 → 200"),
-        (Do.EDIT_CHECK, "urls regex a → b, urls", "url regex a → b, urls"),
-        (Do.EDIT_TRACKER, "interval_s 1 → 2, timeout_s 1 → 2", "interval 1 → 2, timeout 1 → 2"),
-        (Do.EDIT_SERVER, "field_of_a_later_release on → off", "field_of_a_later_release on → off"),
-        (Do.CHANGE_STATE, "scheduler BACKUP → MASTER", "scheduler BACKUP → MASTER"),
+        (StepAction.EDIT_SERVER, "weight 1 → 2, upper_threshold 0 → 8", "weight 1 → 2, uthreshold 0 → 8"),
+        (StepAction.EDIT_SERVICE, "scheduler rr → wlc, refuses_by_reset off → on", "lb_algo rr → wlc, refuse_with icmp → reset"),
+        (StepAction.EDIT_CHECK, "timing delay_loop_s 6 → 3", "delay_loop 6 → 3"),
+        (StepAction.EDIT_CHECK, "urls 2 status_codes 200 201 → 200", "url 2 status_code 200 201 → 200"),
+        (StepAction.EDIT_CHECK, "urls regex a → b, urls", "url regex a → b, urls"),
+        (StepAction.EDIT_TRACKER, "interval_s 1 → 2, timeout_s 1 → 2", "interval 1 → 2, timeout 1 → 2"),
+        (StepAction.EDIT_SERVER, "field_of_a_later_release on → off", "field_of_a_later_release on → off"),
+        (StepAction.CHANGE_STATE, "scheduler BACKUP → MASTER", "scheduler BACKUP → MASTER"),
     ],
 )
-def test_only_field_names_are_translated_in_an_operation(do: Do, detail: str, expected: str) -> None:
+def test_only_field_names_are_translated_in_an_operation(do: StepAction, detail: str, expected: str) -> None:
     assert step_in_keywords(Step(do, "upper_threshold", detail)) == Step(do, "upper_threshold", expected)
 
 
@@ -86,5 +86,5 @@ def test_only_field_names_are_translated_in_an_operation(do: Do, detail: str, ex
     ],
 )
 def test_only_field_names_are_translated_in_the_subject_of_a_consequence(subject: str, expected: str) -> None:
-    consequence = Consequence(Certainty.NOT_KNOWN, (subject,), Reason(Why.NOT_FORESEEN))
+    consequence = Consequence(Certainty.NOT_KNOWN, (subject,), Reason(Why.IMPACT_UNKNOWN))
     assert consequence_in_keywords(consequence).subjects == (expected,)

@@ -16,7 +16,7 @@ import pytest
 from rich.console import Console
 
 from relevo.cli import lab
-from relevo.lab.drill import Outcome
+from relevo.lab.drill import StepResult
 from tests.forked import errno_of
 from tests.unit.in_process_daemon import FIRST, following, relevo, service, until
 
@@ -30,8 +30,8 @@ def test_ipv6_address_in_a_step_name_is_not_parsed_as_markup(
         def __init__(self, *_: Any) -> None:
             pass
 
-        def run(self) -> Iterator[Outcome]:
-            yield Outcome(STEP, passed=True, measured="after 2 s", seconds=2.0)
+        def run(self) -> Iterator[StepResult]:
+            yield StepResult(STEP, passed=True, measured="after 2 s", seconds=2.0)
 
     monkeypatch.setattr(lab, "Drill", Drill)
     cluster: Any = None
@@ -49,22 +49,22 @@ FILE = "@lb1 global_defs {\n@lb1 startup_script /bin/true\n@lb1 }\n" + service(8
 def test_drill_fails_if_any_step_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, passed: tuple[bool, ...], status: int
 ) -> None:
-    def run(drill: lab.Drill) -> Iterator[Outcome]:
+    def run(drill: lab.Drill) -> Iterator[StepResult]:
         drill.cluster.log_file(drill.cluster.topology.directors[1]).write_text("its log")
         ids = [director.config_id for director in drill.cluster.topology.directors]
-        return (Outcome("step", ok, f"{ids} at {drill.cluster.speed_up:g}", 0.1234, "a detail") for ok in passed)
+        return (StepResult("step", ok, f"{ids} at {drill.cluster.speed_up:g}", 0.1234, "a detail") for ok in passed)
 
     monkeypatch.setattr(lab.Drill, "run", run)
     (file := tmp_path / "file").write_text(FILE)
     words = ("lab", "drill", "--backend", "loopback", file, file)
-    programs = relevo(*words, "-j", "-i", "lb1", "--speed-up", 5, "--keep-logs", tmp_path / "logs")
+    as_json = relevo(*words, "-j", "-i", "lb1", "--speed-up", 5, "--keep-logs", tmp_path / "logs")
     step = {"step": "step", "measured": "['lb1', None] at 5", "seconds": 0.123, "detail": "a detail"}
-    assert (programs.status, json.loads(programs.out)) == (status, [{**step, "passed": ok} for ok in passed])
-    assert ("startup_script" in programs.err, (tmp_path / "logs/director-2.log").read_text()) == (True, "its log")
+    assert (as_json.status, json.loads(as_json.out)) == (status, [{**step, "passed": ok} for ok in passed])
+    assert ("startup_script" in as_json.err, (tmp_path / "logs/director-2.log").read_text()) == (True, "its log")
     for options in ((), ("--details",)):
-        people = relevo(*words, *options)
-        assert (people.status, f"{sum(passed)} of 2 steps passed" in people.out) == (status, True)
-        assert ("a detail" in people.out, "startup_script" in people.err, "Speed-up" in people.err) == (
+        as_text = relevo(*words, *options)
+        assert (as_text.status, f"{sum(passed)} of 2 steps passed" in as_text.out) == (status, True)
+        assert ("a detail" in as_text.out, "startup_script" in as_text.err, "Speed-up" in as_text.err) == (
             bool(options),
             False,
             False,

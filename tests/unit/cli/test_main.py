@@ -16,7 +16,7 @@ from relevo.errors import HostError
 from tests.unit.in_process_daemon import relevo
 
 
-def called(monkeypatch: pytest.MonkeyPatch, command: Callable[..., object], *words: str) -> tuple[int, str, str]:
+def run_main(monkeypatch: pytest.MonkeyPatch, command: Callable[..., object], *words: str) -> tuple[int, str, str]:
     monkeypatch.setattr(commands, "run", lambda given: command(*given))
     return relevo(*words)
 
@@ -38,11 +38,11 @@ def test_exception_maps_to_an_exit_status_and_a_message(
     def command() -> None:
         raise error
 
-    assert called(monkeypatch, command) == (status, "", message)
+    assert run_main(monkeypatch, command) == (status, "", message)
 
 
 def test_output_is_flushed_on_exit(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert called(monkeypatch, lambda: sys.exit(sys.stdout.write("end"))) == (3, "end", "")
+    assert run_main(monkeypatch, lambda: sys.exit(sys.stdout.write("end"))) == (3, "end", "")
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_control_characters_are_escaped_and_colours_are_not_piped(monkeypatch: p
         echo("\x1b[31m", nl=False, err=True)
         echo(b"[]", nl=False)
 
-    _, out, err = called(monkeypatch, command)
+    _, out, err = run_main(monkeypatch, command)
     assert (out[:4], out[-9:], "\x1b" in out + err, err[-4:]) == ("red ", ";title\n[]", False, "[31m")
 
 
@@ -74,10 +74,10 @@ def test_non_utf8_terminal_gets_ascii_replacements(monkeypatch: pytest.MonkeyPat
         sys.stdout.reconfigure(encoding="ascii", errors=sys.stdout.errors)
         echo("1 → 2 … año")
 
-    assert called(monkeypatch, command).out == "1 -> 2 ... a\\xf1o\n"
+    assert run_main(monkeypatch, command).out == "1 -> 2 ... a\\xf1o\n"
 
 
 def test_non_utf8_argument_is_encoded_the_same_in_requests_and_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     word = b"a\xf1o".decode(errors="surrogateescape")
-    asked = called(monkeypatch, lambda given: echo(msgspec.json.encode({given: [given, 1]})), word).out
-    assert asked.encode() == json_of({word: (word, 1)}) + b"\n"
+    requested = run_main(monkeypatch, lambda given: echo(msgspec.json.encode({given: [given, 1]})), word).out
+    assert requested.encode() == json_of({word: (word, 1)}) + b"\n"

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from relevo.api import schema
 from relevo.cli import plan, reload
 from relevo.errors import ControlError
-from relevo.model.plan import Certainty, Consequence, Do, Step
+from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
 from relevo.observe.config_diff import Difference
 
@@ -21,26 +21,26 @@ def run(monkeypatch, module, answer, *words):
             raise answer
         return answer
 
-    monkeypatch.setattr(module, "ask_daemon", ask)
+    monkeypatch.setattr(module, "request_daemon", ask)
     return CliRunner().invoke(getattr(module, module.__name__.rpartition(".")[2]), words)
 
 
-def knowing(*certainties, **more):
-    consequences = [Consequence(certainty, tuple("abcde"), Reason(Why.NOT_FORESEEN)) for certainty in certainties]
+def plan_with(*certainties, **more):
+    consequences = [Consequence(certainty, tuple("abcde"), Reason(Why.IMPACT_UNKNOWN)) for certainty in certainties]
     return schema.ReloadPlan(changes=[CHANGE], consequences=consequences, **more)
 
 
-DISRUPTIVE = Step(Do.DELETE_SERVER, "s", "", "5 connections")
+DISRUPTIVE = Step(StepAction.DELETE_SERVER, "s", "", "5 connections")
 
 
 @pytest.mark.parametrize(
     ("planned", "expected"),
     [
-        (knowing(Certainty.HARMLESS), "0 operations. No client impact."),
-        (knowing(Certainty.HARMLESS, Certainty.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
-        (knowing(Certainty.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
-        (knowing(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients will be affected."),
-        (knowing(steps=[DISRUPTIVE]), "1 operation. Clients will be affected."),
+        (plan_with(Certainty.HARMLESS), "0 operations. No client impact."),
+        (plan_with(Certainty.HARMLESS, Certainty.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
+        (plan_with(Certainty.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
+        (plan_with(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients will be affected."),
+        (plan_with(steps=[DISRUPTIVE]), "1 operation. Clients will be affected."),
         (schema.ReloadPlan(changes=[CHANGE]), "0 operations. Client impact unknown: the daemon is an older release."),
     ],
 )
@@ -49,7 +49,7 @@ def test_first_line_of_a_plan_has_the_counts_and_only_the_known_impact(monkeypat
 
 
 def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch):
-    lines = run(monkeypatch, plan, knowing(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
+    lines = run(monkeypatch, plan, plan_with(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
     assert (lines[0].endswith("The file has 1 issue."), lines[1]) == (True, "f:3: error: x")
     assert lines[4:] == ["Impact unknown:", "  a, b, c and 2 more: the client impact cannot be predicted"]
     refused = run(monkeypatch, plan, schema.ReloadPlan(refused="no", findings=["f:3: error: x"]))
@@ -81,7 +81,7 @@ def test_reload_prints_its_result_first(monkeypatch, reloaded, expected):
 
 
 def test_rollback_warns_that_the_next_reload_reads_the_file(monkeypatch):
-    back = schema.Reloaded(changes=[CHANGE], went_back=schema.WentBack(0.0, "/state/copy", "/etc/file"))
+    back = schema.Reloaded(changes=[CHANGE], went_back=schema.RollbackResult(0.0, "/state/copy", "/etc/file"))
     assert "/etc/file was not changed: fix it before the next reload" in run(monkeypatch, reload, back, "--rollback").output
 
 

@@ -10,14 +10,16 @@ import pytest
 from relevo.api import schema
 from relevo.cli import events, plan, reload, status
 from relevo.model.problems import Kind
-from relevo.web.i18n import say
-from tests.unit.in_process_daemon import FIRST, SECOND, Running, following, service, until
+from relevo.web.i18n import translate_message
+from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, service, until
 
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
 
 
-def test_plan_changes_nothing_and_matches_the_reload(running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(running.folder)
+def test_plan_changes_nothing_and_matches_the_reload(
+    running: RunningDaemon, served_port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(running.directory)
     assert running.relevo("reload") == (0, "", "nothing to do\n")
     Path("next").write_text(service(served_port, FIRST, check=""))
     planned = running.relevo("plan", "next")
@@ -35,9 +37,9 @@ def test_plan_changes_nothing_and_matches_the_reload(running: Running, served_po
         assert (refused.status, refused.out, str(running.file) in refused.err) == (1, "", True)
 
 
-def test_plan_and_reload_print_keywords_and_json_keeps_field_names(running: Running, served_port: int) -> None:
+def test_plan_and_reload_print_keywords_and_json_keeps_field_names(running: RunningDaemon, served_port: int) -> None:
     running.reload(text := service(served_port, FIRST))
-    running.shows(lambda snapshot: snapshot.balancer.services[0].up)
+    running.wait_for(lambda snapshot: snapshot.balancer.services[0].up)
     running.file.write_text(
         text.replace("delay_loop 0.05", "delay_loop 0.07").replace("TCP_CHECK {", "uthreshold 8\nTCP_CHECK {")
     )
@@ -48,29 +50,29 @@ def test_plan_and_reload_print_keywords_and_json_keeps_field_names(running: Runn
             assert (field in printed, field in as_json) == (False, True)
 
 
-def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Running, served_port: int) -> None:
+def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: RunningDaemon, served_port: int) -> None:
     def kinds() -> list[str]:
-        return [condition.kind for condition in running.ask(schema.Status()).conditions]
+        return [condition.kind for condition in running.request(schema.Status()).conditions]
 
     assert "no previous configuration" in running.relevo("reload", "--rollback").err
     running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
     assert "virtual_servr" in running.relevo("reload").err
     planned, back = running.relevo("plan", "--rollback"), running.relevo("reload", "--rollback")
     assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
-    assert (running.file.read_text(), Kind.FORMER_IN_USE in kinds()) == (bad, True)
+    assert (running.file.read_text(), Kind.ROLLED_BACK in kinds()) == (bad, True)
     assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
-    *_, done = (event for event in running.ask(schema.Events()).events if event.kind == "reload")
-    assert say(done.why or done.reason, "es").startswith("cambios: ")
+    *_, done = (event for event in running.request(schema.Events()).events if event.kind == "reload")
+    assert translate_message(done.why or done.reason, "es").startswith("cambios: ")
     assert running.relevo("reload", "--rollback").out == ""
     assert f"delete server {SECOND}" in running.relevo("reload").out
-    assert Kind.FORMER_IN_USE not in kinds()
+    assert Kind.ROLLED_BACK not in kinds()
 
 
-def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running: Running) -> None:
+def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running: RunningDaemon) -> None:
     def kinds(*options: object) -> list[str]:
         return [json.loads(line)["kind"] for line in running.relevo("events", "-j", *options).out.splitlines()]
 
-    running.ask(schema.Reload())
+    running.request(schema.Reload())
     assert (kinds()[0], kinds("-n", 2), kinds("-k", "reload"), kinds("nonesuch")) == (
         "daemon",
         ["reload", "request"],
@@ -81,14 +83,14 @@ def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running:
     assert running.relevo("events", "--since", "soon").status == running.relevo("events", "-f", "--until", "1h").status == 2
     with following("events", "-f", "-n", 1, "--run-dir", running.run_dir) as lines:
         until(lines)
-        running.ask(schema.Reload())
+        running.request(schema.Reload())
         until(lambda: len(lines()) == 3)
         assert [line.split()[2] for line in lines()] == ["request", "reload", "request"]
 
 
-def test_plan_that_ends_an_outage_reports_client_impact(running: Running, served_port: int) -> None:
+def test_plan_that_ends_an_outage_reports_client_impact(running: RunningDaemon, served_port: int) -> None:
     def plans(text: str, meaning: str) -> bool:
-        running.shows(lambda snapshot: not snapshot.balancer.services[0].up)
+        running.wait_for(lambda snapshot: not snapshot.balancer.services[0].up)
         running.file.write_text(text)
         planned = running.relevo("plan")
         return meaning in planned.out and planned.err.endswith(". Clients will be affected.\n")

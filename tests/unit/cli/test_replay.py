@@ -18,8 +18,8 @@ from relevo import __version__
 from relevo.api import schema
 from relevo.cli import record as module
 from relevo.model import Configuration, VirtualAddress, VrrpInstance
-from relevo.node.recorder.file import MAX_SIZE, written
-from relevo.node.vrrp.inputs import SetAddress
+from relevo.node.recorder.file import MAX_SIZE, encode_recording
+from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 
@@ -30,11 +30,11 @@ def recording(instance: VrrpInstance = INSTANCE, until: float = 10.0) -> bytes:
     """Return the recording of a node that becomes master."""
     simulation = Simulation()
     host = Host("lb1", simulation)
-    host.kernel.add(SetAddress(host.kernel.add_link("eth0").index, "10.0.0.1", 24))
+    host.kernel.add(InterfaceAddress(host.kernel.add_link("eth0").index, "10.0.0.1", 24))
     host.attach("eth0", "lan")
     host.start(Configuration(vrrp_instances=(instance,)))
     simulation.run(until)
-    return written({"director": host.recording}, __version__, "lb1", until)
+    return encode_recording({"director": host.recording}, __version__, "lb1", until)
 
 
 def run(*words: str, before: str = "pass") -> subprocess.CompletedProcess[str]:
@@ -128,7 +128,7 @@ def test_endless_replay_hits_the_time_limit(tmp_path: Path) -> None:
 
 @pytest.fixture
 def daemon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ask_daemon", lambda _, __: schema.Recording("content\n"))
+    monkeypatch.setattr(module, "request_daemon", lambda _, __: schema.Recording("content\n"))
 
 
 @pytest.mark.usefixtures("daemon")

@@ -10,7 +10,7 @@ from relevo.cli.replay import events_of
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.bgp import BgpRoute
-from relevo.model.reason import in_words
+from relevo.model.reason import text_reason
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -23,10 +23,10 @@ from relevo.model.service_table import (
 )
 from relevo.node.balancer.bgp import RouteChanged
 from relevo.node.recorder.records import Gap
-from relevo.node.recorder.replay import Ended, Moment
-from relevo.node.vrrp.effects import DirectorChanged, GroupChanged, InstanceChanged, SessionChanged
+from relevo.node.recorder.replay import Crashed, ReplayEvent
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
 
-WHY = in_words("why")
+WHY = text_reason("why")
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.80", 80))
 SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=Endpoint("10.0.0.1", 80), weight=3)
 
@@ -37,8 +37,8 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
         (InstanceChanged("V", "MASTER", 150, WHY), "instance | V | MASTER | why"),
         (GroupChanged("G", "FAULT"), "group | G | FAULT"),
         (SessionChanged("B", up=True), "bfd | B | UP"),
-        (DirectorChanged("10.0.0.2", "lb2", heard=True), "director | lb2 (10.0.0.2) | HEARD"),
-        (DirectorChanged("10.0.0.2", "", heard=False, reason=WHY), "director | 10.0.0.2 | SILENT | why"),
+        (PeerChanged("10.0.0.2", "lb2", heard=True), "director | lb2 (10.0.0.2) | HEARD"),
+        (PeerChanged("10.0.0.2", "", heard=False, reason=WHY), "director | 10.0.0.2 | SILENT | why"),
         (ServerChanged("web", "a", up=False, transition=True, check="TCP", reason=WHY), "server | web | a | DOWN | TCP: why"),
         (ServerChanged("web", "a", up=True, transition=False, check="TCP", reason=None), "server | web | a | check up | TCP"),
         (QuorumChanged("web", up=False, weight=1), "service | web | DOWN | weight 1"),
@@ -52,10 +52,10 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
         (DeleteServer(KEY, SERVER.endpoint), f"server | {KEY} | 10.0.0.1:80 | delete server"),
         (Gap("a flood", 1.0, 3.5, 70), "worker | balancer | not recorded | 70 inputs within 2.5 s: a flood"),
         (Gap("too large", 1.0), "worker | balancer | not recorded | too large"),
-        (Ended("KeyError"), "worker | balancer | ended | KeyError"),
+        (Crashed("KeyError"), "worker | balancer | ended | KeyError"),
     ],
 )
 def test_decision_is_converted_to_an_event(what: Any, event: str) -> None:
-    first, second = events_of([Moment("balancer", 7.0, what)] * 2)
+    first, second = events_of([ReplayEvent("balancer", 7.0, what)] * 2)
     assert " | ".join(filter(None, (first.kind, first.name, first.server, first.state, first.reason))) == event
     assert (first.number, second.number, first.at, bool(first.why)) == (1, 2, 7.0, "why" in event)

@@ -90,8 +90,8 @@ def test_enter_explains_the_server_state():
 
 def test_last_snapshot_stays_visible_while_the_daemon_is_unresponsive():
     screen = opened()
-    screen.lose("the daemon died", NOW - 5)
-    screen.lose("the daemon died", NOW)
+    screen.show_error("the daemon died", NOW - 5)
+    screen.show_error("the daemon died", NOW)
     shown = "\n".join(text(screen))
     assert "no response for 5.0 s, the data below is stale: the daemon died" in shown
     assert "10.0.0.1:80" in shown
@@ -168,36 +168,36 @@ def test_drain_prompts_with_the_remaining_capacity():
     screen = press(with_servers(server(1, active=7), server(2)), "d")
     shown = "\n".join(text(screen, 79, 24))
     assert "Drain 10.0.0.1:80 of TCP 192.0.2.80:80 (no new connections)?\nActive connections: 7.\nRemaining servers: 1" in shown
-    assert screen.orders == []
-    assert press(screen, "y").orders == [schema.Server(service().name, "10.0.0.1:80", ServerMode.DRAIN)]
+    assert screen.pending_overrides == []
+    assert press(screen, "y").pending_overrides == [schema.Server(service().name, "10.0.0.1:80", ServerMode.DRAIN)]
 
 
 @pytest.mark.parametrize("key", ["n", "enter", "d", "escape", "q"])
 def test_any_other_key_cancels_the_prompt(key):
     screen = press(with_servers(server(1), server(2)), "d", key, "y")
-    assert (screen.orders, screen.is_closed) == ([], False)
+    assert (screen.pending_overrides, screen.is_closed) == ([], False)
 
 
 def test_prompt_repeats_if_the_server_has_become_the_last_one():
     screen = press(with_servers(server(1), server(2)), "d")
     screen.show(node(service(server(1), server(2, **DOWN))))
-    assert press(screen, "y").orders == []
+    assert press(screen, "y").pending_overrides == []
     assert "That is below the quorum, so TCP 192.0.2.80:80 will go down." in text(screen)
-    assert [order.server for order in press(screen, "y").orders] == ["10.0.0.1:80"]
+    assert [order.server for order in press(screen, "y").pending_overrides] == ["10.0.0.1:80"]
 
 
 def test_no_override_is_sent_for_a_removed_server_or_stale_data():
     gone, old = (press(with_servers(server(1), server(2)), "d") for _ in range(2))
     gone.show(node(service(server(2))))
-    old.lose("the daemon died", NOW)
-    assert press(gone, "y").orders == press(old, "y").orders == []
+    old.show_error("the daemon died", NOW)
+    assert press(gone, "y").pending_overrides == press(old, "y").pending_overrides == []
     assert "the daemon is not responding" in text(old)[-1]
 
 
 def test_undo_clears_a_drain():
     assert "nothing to undo" in text(press(with_servers(server(1)), "u"))[-1]
     screen = press(with_servers(server(1, order="drain", weight=0)), "u", "y")
-    assert [order.mode for order in screen.orders] == [ServerMode.READY]
+    assert [order.mode for order in screen.pending_overrides] == [ServerMode.READY]
 
 
 def test_drain_user_and_reason_are_shown():

@@ -15,9 +15,9 @@ from relevo.api import schema
 from relevo.cli import server
 from relevo.errors import ControlError
 from relevo.host.processes import calling_user
-from relevo.model import ServerMode, ServerOrder
-from relevo.observe.remaining_capacity import Remaining
-from relevo.observe.snapshot import DirectorSnapshot, ServiceSnapshot, Snapshot, WorkerSnapshot
+from relevo.model import ServerMode, ServerOverride
+from relevo.observe.remaining_capacity import RemainingCapacity
+from relevo.observe.snapshot import ServiceSnapshot, Snapshot, VrrpSnapshot, WorkerSnapshot
 from tests.unit.observe.test_health import node as in_a_pair
 from tests.unit.observe.test_health import server as real
 from tests.unit.observe.test_health import service
@@ -28,7 +28,7 @@ DRAINED = real(1, order="drain", weight=0, active=7)
 
 
 def node(*services: ServiceSnapshot) -> Snapshot:
-    return replace(in_a_pair(*services), director=DirectorSnapshot())
+    return replace(in_a_pair(*services), director=VrrpSnapshot())
 
 
 class Daemon:
@@ -38,12 +38,14 @@ class Daemon:
 
     def __init__(self, shown: Snapshot | None) -> None:
         self.shown = shown
-        self.asked: list[Any] = []
+        self.requests: list[Any] = []
 
     def answer(self, _: str | None, request: Any) -> Any:
-        self.asked.append(request)
+        self.requests.append(request)
         if isinstance(request, schema.Server):
-            return schema.ServersSet([ServerOrder(NAME, name, request.mode) for name in request.server.split(",")], self.not_kept)
+            return schema.ServersSet(
+                [ServerOverride(NAME, name, request.mode) for name in request.server.split(",")], self.not_kept
+            )
         if isinstance(request, schema.Connections):
             return SimpleNamespace(total=3 if request.filter.state == "UDP" else 0)
         if self.shown is None:
@@ -53,14 +55,14 @@ class Daemon:
 
 def run(monkeypatch: pytest.MonkeyPatch, shown: Snapshot | None, *words: str) -> tuple[Daemon, Result]:
     daemon = Daemon(shown)
-    monkeypatch.setattr(server, "ask_daemon", daemon.answer)
+    monkeypatch.setattr(server, "request_daemon", daemon.answer)
     return daemon, CliRunner().invoke(server.server, words)
 
 
 @pytest.mark.parametrize("flag", ["-m", "--reason", "--message"])
 def test_reason_is_sent_to_the_daemon(flag: str, monkeypatch: pytest.MonkeyPatch) -> None:
     daemon, _ = run(monkeypatch, node(), SERVICE, SERVER, "drain", flag, "disk swap")
-    assert daemon.asked[0] == schema.Server(SERVICE, SERVER, ServerMode.DRAIN, reason="disk swap")
+    assert daemon.requests[0] == schema.Server(SERVICE, SERVER, ServerMode.DRAIN, reason="disk swap")
 
 
 def test_output_shows_the_remaining_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +140,7 @@ def test_udp_flows_do_not_delay_the_wait_for_a_tcp_service_on_the_same_port(chan
     assert done.stdout.splitlines()[-1] == f"{left} connections left"
 
 
-UNSET = str(calling_user.NOBODY)
+UNSET = str(calling_user.UNSET_LOGIN_UID)
 
 
 @pytest.mark.parametrize(
@@ -147,11 +149,11 @@ UNSET = str(calling_user.NOBODY)
 )
 def test_caller_is_the_login_user(login: str, sudo: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "loginuid").write_text(login)
-    monkeypatch.setattr(calling_user, "LOGIN", tmp_path / "loginuid")
+    monkeypatch.setattr(calling_user, "LOGIN_UID_FILE", tmp_path / "loginuid")
     monkeypatch.setattr(calling_user.os, "getuid", lambda: 0)
     monkeypatch.setenv("SUDO_USER", sudo)
-    assert calling_user.caller() == name
+    assert calling_user.calling_user() == name
 
 
 def test_one_connection_is_singular() -> None:
-    assert str(Remaining("web", 1, 1, 1, False)).endswith("; 1 connection is still open")
+    assert str(RemainingCapacity("web", 1, 1, 1, False)).endswith("; 1 connection is still open")

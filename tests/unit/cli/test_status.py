@@ -15,11 +15,11 @@ from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     CheckSnapshot,
-    DirectorSnapshot,
     MailSnapshot,
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    VrrpSnapshot,
     WorkerSnapshot,
 )
 from tests.unit.observe.test_health import NOW, OFFENDER, instance, node, server, service
@@ -27,14 +27,14 @@ from tests.unit.observe.test_health import NOW, OFFENDER, instance, node, server
 
 def test_server_line_shows_the_drain_user_and_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap", weight=0)
-    monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(drained, server(2))))
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(drained, server(2))))
     shown = CliRunner().invoke(command, ["10.0.0.1"]).stdout
     assert shown.endswith("  drained by anna, 5.0 s ago: disk swap; configured weight 1; none\n")
 
 
 def test_syn_challenge_state_and_counters_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     up = ShieldState(up=True, above=5, since_at=NOW - 5, strangers_per_s=9, asked=40, proven=3)
-    monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(server(1), shield=up)))
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(server(1), shield=up)))
     done = CliRunner().invoke(command, ["192.0.2.80:80"])
     assert "  SYN challenge ACTIVE for 5.0 s: 9 SYNs/s from unverified clients; 40 challenged, 3 verified\n" in done.stdout
     assert (done.exit_code, "is under a SYN flood" in done.stdout) == (3, True)
@@ -42,7 +42,7 @@ def test_syn_challenge_state_and_counters_are_shown(monkeypatch: pytest.MonkeyPa
 
 def test_sources_above_their_limits_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     limits = ShieldState(up=False, above=None, refused=12, refused_at=NOW - 5, offenders=(OFFENDER,))
-    monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(server(1), shield=limits)))
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(server(1), shield=limits)))
     shown = CliRunner().invoke(command, ["192.0.2.80:80"]).stdout
     assert "  per-source limits: 12 connections refused, the last one 5.0 s ago: 198.51.100.7 9\n" in shown
 
@@ -51,7 +51,7 @@ def test_sources_above_their_limits_are_named(monkeypatch: pytest.MonkeyPatch) -
 def test_health_lines_do_not_scroll_out_of_the_terminal(
     height: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(server(1))))
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(service(server(1))))
     monkeypatch.setenv("LINES", str(height))
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     with pytest.raises(SystemExit):
@@ -66,7 +66,7 @@ def tracked(**changes: Any) -> dict[str, Any]:
 
 
 def with_instance(**changes: Any) -> Snapshot:
-    return node(director=DirectorSnapshot(instances=(instance(**changes),)))
+    return node(director=VrrpSnapshot(instances=(instance(**changes),)))
 
 
 def with_route(**changes: Any) -> Snapshot:
@@ -129,11 +129,11 @@ def with_plane(**changes: Any) -> Snapshot:
 )
 def test_optional_detail_is_shown_only_when_it_applies(monkeypatch: pytest.MonkeyPatch, snapshot: Snapshot, text: str) -> None:
     def shown(of: Snapshot) -> str:
-        monkeypatch.setattr(status, "ask_daemon", lambda *_: of)
+        monkeypatch.setattr(status, "request_daemon", lambda *_: of)
         return CliRunner().invoke(command, [], catch_exceptions=False).stdout
 
     assert text in shown(snapshot)
-    usual = shown(with_plane(check_lateness_s=status.LATE_S))
+    usual = shown(with_plane(check_lateness_s=status.CHECK_DELAY_THRESHOLD_S))
     assert (text in usual, len(usual.splitlines())) == (False, 13), usual
 
 
@@ -142,7 +142,7 @@ def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.Mo
         service(server(1, port=port, active=2), name="[g]:0", group="g", port=port, listening="taken" * (port == 8005))
         for port in range(8000, 8007)
     ]
-    monkeypatch.setattr(status, "ask_daemon", lambda *_: node(*ports))
+    monkeypatch.setattr(status, "request_daemon", lambda *_: node(*ports))
     lines = [line.split() for line in CliRunner().invoke(command, []).stdout.splitlines()]
     assert [words[1] for words in lines if words[:1] == ["TCP"]] == ["192.0.2.80:8000-8004", "192.0.2.80:8005", "192.0.2.80:8006"]
     assert ["10.0.0.1:0", "UP", "1", "10", "0", "none"] in lines

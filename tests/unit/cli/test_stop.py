@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.cli import stop
-from relevo.errors import ControlError, NoAnswer
+from relevo.errors import ControlError, NoResponse
 from relevo.host.processes.wait_for_exit import RunningDaemon
 
 DAEMON = """
@@ -57,7 +57,7 @@ def test_stop_prints_a_waiting_message_and_returns_after_the_exit(
     monkeypatch.setattr(stop, "QUIET_S", 0.05)
     monkeypatch.setattr(stop, "echo", let_it_end)
     if not seen:
-        monkeypatch.setattr(RunningDaemon, "at", lambda folder: RunningDaemon(folder, 0))
+        monkeypatch.setattr(RunningDaemon, "at", lambda directory: RunningDaemon(directory, 0))
     assert CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exit_code == 0
     assert printed == [f"waiting for the daemon (pid {daemon.pid}) to exit" if seen else "waiting for the daemon to exit"]
     assert not seen or daemon.poll() == 0
@@ -72,14 +72,14 @@ def test_daemon_that_does_not_exit_in_time_is_an_error(daemon: subprocess.Popen[
 @pytest.mark.usefixtures("daemon")
 def test_unresponsive_daemon_keeps_its_data_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def silence(*_: object) -> None:
-        raise NoAnswer("no answer in time")
+        raise NoResponse("no answer in time")
 
-    monkeypatch.setattr(stop, "ask", silence)
+    monkeypatch.setattr(stop, "send_request", silence)
     monkeypatch.setattr(stop, "_remove_kept_connections", lambda _: True)
-    assert isinstance(CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exception, NoAnswer)
+    assert isinstance(CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exception, NoResponse)
 
 
 def test_child_of_the_daemon_is_detected(daemon: subprocess.Popen[bytes], tmp_path: Path) -> None:
-    assert RunningDaemon(tmp_path, os.getppid()).has_started_us()
-    assert not RunningDaemon(tmp_path, daemon.pid).has_started_us()
-    assert not RunningDaemon(tmp_path, 0).has_started_us()
+    assert RunningDaemon(tmp_path, os.getppid()).is_our_ancestor()
+    assert not RunningDaemon(tmp_path, daemon.pid).is_our_ancestor()
+    assert not RunningDaemon(tmp_path, 0).is_our_ancestor()

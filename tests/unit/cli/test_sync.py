@@ -17,7 +17,7 @@ BACKUP = replace(BARE, roles=(SyncRole.BACKUP,))
 
 
 def status(monkeypatch: pytest.MonkeyPatch, state: SyncState | None, *options: str) -> Result:
-    monkeypatch.setattr(sync, "ask_daemon", lambda *_: SyncReport("proxy", 100.0, state))
+    monkeypatch.setattr(sync, "request_daemon", lambda *_: SyncReport("proxy", 100.0, state))
     return CliRunner().invoke(sync.sync, ["status", *options])
 
 

@@ -14,19 +14,19 @@ from relevo.api import schema
 from relevo.cli.top import command as top
 from relevo.cli.top.cells import Style
 from relevo.model import ServerMode
-from tests.unit.in_process_daemon import FIRST, SECOND, Running, begin, status_of, until
+from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, start_relevo, status_of, until
 
 
-def test_top_requires_a_terminal(running: Running) -> None:
+def test_top_requires_a_terminal(running: RunningDaemon) -> None:
     assert running.relevo("top").status == 2
 
 
 @pytest.mark.parametrize("name", ["nonesuch", "dumb"])
-def test_unsupported_terminal_gets_an_error_message(name: str, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_terminal_gets_an_error_message(name: str, running: RunningDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     keyboard, terminal = os.openpty()
     monkeypatch.setenv("TERM", name)
     try:
-        assert status_of(begin(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)) == 1
+        assert status_of(start_relevo(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)) == 1
         assert f"TERM={name}".encode() in os.read(keyboard, 1 << 16)
     finally:
         os.close(keyboard)
@@ -34,7 +34,7 @@ def test_unsupported_terminal_gets_an_error_message(name: str, running: Running,
 
 
 @pytest.mark.parametrize("name", ["xterm", "vt100"])  # a serial console can neither hide the cursor nor show colours
-def test_the_server_under_the_cursor_is_drained(name: str, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_server_under_the_cursor_is_drained(name: str, running: RunningDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     keyboard, terminal = os.openpty()
     termios.tcsetwinsize(terminal, (24, 120))
     monkeypatch.setenv("TERM", name)
@@ -45,11 +45,11 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: Running, mon
             shown.extend(os.read(keyboard, 1 << 16))
         return text.encode() in shown
 
-    pid = begin(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)
+    pid = start_relevo(["top", "--run-dir", running.run_dir], terminal, terminal, terminal)
     try:
         until(lambda: shows(FIRST) and shows(SECOND), "both servers")
         os.write(keyboard, b"\x1bOBdy")  # down, drain, yes
-        snapshot = running.shows(
+        snapshot = running.wait_for(
             lambda snapshot: shows("") and any(server.order for server in snapshot.balancer.services[0].servers)
         )
         assert [server.order for server in snapshot.balancer.services[0].servers] == ["", "drain"]
@@ -62,8 +62,8 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: Running, mon
 
 
 def test_unsaved_override_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(top, "ask", lambda *_: schema.ServersSet(not_kept="orders.json: No space left on device"))
-    news: top.News = queue.SimpleQueue()
-    top._send(Path(), schema.Server("all", FIRST, ServerMode.READY), news)
-    text, style = news.get_nowait()
+    monkeypatch.setattr(top, "send_request", lambda *_: schema.ServersSet(not_kept="orders.json: No space left on device"))
+    updates: top.UpdateQueue = queue.SimpleQueue()
+    top._send(Path(), schema.Server("all", FIRST, ServerMode.READY), updates)
+    text, style = updates.get_nowait()
     assert ("No space left on device" in text, style) == (True, Style.WARN)

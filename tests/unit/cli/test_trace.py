@@ -11,8 +11,8 @@ from relevo.api.schema import TraceReport
 from relevo.cli.trace import lines, trace
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.reason import Reason, Why
-from relevo.model.service_table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
-from tests.unit.in_process_daemon import SECOND, VIRTUAL, Running, connection, following, real_server, until
+from relevo.model.service_table import Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, TraceDecision
+from tests.unit.in_process_daemon import SECOND, VIRTUAL, RunningDaemon, connection, following, real_server, until
 from tests.unit.observe.test_health import NOW, node, server, service
 from tests.unit.web.fake_client import snapshot
 
@@ -32,15 +32,23 @@ SERVICE = ServiceState(
     ("traced", "server", "why"),
     [
         (
-            Trace(by=Traced.CONNECTION, server=SERVER, expires_s=900),
+            Trace(by=TraceDecision.CONNECTION, server=SERVER, expires_s=900),
             "10.0.0.1:80",
             "existing connection; it expires after 900 s without",
         ),
-        (Trace(by=Traced.TEMPLATE, server=SERVER, expires_s=43.2), "10.0.0.1:80", "persistence: the client stays on this server"),
-        (Trace(by=Traced.SCHEDULER, server=SERVER), "10.0.0.1:80", "selected by wrr (weighted round robin)"),
-        (Trace(by=Traced.SCHEDULER, candidates=(SERVER,)), "one of 10.0.0.1:80", "IPVS does not expose which server is next"),
-        (Trace(by=Traced.NO_SERVER), "none", "no server is available: 10.0.0.1:80 has weight 0; 10.0.0.2:80 has reached"),
-        (Trace(by=Traced.ELSEWHERE), "none", "the VIP is on another node"),
+        (
+            Trace(by=TraceDecision.TEMPLATE, server=SERVER, expires_s=43.2),
+            "10.0.0.1:80",
+            "persistence: the client stays on this server",
+        ),
+        (Trace(by=TraceDecision.SCHEDULER, server=SERVER), "10.0.0.1:80", "selected by wrr (weighted round robin)"),
+        (
+            Trace(by=TraceDecision.SCHEDULER, candidates=(SERVER,)),
+            "one of 10.0.0.1:80",
+            "IPVS does not expose which server is next",
+        ),
+        (Trace(by=TraceDecision.NO_SERVER), "none", "no server is available: 10.0.0.1:80 has weight 0; 10.0.0.2:80 has reached"),
+        (Trace(by=TraceDecision.ELSEWHERE), "none", "the VIP is on another node"),
     ],
 )
 def test_trace_shows_the_server_and_the_reason(traced: Trace, server: str, why: str) -> None:
@@ -53,10 +61,10 @@ def test_trace_shows_the_server_and_the_reason(traced: Trace, server: str, why: 
 
 def test_empty_service_and_unknown_service_are_explained() -> None:
     empty = ServiceState(service=ServiceEntry(key=KEY))
-    assert lines(FLOW, TraceReport(Trace(by=Traced.NO_SERVER), empty), snapshot())[-1].endswith(
+    assert lines(FLOW, TraceReport(Trace(by=TraceDecision.NO_SERVER), empty), snapshot())[-1].endswith(
         "the virtual server has no real server in service"
     )
-    assert "no virtual server has this" in lines(FLOW, TraceReport(Trace(by=Traced.NO_SERVICE)), snapshot())[-1]
+    assert "no virtual server has this" in lines(FLOW, TraceReport(Trace(by=TraceDecision.NO_SERVICE)), snapshot())[-1]
 
 
 @pytest.mark.parametrize(
@@ -80,20 +88,22 @@ def test_usage_error_is_reported_before_contacting_the_daemon(argv: list[str], m
 def test_sorry_server_skipped_servers_and_firewall_are_shown() -> None:
     healthy = server(2, in_plane=False, unused=Reason(Why.SORRY_INSTEAD, ("1", "2")))
     virtual = service(server(1, sorry=True), healthy, up=False, uses_sorry_server=True, quorum=2, live_weight=1)
-    report = TraceReport(Trace(by=Traced.SCHEDULER, server=SERVER), SERVICE)
-    why, unused, but = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 2}))[3:]
+    report = TraceReport(Trace(by=TraceDecision.SCHEDULER, server=SERVER), SERVICE)
+    why, unused, warning = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 2}))[
+        3:
+    ]
     assert why.endswith("sorry server: the real servers' weight is 1, below the quorum of 2")
     assert "10.0.0.2:80: no quorum" in unused
-    assert (but.split()[0], "(packets dropped: 7, most recently 2.0 s ago)" in but) == ("warning", True)
+    assert (warning.split()[0], "(packets dropped: 7, most recently 2.0 s ago)" in warning) == ("warning", True)
     *_, old = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 300}))
     assert (old.split()[0], "has dropped no new connections for 5 min" in old, "nft" in old) == ("note", True, False)
     assert "firewall" not in "".join(lines(FLOW, report, node(virtual, balancer={"packets": {"pass_filters": 7}})))
 
 
 def test_trace_predicts_the_server_and_watch_shows_connections_open_and_close(
-    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+    running: RunningDaemon, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("relevo.cli.trace.EVERY_S", 0.01)
+    monkeypatch.setattr("relevo.cli.trace.POLL_S", 0.01)
     virtual = f"{VIRTUAL}:{served_port}"
     predicted = json.loads(running.relevo("trace", "-j", "127.0.0.1", virtual).out)["trace"]["server"]["address"]
     assert (

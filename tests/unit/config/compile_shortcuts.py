@@ -14,11 +14,11 @@ def compiled(text: str) -> Compiled:
 
 
 def messages(result: Compiled) -> list[str]:
-    return [f"{finding.severity}: {finding.message}" for finding in result.findings.in_order()]
+    return [f"{diagnostic.severity}: {diagnostic.message}" for diagnostic in result.diagnostics.in_order()]
 
 
 def rendered(result: Compiled) -> str:
-    return "\n\n".join(render(finding, result.sources) for finding in result.findings.in_order())
+    return "\n\n".join(render(diagnostic, result.sources) for diagnostic in result.diagnostics.in_order())
 
 
 def with_globals(body: str) -> Compiled:
@@ -64,7 +64,7 @@ def server(body: str, around: str = "", outside: str = "") -> RealServer:
 
 
 def out_of_range(result: Compiled) -> bool:
-    return any("out of range" in finding.message for finding in result.findings)
+    return any("out of range" in diagnostic.message for diagnostic in result.diagnostics)
 
 
 def corpus_text(path: Path) -> str:
@@ -74,10 +74,10 @@ def corpus_text(path: Path) -> str:
 
 def read_corpus(pattern: str, including: str) -> list[Included]:
     """The include reader for the corpus: names are relative to its directory, and one file is always unreadable."""
-    folder = (CORPUS / including).parent
+    directory = (CORPUS / including).parent
     if pattern.endswith("locked.conf"):
         return [Included("parts/locked.conf", error="Permission denied")]
-    return [Included(str(path.relative_to(CORPUS)), corpus_text(path)) for path in sorted(folder.glob(pattern))]
+    return [Included(str(path.relative_to(CORPUS)), corpus_text(path)) for path in sorted(directory.glob(pattern))]
 
 
 def compile_corpus(path: Path) -> Compiled:

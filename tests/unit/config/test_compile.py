@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.config import Compiled, Included, Severity, compile_text, exit_status, render
-from relevo.config.text.diagnostics import MAX_FINDINGS
+from relevo.config.text.diagnostics import MAX_DIAGNOSTICS
 from relevo.config.text.tokenizer import words
 from relevo.config.text.tree import Statement
 from relevo.model import Configuration, Endpoint, Protocol, SyncDaemon
@@ -25,22 +25,22 @@ from tests.unit.config.compile_shortcuts import (
     with_service,
 )
 
-ARTICLE = corpus_text(CORPUS / "two-node-nat-master.conf")
-TOKENS = re.findall(r"[{}]|\n|[^\s{}]+", ARTICLE)
+EXAMPLE = corpus_text(CORPUS / "two-node-nat-master.conf")
+TOKENS = re.findall(r"[{}]|\n|[^\s{}]+", EXAMPLE)
 WORDS = sorted(
     {*TOKENS, '"', "#", "!", "\\", "-1", "99999", "0", "", "\0", "\r", "include x", "quorum", "version 3", "HTTP_GET", "url"}
 )
 
 
-def check_places(result: Compiled) -> None:
+def check_positions(result: Compiled) -> None:
     """Assert that every diagnostic points inside the text and can be rendered."""
-    for finding in result.findings:
-        lines = result.sources[finding.place.file]
-        assert 1 <= finding.place.line <= len(lines)
-        assert 1 <= finding.place.column <= len(lines[finding.place.line - 1]) + 1
-        assert finding.place.length >= 1
-        assert finding.message
-        assert str(finding.place) in render(finding, result.sources)
+    for diagnostic in result.diagnostics:
+        lines = result.sources[diagnostic.position.file]
+        assert 1 <= diagnostic.position.line <= len(lines)
+        assert 1 <= diagnostic.position.column <= len(lines[diagnostic.position.line - 1]) + 1
+        assert diagnostic.position.length >= 1
+        assert diagnostic.message
+        assert str(diagnostic.position) in render(diagnostic, result.sources)
 
 
 # -- the two-node NAT example -----------------------------------------------------------------------------------------
@@ -76,7 +76,7 @@ def test_example_backup_differs_in_three_directives():
 def test_file_with_nothing_to_run_yet_is_only_a_note(text):
     result = compiled(text)
     assert messages(result) == ["note: nothing to run yet: no vrrp_instance and no virtual_server"]
-    assert exit_status(result.findings) == 0
+    assert exit_status(result.diagnostics) == 0
 
 
 @pytest.mark.parametrize(
@@ -89,21 +89,21 @@ def test_file_with_nothing_to_run_yet_is_only_a_note(text):
     ],
 )
 def test_truncated_file_is_detected(text, torn):
-    assert compiled(text).findings.torn == torn
+    assert compiled(text).diagnostics.truncation_reason == torn
 
 
 @pytest.mark.parametrize("text", ["vrrp_instance A {\n}", "\x7fELF", "\0\1"])
 def test_a_file_of_which_nothing_can_run_is_fatal(text):
     result = compiled(text)
     assert result.configuration.vrrp_instances == ()
-    assert result.findings.items[-1].severity is Severity.FATAL
-    assert exit_status(result.findings) == 4
+    assert result.diagnostics.items[-1].severity is Severity.FATAL
+    assert exit_status(result.diagnostics) == 4
 
 
 def test_valid_file_has_no_diagnostics():
     result = with_instance("", "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}")
     assert messages(result) == []
-    assert exit_status(result.findings) == 0
+    assert exit_status(result.diagnostics) == 0
 
 
 @pytest.mark.parametrize("word", ["prioriti", "virtual_sever", "vrrp_instanse"])
@@ -121,23 +121,23 @@ def test_top_level_typo_is_reported_as_unknown_keyword(word):
     ],
 )
 def test_typo_gets_a_suggestion(typo, meant):
-    (finding,) = with_instance(f"{typo} 1").findings
-    assert finding.hint == f"did you mean '{meant}'?"
+    (diagnostic,) = with_instance(f"{typo} 1").diagnostics
+    assert diagnostic.hint == f"did you mean '{meant}'?"
 
 
 def test_suggestion_prefers_a_supported_keyword():
-    (finding,) = with_instance("virtual_router 1").findings
-    assert finding.hint == "did you mean 'virtual_router_id'?"
+    (diagnostic,) = with_instance("virtual_router 1").diagnostics
+    assert diagnostic.hint == "did you mean 'virtual_router_id'?"
 
 
 def test_a_block_without_a_keyword_is_reported_once():
-    assert len(with_instance("{\npriority 3\n}").findings) == 1
+    assert len(with_instance("{\npriority 3\n}").diagnostics) == 1
 
 
 def test_missing_argument_determines_the_exit_status():
     result = with_instance("priority\nbogus\nnotify /x")
-    assert {found.severity for found in result.findings} == {Severity.MISSING, Severity.WARNING, Severity.SECURITY}
-    assert exit_status(result.findings) == 2
+    assert {found.severity for found in result.diagnostics} == {Severity.MISSING, Severity.WARNING, Severity.SECURITY}
+    assert exit_status(result.diagnostics) == 2
 
 
 UNSAFE = "security: scripts run without enable_script_security: any user who can modify a script can gain root"
@@ -155,9 +155,9 @@ UNSAFE = "security: scripts run without enable_script_security: any user who can
     ],
 )
 def test_scripts_without_script_security_are_reported_once(result, place):
-    (unsafe,) = [found for found in result.findings.items if "has only one member" not in found.message]
-    assert (f"security: {unsafe.message}", str(unsafe.place)) == (UNSAFE, place)
-    assert exit_status(result.findings) == 6
+    (unsafe,) = [found for found in result.diagnostics.items if "has only one member" not in found.message]
+    assert (f"security: {unsafe.message}", str(unsafe.position)) == (UNSAFE, place)
+    assert exit_status(result.diagnostics) == 6
 
 
 def test_script_security_may_appear_anywhere_in_the_file():
@@ -167,7 +167,7 @@ def test_script_security_may_appear_anywhere_in_the_file():
 def test_diagnostics_of_included_text_point_into_its_file():
     reader = {"a.conf": "vrrp_instance A {\n  prioritty 5\n}\n", "b.conf": INSTANCE}
     result = compile_text("include a.conf\ninclude b.conf", "main", lambda name, by: [Included(name, reader[name])])
-    assert [str(found.place) for found in result.findings] == ["a.conf:2:3", "a.conf:1:15"]
+    assert [str(found.position) for found in result.diagnostics] == ["a.conf:2:3", "a.conf:1:15"]
     assert [found.name for found in result.configuration.vrrp_instances] == ["VI"]
     assert sorted(result.sources) == ["a.conf", "b.conf", "main"]
 
@@ -201,8 +201,8 @@ def test_the_tree_is_freed_with_the_compiler():
 
 def test_hundred_thousand_comments_empty_lines_and_extra_braces_compile():
     result = compiled("# x\n\n}\n" * 33_334 + INSTANCE)
-    assert len(result.findings) == MAX_FINDINGS + 1
-    assert "32334 more" in list(result.findings)[-1].message
+    assert len(result.diagnostics) == MAX_DIAGNOSTICS + 1
+    assert "32334 more" in list(result.diagnostics)[-1].message
     assert len(result.configuration.vrrp_instances) == 1
 
 
@@ -211,17 +211,17 @@ def test_hundred_thousand_comments_empty_lines_and_extra_braces_compile():
 
 @pytest.mark.parametrize("path", corpus_files(), ids=lambda path: path.stem)
 def test_corpus_diagnostics_point_inside_the_text(path):
-    check_places(compile_corpus(path))
+    check_positions(compile_corpus(path))
 
 
 @given(st.text(max_size=300))
 def test_any_text_compiles(text):
-    check_places(compile_text(text, "f"))
+    check_positions(compile_text(text, "f"))
 
 
 @given(st.lists(st.sampled_from(WORDS), max_size=80))
 def test_any_words_of_the_language_compile(found):
-    check_places(compile_text(" ".join(found), "f"))
+    check_positions(compile_text(" ".join(found), "f"))
 
 
 def mutate(tokens: list[str], kind: str, at: int, other: int) -> list[str]:
@@ -254,7 +254,7 @@ def mutated(mutations: list[tuple[str, int, int]]) -> str:
 @given(MUTATIONS)
 def test_any_mutation_of_the_example_compiles(mutations):
     result = compile_text(mutated(mutations), "f")
-    check_places(result)
+    check_positions(result)
     encoded = msgspec.json.encode(result.configuration, enc_hook=str)
     assert msgspec.json.decode(encoded, type=Configuration) == result.configuration
 
@@ -281,26 +281,26 @@ CLEAN = (
     "not-yet",
     "packaged-default",
 )
-BLANKS = st.sampled_from([" ", "  ", "\t", " \t "])
+WHITESPACE = st.sampled_from([" ", "  ", "\t", " \t "])
 
 
 @given(st.sampled_from(CLEAN), st.data())
 def test_white_space_does_not_change_the_model(name, data):
     path = CORPUS / f"{name}.conf"
-    blank, indent, end = (
-        data.draw(BLANKS),
-        data.draw(st.sampled_from(["", " ", "\t\t"])),
-        data.draw(st.sampled_from(["\n", "\r\n", "\n\n", " \n"])),
+    space, indent, end = (
+        data.rng(WHITESPACE),
+        data.rng(st.sampled_from(["", " ", "\t\t"])),
+        data.rng(st.sampled_from(["\n", "\r\n", "\n\n", " \n"])),
     )
-    spaced = end.join(indent + respaced(line, blank) for line in corpus_text(path).split("\n"))
+    spaced = end.join(indent + respaced(line, space) for line in corpus_text(path).split("\n"))
     result = compile_text(spaced, path.name)
     assert result.configuration == compile_corpus(path).configuration
-    assert [found.message for found in result.findings] == [found.message for found in compile_corpus(path).findings]
+    assert [found.message for found in result.diagnostics] == [found.message for found in compile_corpus(path).diagnostics]
 
 
-def respaced(line: str, blank: str) -> str:
+def respaced(line: str, space: str) -> str:
     """Return ``line`` with all whitespace outside quotes replaced."""
-    return line if '"' in line else blank.join(words(line))
+    return line if '"' in line else space.join(words(line))
 
 
 @pytest.mark.parametrize("name", CLEAN)
@@ -315,7 +315,7 @@ def test_include_expansion_terminates_for_any_files(texts):
     def reader(name: str, including: str) -> list[Included]:
         return [Included(name, texts[name])] if name in texts else []
 
-    check_places(compile_text("include a", "a", reader))
+    check_positions(compile_text("include a", "a", reader))
 
 
 def test_text_with_lone_surrogates_compiles():

@@ -4,10 +4,10 @@ from functools import partial
 
 import pytest
 
-from relevo.config import Included, Places, compile_text
-from relevo.config.tools.pair_check import look_at_pair
+from relevo.config import Included, PositionIndex, compile_text
+from relevo.config.tools.pair_check import check_pair
 from relevo.config.tools.pair_node import Node
-from tests.unit.complexity import grows_evenly
+from tests.unit.complexity import grows_linearly
 from tests.unit.config.compile_shortcuts import SECURED
 
 
@@ -88,7 +88,7 @@ def passwords_by_definition(count: int) -> str:
 
 def compile_it(text: str) -> None:
     result = compile_text(text, "test.conf", lambda pattern, _: [Included(pattern, service(int(pattern)))])
-    assert not result.findings.torn
+    assert not result.diagnostics.truncation_reason
 
 
 @pytest.mark.parametrize(
@@ -111,15 +111,15 @@ def compile_it(text: str) -> None:
     ids=lambda text: text.__name__,
 )
 def test_compilation_cost_is_linear(text):
-    assert grows_evenly(lambda count: partial(compile_it, SECURED + text(count)))
+    assert grows_linearly(lambda count: partial(compile_it, SECURED + text(count)))
 
 
 def test_pair_check_cost_is_linear_in_the_number_of_instances():
     def comparing(count):
-        places = [Places(), Places()]
+        places = [PositionIndex(), PositionIndex()]
         texts = (instances(count), instances(count).replace("VI_", "V"))  # matched only by virtual router id
-        found = [compile_text(SECURED + text, name, places=at) for text, name, at in zip(texts, "ab", places, strict=True)]
+        found = [compile_text(SECURED + text, name, positions=at) for text, name, at in zip(texts, "ab", places, strict=True)]
         nodes = [Node(name, each, at) for name, each, at in zip("ab", found, places, strict=True)]
-        return partial(look_at_pair, *nodes)
+        return partial(check_pair, *nodes)
 
-    assert grows_evenly(comparing, times=6)
+    assert grows_linearly(comparing, times=6)

@@ -10,7 +10,7 @@ from textwrap import dedent
 import pytest
 
 import relevo.config
-from relevo.config import Findings, Severity
+from relevo.config import Diagnostics, Severity
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import evaluate
 from relevo.config.language.fields import Fields
@@ -20,13 +20,13 @@ from relevo.config.text.tree import Statement, parse
 from tests.unit.config.test_corpus import blocks, used
 
 SOURCE = Path(relevo.config.__file__).parent
-CONCERNS = ("bgp", "global_defs", "routes", "services", "trackers", "vrrp", "web")
+PACKAGES = ("bgp", "global_defs", "routes", "services", "trackers", "vrrp", "web")
 ALL = {block.name: block for block in blocks(ROOT)}
 
 
 def examples() -> Iterator[tuple[str, str]]:
     """Yield the examples in comments and module docstrings, with the name of their file."""
-    files = [path for folder in CONCERNS for path in (SOURCE / folder).rglob("*.py")]
+    files = [path for directory in PACKAGES for path in (SOURCE / directory).rglob("*.py")]
     for file in sorted((*files, SOURCE / "language" / "no_effect_keywords.py")):
         text = file.read_text()
         in_docstring = re.findall(r"::\n\n((?:    .*\n|\n)+)", text.split('"""')[1])
@@ -35,19 +35,19 @@ def examples() -> Iterator[tuple[str, str]]:
             yield file.relative_to(SOURCE).as_posix(), dedent(example)
 
 
-def read(example: str) -> tuple[Block, list[Statement], Findings]:
+def read(example: str) -> tuple[Block, list[Statement], Diagnostics]:
     """Read an example as the lines of the first block that has all its keywords."""
-    findings = Findings()
-    statements = parse(example, "example", lambda pattern, including: [], findings).statements
+    diagnostics = Diagnostics()
+    statements = parse(example, "example", lambda pattern, including: [], diagnostics).statements
     block = next((block for block in ALL.values() if all(each.keyword in block.table for each in statements)), ROOT)
-    evaluate(statements, Fields(Cursor(statements[0], findings), block))
-    return block, statements, findings
+    evaluate(statements, Fields(Cursor(statements[0], diagnostics), block))
+    return block, statements, diagnostics
 
 
 @pytest.mark.parametrize(("file", "example"), list(examples()))
 def test_example_compiles_without_warnings(file, example):
-    _, _, findings = read(example)
-    assert [finding.message for finding in findings if finding.severity is not Severity.NOTE] == []
+    _, _, diagnostics = read(example)
+    assert [diagnostic.message for diagnostic in diagnostics if diagnostic.severity is not Severity.NOTE] == []
 
 
 def test_every_block_has_an_example():

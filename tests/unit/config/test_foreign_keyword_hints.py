@@ -15,8 +15,10 @@ from relevo.config import compile_text
     ],
 )
 def test_hint_names_the_relevo_equivalent(text: str, hint: str) -> None:
-    assert sum(hint in finding.hint for finding in compile_text(text, "file").findings) == 1
+    assert sum(hint in diagnostic.hint for diagnostic in compile_text(text, "file").diagnostics) == 1
 
 
 def test_haproxy_keyword_inside_a_block_gets_no_file_format_hint() -> None:
-    assert not any("HAProxy" in finding.hint for finding in compile_text("global_defs {\nbackend a\n}\n", "file").findings)
+    assert not any(
+        "HAProxy" in diagnostic.hint for diagnostic in compile_text("global_defs {\nbackend a\n}\n", "file").diagnostics
+    )

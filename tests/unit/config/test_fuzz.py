@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from relevo.config import Included, Surroundings, compile_text
+from relevo.config import HostEnvironment, Included, compile_text
 from relevo.config.language.registry import Block
 from relevo.config.root import ROOT
 from relevo.config.routes import common_options as words
@@ -120,17 +120,17 @@ KINDS: tuple[Callable[[random.Random], str], ...] = (noise, structured, excerpt,
 
 
 def test_no_text_raises_or_fills_memory() -> None:
-    around = Surroundings(config_id="a", folder="/etc", environment={"A": "$A"})
+    environment = HostEnvironment(config_id="a", directory="/etc", variables={"A": "$A"})
     slowest, worst = 0.0, ""
     text = ""
     for number in range(SEED, SEED + COUNT):
         draw = random.Random(number)
         text = draw.choice(KINDS)(draw)
         other = draw.choice(KINDS)(draw) if "include" in text else ""
-        begun = time.perf_counter()
-        made = compile_text(text, "f", lambda pattern, by, other=other: [Included("g", other)], surroundings=around)  # type: ignore[misc]
+        started = time.perf_counter()
+        made = compile_text(text, "f", lambda pattern, by, other=other: [Included("g", other)], environment=environment)  # type: ignore[misc]
         encode_network(made.configuration)
-        if (taken := time.perf_counter() - begun) > slowest:
+        if (taken := time.perf_counter() - started) > slowest:
             slowest, worst = taken, text
         if number == SEED + COUNT // 4:
             before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss

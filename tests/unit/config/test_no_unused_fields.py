@@ -45,12 +45,14 @@ def read() -> set[str]:
     return set().union(*(names_read(ast.parse(path.read_text())) for path in files))
 
 
-OF_CLIENTS = {("Listings", "widened")}
+READ_BY_CLIENTS = {("Listings", "widened")}
 """Response fields that only API clients read: the CLI computes this one before it sends the request."""
-OF_PROPERTIES = {("VirtualServer", "namesakes")}
+READ_THROUGH_PROPERTIES = {("VirtualServer", "namesakes")}
 """Fields that are read through a property of the model: this one through ``name``."""
 FIELDS = sorted(
-    {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__} - OF_CLIENTS - OF_PROPERTIES
+    {(struct.__name__, name) for struct in structs() for name in struct.__struct_fields__}
+    - READ_BY_CLIENTS
+    - READ_THROUGH_PROPERTIES
 )
 
 

@@ -7,20 +7,20 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
-from relevo.daemon.channel import Questions
+from relevo.daemon.channel import PendingRequests
 from relevo.daemon.child import Process
 from relevo.daemon.component import Daemon
 from relevo.daemon.options import Options
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.model import Configuration
 from relevo.planes.registry import Choice
 
 
-class House(Daemon):
+class FakeDaemon(Daemon):
     """A fake supervisor. ``find`` always returns ``other``."""
 
-    def __init__(self, folder: Path, other: Any = None) -> None:
-        super().__init__(Options("-", folder, folder), Configuration())
+    def __init__(self, directory: Path, other: Any = None) -> None:
+        super().__init__(Options("-", directory, directory), Configuration())
         self.plane = Choice("memory", "")
         self.starting = False
         self.other = other
@@ -32,26 +32,26 @@ class House(Daemon):
     def log(self, text: str, severity: int = 0, process: str = "") -> None:
         self.lines.append(text)
 
-    def tell(self, news: object) -> None:
-        if not isinstance(news, Said):  # reports are in ``lines`` and in the problem registry
-            self.news.append(news)
+    def broadcast(self, event: object) -> None:
+        if not isinstance(event, Reportable):  # reports are in ``lines`` and in the problem registry
+            self.news.append(event)
 
     def find(self, kind: type[Any]) -> Any:
         return self.other
 
-    def reload(self, *, former: bool = False) -> Any:
+    def reload(self, *, previous: bool = False) -> Any:
         self.reloads += 1
         self.reloaded.set()
         return asyncio.sleep(0, "")
 
 
-class Told:
+class FakeProcess:
     """A fake worker process and channel. It records the messages that are sent to it."""
 
     def __init__(self, pid: int = 1) -> None:
         self.pid = pid
         self.sent: list[Any] = []
-        self.questions: Questions[Any] = Questions()
+        self.requests: PendingRequests[Any] = PendingRequests()
         self.started = 0.0
         self.closed = False
         self.channel = self

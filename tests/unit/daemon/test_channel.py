@@ -13,16 +13,16 @@ from hypothesis import strategies as st
 
 from relevo.daemon.balancer import messages as balancer
 from relevo.daemon.balancer.messages import PlaneRestarted, ShutdownNotice
-from relevo.daemon.channel import AsyncChannel, DirectorChannel, Unpacker, pack
+from relevo.daemon.channel import AsyncChannel, Unpacker, VrrpChannel, pack
 from relevo.daemon.messages import Ready, Reload, Stop, TakeSnapshot
 from relevo.daemon.vrrp import messages as director
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.model import Configuration, GlobalDefs
-from relevo.model.reason import in_words
+from relevo.model.reason import text_reason
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, LocalAddresses
 from relevo.node.vrrp.inputs import Synced
 from relevo.severity import Severity
-from relevo.wire.framing import Unreadable, frame
+from relevo.wire.framing import InvalidMessage, frame
 
 FromWorker = balancer.FromWorker | GroupChanged | InstanceChanged | LocalAddresses
 ToWorker = balancer.ToWorker
@@ -30,10 +30,10 @@ TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=30)
 FROM_WORKER = st.one_of(
     st.just(Ready()),
     st.builds(Log, TEXT, st.sampled_from(Severity)),
-    st.builds(InstanceChanged, TEXT, TEXT, st.integers(0, 255), st.builds(in_words, TEXT)),
+    st.builds(InstanceChanged, TEXT, TEXT, st.integers(0, 255), st.builds(text_reason, TEXT)),
     st.builds(GroupChanged, TEXT, TEXT),
     st.builds(LocalAddresses, st.frozensets(TEXT, max_size=5), st.just(frozenset())),
-    st.builds(ServerChanged, TEXT, TEXT, st.booleans(), st.booleans(), TEXT, st.builds(in_words, TEXT)),
+    st.builds(ServerChanged, TEXT, TEXT, st.booleans(), st.booleans(), TEXT, st.builds(text_reason, TEXT)),
     st.builds(QuorumChanged, TEXT, st.booleans(), st.integers(0, 1 << 40)),
     st.builds(ShutdownNotice, st.dictionaries(TEXT, st.lists(TEXT, max_size=3).map(tuple), max_size=3)),
 )
@@ -94,14 +94,14 @@ NESTED = b"\x83\xa4type\xa3Log\xa4text\xa1a\xa5other" + b"\x91" * 100_000 + b"\x
     ids=["empty", "reserved", "untyped", "unknown", "nested", "oversized", "truncated"],
 )
 def test_invalid_message_raises_unreadable(stream: bytes) -> None:
-    with pytest.raises(Unreadable):
+    with pytest.raises(InvalidMessage):
         Unpacker(FromWorker).feed(stream)
 
 
 def test_vrrp_channel_never_blocks_on_a_supervisor_that_does_not_read() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        channel: DirectorChannel[Any] = DirectorChannel(ours, director.ToWorker)
+        channel: VrrpChannel[Any] = VrrpChannel(ours, director.ToWorker)
         lines = [Log(f"{n} " + "x" * 5000) for n in range(400)]
         for line in lines:
             channel.send(line)
@@ -119,7 +119,7 @@ def test_vrrp_channel_never_blocks_on_a_supervisor_that_does_not_read() -> None:
 def test_vrrp_channel_returns_pending_messages_and_then_eof() -> None:
     ours, theirs = socket.socketpair()
     with ours:
-        channel: DirectorChannel[Any] = DirectorChannel(ours, director.ToWorker)
+        channel: VrrpChannel[Any] = VrrpChannel(ours, director.ToWorker)
         assert channel.receive() == []
         theirs.sendall(pack(TakeSnapshot(1)) + pack(Stop())[:-1])
         assert channel.receive() == [TakeSnapshot(1)]
@@ -148,25 +148,25 @@ def test_last_message_is_received_after_its_sender_exits() -> None:
 
 def test_messages_from_a_killed_sender_survive_a_failed_write() -> None:
     ours, theirs = socket.socketpair()
-    said: list[FromWorker] = [Log(f"{n} " + "x" * 500) for n in range(200)]
+    sent_by_peer: list[FromWorker] = [Log(f"{n} " + "x" * 500) for n in range(200)]
 
-    async def talk() -> list[FromWorker]:
+    async def exchange() -> list[FromWorker]:
         channel: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
         await channel.open()
-        theirs.sendall(b"".join(map(pack, said)))
+        theirs.sendall(b"".join(map(pack, sent_by_peer)))
         theirs.close()
         channel.send(Stop())  # which fails, so that asyncio closes the socket
         await asyncio.sleep(0)
         return [message async for message in channel.messages()]
 
-    assert asyncio.run(talk()) == said
+    assert asyncio.run(exchange()) == sent_by_peer
     assert ours.fileno() == -1
 
 
 def test_messages_flow_both_ways_including_those_sent_before_open() -> None:
     ours, theirs = socket.socketpair()
 
-    async def talk() -> None:
+    async def exchange() -> None:
         here: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
         there: AsyncChannel[ToWorker] = AsyncChannel(theirs, ToWorker)
         there.send(Ready())
@@ -184,15 +184,15 @@ def test_messages_flow_both_ways_including_those_sent_before_open() -> None:
         here.send(Stop())  # without an error: its end was reported
         here.close()
 
-    asyncio.run(talk())
+    asyncio.run(exchange())
 
 
 def test_message_for_another_worker_is_reported_and_skipped() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        channel: DirectorChannel[Any] = DirectorChannel(ours, director.ToWorker)
+        channel: VrrpChannel[Any] = VrrpChannel(ours, director.ToWorker)
         theirs.sendall(pack(PlaneRestarted()) + pack(Synced(True)))
         assert channel.receive() == [Synced(True)]
-        ((said),) = Unpacker[Log](FromWorker).feed(theirs.recv(1 << 16))
-        assert said.severity is Severity.ERROR
-        assert "PlaneRestarted" in said.text
+        ((sent_by_peer),) = Unpacker[Log](FromWorker).feed(theirs.recv(1 << 16))
+        assert sent_by_peer.severity is Severity.ERROR
+        assert "PlaneRestarted" in sent_by_peer.text

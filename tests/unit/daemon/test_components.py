@@ -14,24 +14,24 @@ import pytest
 from relevo.config import compile_text
 from relevo.daemon import supervisor as supervisors
 from relevo.daemon.channel import AsyncChannel
-from relevo.daemon.component import Entry, later
-from relevo.daemon.components import PARTS, ROLES
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.components import COMPONENTS, ROLES
 from relevo.daemon.messages import Ready, Stop
 from relevo.daemon.options import Options
 from relevo.daemon.sandbox import Role, confine
-from relevo.daemon.worker_component import WorkerPart
+from relevo.daemon.worker_component import WorkerComponent
 from relevo.model import Configuration, GlobalDefs
-from tests.unit.daemon.fake_daemon import House, until
+from tests.unit.daemon.fake_daemon import FakeDaemon, until
 
-WORKERS = [entry for entry in PARTS if entry.needed is not None]
+WORKERS = [entry for entry in COMPONENTS if entry.needed is not None]
 SERVICE = "virtual_server 192.0.2.1 80 {{\n protocol TCP\n {} \n}}\n"
 
 
 @pytest.mark.parametrize("entry", WORKERS, ids=lambda entry: entry.name)
 def test_entry_creates_its_component(entry, tmp_path):
-    part = entry.make(House(tmp_path))
-    assert isinstance(part, WorkerPart)
-    assert part.entry is entry
+    component = entry.factory(FakeDaemon(tmp_path))
+    assert isinstance(component, WorkerComponent)
+    assert component.entry is entry
     assert {role.name for role in entry.roles} == {entry.name}
 
 
@@ -52,7 +52,7 @@ def test_configuration_selects_its_workers_in_start_order(text, plane, expected)
 
 
 def test_roles_are_sorted_by_uid():
-    assert [role.number for role in ROLES] == sorted(role.number for role in ROLES)
+    assert [role.fallback_uid for role in ROLES] == sorted(role.fallback_uid for role in ROLES)
 
 
 def test_optional_components_are_not_imported():
@@ -66,18 +66,18 @@ def test_optional_components_are_not_imported():
 # -- a complete new worker, apart from its line in the list ------------------------------------------------------------
 
 ROLE = Role("idler", "relevo-idler", 64900, "waits", families=(socket.AF_UNIX,))
-IDLER = Entry(
+IDLER = ComponentSpec(
     "idler",
-    later("tests.unit.daemon.test_components:IdlerPart"),
+    lazy_factory("tests.unit.daemon.test_components:IdlerComponent"),
     lambda configuration, _: configuration.global_defs.router_id == "idle",
     (ROLE,),
 )
 
 
-class IdlerPart(WorkerPart[Stop]):
-    entry, says, hears = IDLER, Ready, Stop
+class IdlerComponent(WorkerComponent[Stop]):
+    entry, from_worker, to_worker = IDLER, Ready, Stop
 
-    def body(self) -> Callable[[socket.socket], None]:
+    def entry_point(self) -> Callable[[socket.socket], None]:
         return serve
 
 
@@ -95,21 +95,21 @@ def serve(sock: socket.socket) -> None:
 
 def test_new_worker_needs_only_its_package_and_a_list_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The worker is started, listed, restarted and stopped, although nothing else in the daemon refers to it."""
-    monkeypatch.setattr(supervisors, "PARTS", (*PARTS, IDLER))
+    monkeypatch.setattr(supervisors, "COMPONENTS", (*COMPONENTS, IDLER))
     idle = Configuration(global_defs=GlobalDefs(router_id="idle"))
 
     async def work() -> None:
         supervisor = supervisors.Supervisor(Options("-", tmp_path, tmp_path), Configuration())
         supervisor.starting = False
-        assert [step.name for step in (await supervisor._use(idle)).steps] == ["idler"]
-        part = supervisor.find(IdlerPart)
+        assert [step.name for step in (await supervisor._apply(idle)).steps] == ["idler"]
+        component = supervisor.find(IdlerComponent)
         (first,) = (await supervisor.snapshot()).workers
-        await until(lambda: part._ready)
-        part.hurry()
-        await until(lambda: part.process is not None and part.process.pid != first.pid)
+        await until(lambda: component._ready)
+        component.force_stop()
+        await until(lambda: component.process is not None and component.process.pid != first.pid)
         (second,) = (await supervisor.snapshot()).workers
         assert (first.role, first.restarts, second.restarts) == ("idler", 0, 1)
-        await supervisor._use(Configuration())
-        await until(lambda: part.process is None)
+        await supervisor._apply(Configuration())
+        await until(lambda: component.process is None)
 
     asyncio.run(work())

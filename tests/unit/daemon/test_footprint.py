@@ -58,7 +58,7 @@ import ctypes, relevo.daemon.supervisor
 from relevo.host import libc
 malloc = ctypes.CDLL(None).malloc
 malloc.restype = ctypes.c_void_p
-libc.settle_memory()
+libc.freeze_and_trim_memory()
 libc.fill_heap_gaps()
 print(len({malloc(40) // 4096 for _ in range(1000)}))
 """
@@ -77,5 +77,5 @@ def test_emptied_method_cache_holds_no_name():
     name = sys.intern("looked_up_" + "once")
     hasattr(type("Thing", (), {}), name)
     references = sys.getrefcount(name)
-    libc.empty_method_cache()
+    libc.clear_method_cache()
     assert sys.getrefcount(name) < references

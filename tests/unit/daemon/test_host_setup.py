@@ -6,29 +6,29 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.daemon.host_setup import Firewall, PidFiles
-from relevo.daemon.worker_component import Started
+from relevo.daemon.worker_component import ProcessStarted
 from relevo.host.network import firewall
 from relevo.node.vrrp.effects import LocalAddresses
-from tests.unit.daemon.fake_daemon import House
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 
 def test_pid_file_is_replaced_atomically(tmp_path):
-    house = House(tmp_path)
+    daemon = FakeDaemon(tmp_path)
     file = tmp_path / "vrrp.pid"
-    house.options = replace(house.options, pid_files={"director": file})
-    files = PidFiles(house)
-    files.hear(Started("director", 1234567))
+    daemon.options = replace(daemon.options, pid_files={"director": file})
+    files = PidFiles(daemon)
+    files.receive(ProcessStarted("director", 1234567))
     with file.open() as before:
-        files.hear(Started("director", 7))
+        files.receive(ProcessStarted("director", 7))
         assert before.read() == "1234567\n"
     assert file.read_text() == "7\n"
 
 
 def test_unwritable_pid_file_raises_a_problem(tmp_path):
-    house = House(tmp_path)
-    house.options = replace(house.options, pid_files={"director": tmp_path / "none" / "vrrp.pid"})
-    PidFiles(house).hear(Started("director", 7))
-    assert [held.reason for held in house.ledger.present()] == [
+    daemon = FakeDaemon(tmp_path)
+    daemon.options = replace(daemon.options, pid_files={"director": tmp_path / "none" / "vrrp.pid"})
+    PidFiles(daemon).receive(ProcessStarted("director", 7))
+    assert [problem.reason for problem in daemon.problems.active()] == [
         f"cannot write {tmp_path}/none/vrrp.pid: No such file or directory"
     ]
 
@@ -57,15 +57,15 @@ def test_new_no_accept_table_replaces_the_previous_one(tmp_path, monkeypatch):
         return ""
 
     async def work():
-        house = House(tmp_path)
-        part = Firewall(house)
+        daemon = FakeDaemon(tmp_path)
+        component = Firewall(daemon)
         seen = []
         for table in ("first", "second"):
-            house.configuration = compile_text(NO_ACCEPT % table, "a.conf").configuration
-            part.hear(LocalAddresses(frozenset(("192.0.2.1",)), frozenset()))
-            await asyncio.gather(*house._tasks)
+            daemon.configuration = compile_text(NO_ACCEPT % table, "a.conf").configuration
+            component.receive(LocalAddresses(frozenset(("192.0.2.1",)), frozenset()))
+            await asyncio.gather(*daemon._tasks)
             seen.append(dict(tables))
-        await part.end()
+        await component.shutdown()
         return seen
 
     monkeypatch.setattr(firewall, "apply", apply)

@@ -27,10 +27,10 @@ def test_parser_exits_silently_if_the_daemon_was_killed() -> None:
 
 BACKGROUND = """
 import os, sys, time
-from relevo.daemon.launch import _go_into_background
+from relevo.daemon.launch import _daemonise
 from relevo.host.processes.fork import fork
 
-leave = _go_into_background()
+leave = _daemonise()
 print("must not reach the caller", file=sys.stderr, flush=True)
 fork(lambda: time.sleep(60), "relevo-worker", [])
 if sys.argv[1] == "dies":

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import shell
-from tests.unit.in_process_daemon import FIRST, Running, servers, service, until
+from tests.unit.in_process_daemon import FIRST, RunningDaemon, servers, service, until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
@@ -46,14 +46,14 @@ def placed() -> list[bool]:
 @pytest.mark.parametrize(("keyword", "link"), [("", "eth0"), ("use_vmac", "vrrp.41")])
 def test_master_maintains_addresses_routes_and_rules_and_removes_them(tmp_path: Path, keyword: str, link: str) -> None:
     shell("ip addr add 10.4.0.1/24 dev eth0")
-    with Running(tmp_path, FILE % keyword) as daemon:
+    with RunningDaemon(tmp_path, FILE % keyword) as daemon:
         until(lambda: all(placed()), "address, route and rule are set")
         assert IGMP.read_text() == "0\n"
         for removal in (f"addr del 10.4.0.100/24 dev {link}", "rule del priority 77"):
             shell(f"ip {removal}")
             until(lambda: all(placed()), f"{removal} is undone")
         shell("ip link set eth0 down")
-        daemon.becomes("FAULT")
+        daemon.wait_for_state("FAULT")
         until(lambda: not any(placed()), "address, route and rule are removed")
     assert (any(placed()), "vrrp.41" in shell("ip link"), IGMP.read_text()) == (False, False, "1\n")
 
@@ -67,14 +67,14 @@ def test_only_one_node_has_the_vip_even_during_a_vrrp_process_restart(tmp_path: 
         shell(f"ip addr add 10.4.0.{number + 1}/24 dev eth{number}")
         Path(f"/proc/sys/net/ipv4/conf/eth{number}/accept_local").write_text("1")  # both ends are in one namespace
         Path(f"/proc/sys/net/ipv4/conf/eth{number}/rp_filter").write_text("2")
-    with Running(tmp_path / "2", (text % "").replace("eth0", "eth1")) as second:
-        second.becomes("MASTER")
-        with Running(tmp_path / "1", text % "priority 200") as first:
-            (director,) = first.becomes("MASTER").workers
+    with RunningDaemon(tmp_path / "2", (text % "").replace("eth0", "eth1")) as second:
+        second.wait_for_state("MASTER")
+        with RunningDaemon(tmp_path / "1", text % "priority 200") as first:
+            (director,) = first.wait_for_state("MASTER").workers
             until(lambda: holders() == ["eth0"], "the first has it")
-            assert second.becomes("BACKUP").director.instances[0].master_address == "10.4.0.1"
+            assert second.wait_for_state("BACKUP").director.instances[0].master_address == "10.4.0.1"
             os.kill(director.pid, signal.SIGKILL)
-            first.shows(lambda snapshot: snapshot.workers[0].restarts and snapshot.director.instances[0].state == "MASTER")
+            first.wait_for(lambda snapshot: snapshot.workers[0].restarts and snapshot.director.instances[0].state == "MASTER")
             until(lambda: holders() == ["eth0"], "the first has it")
         until(lambda: holders() == ["eth1"], "the second has it")
 
@@ -86,9 +86,9 @@ def test_peers_compare_their_services(tmp_path: Path) -> None:
 
     for number in (1, 2):
         shell(f"ip addr add 10.4.0.{number}/24 dev eth0")
-    with Running(tmp_path / "1", text("lb1", "10.4.0.1 10.4.0.2", 8001)) as first:
-        first.shows(servers)
-        with Running(tmp_path / "2", text("lb2", "10.4.0.2 10.4.0.1", 8002)):
-            own, other = first.shows(lambda snapshot: snapshot.balancer.directors[1]).balancer.directors
+    with RunningDaemon(tmp_path / "1", text("lb1", "10.4.0.1 10.4.0.2", 8001)) as first:
+        first.wait_for(servers)
+        with RunningDaemon(tmp_path / "2", text("lb2", "10.4.0.2 10.4.0.1", 8002)):
+            own, other = first.wait_for(lambda snapshot: snapshot.balancer.directors[1]).balancer.directors
     assert [(director.name, director.address) for director in (own, other)] == [("lb1", ""), ("lb2", "10.4.0.2")]
     assert (own.services != other.services, abs(other.heard_at - time.time()) < 30) == (True, True)

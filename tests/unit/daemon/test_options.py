@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.daemon.options import Options, Scope, part_of, with_own_folders
-from relevo.host.files.run_dir import private_directory, take
+from relevo.daemon.options import Options, Scope, apply_options, lock_directories
+from relevo.host.files.run_dir import lock_directory, private_directory
 from tests.forked import in_child
 
 TEXT = """
@@ -39,11 +39,13 @@ TEXT = """
 def test_scope_selects_blocks_and_the_namespace_option_overrides_the_file(
     scope: Scope, vrrp: int, services: int, option: str, namespace: str
 ) -> None:
-    part = part_of(compile_text(TEXT, "file").configuration, Options("file", Path(), Path(), scope=scope, net_namespace=option))
-    assert [*map(len, (part.vrrp_instances, part.trackers.scripts, part.static.addresses, part.virtual_servers))] == [
-        vrrp
-    ] * 3 + [services]
-    assert part.global_defs.processes.net_namespace == namespace
+    effective = apply_options(
+        compile_text(TEXT, "file").configuration, Options("file", Path(), Path(), scope=scope, net_namespace=option)
+    )
+    assert [
+        *map(len, (effective.vrrp_instances, effective.trackers.scripts, effective.static.addresses, effective.virtual_servers))
+    ] == [vrrp] * 3 + [services]
+    assert effective.global_defs.processes.net_namespace == namespace
 
 
 @pytest.mark.parametrize(("apart", "runtime", "state"), [("", "run", "state"), ("two", "run-two", "state/two")])
@@ -52,9 +54,9 @@ def test_only_a_named_daemon_switches_to_its_own_directories_and_locks_them(
 ) -> None:
     def second() -> tuple[list[Path], list[bool]]:
         usual = [private_directory(tmp_path / name) for name in ("run", "state")]
-        assert [*map(take, usual)] == [True, True]
-        used = with_own_folders(Options("file", *usual, apart=apart))
-        return [used.runtime, used.state], [take(used.runtime), take(used.state)]
+        assert [*map(lock_directory, usual)] == [True, True]
+        used = lock_directories(Options("file", *usual, directory_suffix=apart))
+        return [used.runtime, used.state], [lock_directory(used.runtime), lock_directory(used.state)]
 
     assert in_child(second) == (
         [tmp_path / runtime, tmp_path / state],
@@ -65,4 +67,4 @@ def test_only_a_named_daemon_switches_to_its_own_directories_and_locks_them(
 @pytest.mark.parametrize(("option", "umask"), [(None, 0o077), (0o027, 0o027), (0, 0)])
 def test_umask_option_overrides_the_file(option: int | None, umask: int) -> None:
     configuration = compile_text("global_defs {\numask 077\n}\n", "file").configuration
-    assert part_of(configuration, Options("file", Path(), Path(), umask=option)).global_defs.processes.umask == umask
+    assert apply_options(configuration, Options("file", Path(), Path(), umask=option)).global_defs.processes.umask == umask

@@ -6,20 +6,20 @@ import socket
 
 import pytest
 
-from relevo.daemon.proxy.component import PORT_REUSE, ProxyPart
+from relevo.daemon.proxy.component import PORT_REUSE, ProxyComponent
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
 from relevo.planes.proxy.messages import Unserved
-from tests.unit.daemon.fake_daemon import House
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 
 def test_python_relay_fallback_is_logged_once_with_its_cause(tmp_path, monkeypatch):
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
-    house = House(tmp_path)
-    part = ProxyPart(house)
+    daemon = FakeDaemon(tmp_path)
+    component = ProxyComponent(daemon)
     for _ in range(2):  # a reload does not log it again
-        part.match(Configuration())
+        component.configure(Configuration())
     why = "architecture riscv64 is not supported"
-    assert house.lines == [f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {why}"]
+    assert daemon.lines == [f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {why}"]
 
 
 @pytest.mark.parametrize(("server", "before", "meanwhile"), [("10.0.0.1", 2, 1), ("10.0.0.1", 0, 0), ("127.0.0.2", 2, 2)])
@@ -27,10 +27,10 @@ def test_tcp_tw_reuse_is_enabled_until_the_stop(lone_host, tmp_path, server, bef
     PORT_REUSE.write_text(str(before))
     servers = (RealServer(endpoint=Endpoint(server, 80)),)
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=servers)
-    part = ProxyPart(House(tmp_path))
-    part.match(Configuration(virtual_servers=(service,)))
+    component = ProxyComponent(FakeDaemon(tmp_path))
+    component.configure(Configuration(virtual_servers=(service,)))
     assert int(PORT_REUSE.read_text()) == meanwhile
-    asyncio.run(part.end())
+    asyncio.run(component.shutdown())
     assert int(PORT_REUSE.read_text()) == before
 
 
@@ -40,6 +40,6 @@ def test_datagram_without_a_server_is_rejected(lone_host, tmp_path, family, addr
         service.bind((address, 53))
         client.connect((address, 53))
         client.settimeout(5.0)
-        ProxyPart(House(tmp_path)).take(Unserved(Endpoint(*client.getsockname()[:2]), Endpoint(address, 53)))
+        ProxyComponent(FakeDaemon(tmp_path)).handle_message(Unserved(Endpoint(*client.getsockname()[:2]), Endpoint(address, 53)))
         with pytest.raises(ConnectionRefusedError):
             client.recv(1)

@@ -27,7 +27,7 @@ from tests.unit.in_process_daemon import (
     FIRST,
     SECOND,
     VIRTUAL,
-    Running,
+    RunningDaemon,
     connection,
     instance,
     real_server,
@@ -52,48 +52,48 @@ def test_clients_reach_only_healthy_servers_that_are_not_drained(tmp_path: Path,
         with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
             return {one, other}
 
-    with Running(tmp_path, service(port, FIRST, SECOND)) as daemon:
-        snapshot = daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False})
+    with RunningDaemon(tmp_path, service(port, FIRST, SECOND)) as daemon:
+        snapshot = daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False})
         assert (served(), snapshot.balancer.plane, snapshot.pid) == ({FIRST}, "proxy", daemon.pid)
         with real_server(SECOND, port):
-            daemon.shows(lambda snapshot: servers(snapshot)[SECOND])
+            daemon.wait_for(lambda snapshot: servers(snapshot)[SECOND])
             assert served() == {FIRST, SECOND}
-            daemon.ask(schema.Server(f"{VIRTUAL}:{port}", f"{FIRST}:{port}", ServerMode.DRAIN))
-            daemon.shows(lambda snapshot: snapshot.balancer.services[0].servers[0].weight == 0)
+            daemon.request(schema.Server(f"{VIRTUAL}:{port}", f"{FIRST}:{port}", ServerMode.DRAIN))
+            daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].weight == 0)
             assert served() == {SECOND}
-        events = daemon.ask(schema.Events()).events
+        events = daemon.request(schema.Events()).events
         assert [event.state for event in events if SECOND in event.server][:2] == ["DOWN", "UP"]
     assert not any(Path(f"/proc/{pid}").exists() for pid in workers(snapshot).values())
     assert not (daemon.run_dir / "control.sock").exists()
 
 
 def test_reload_matches_its_plan_and_a_rejected_reload_changes_nothing(tmp_path: Path, port: int) -> None:
-    with Running(tmp_path, instance(port) + service(port, FIRST, check="")) as daemon:
-        before = daemon.becomes("MASTER")
+    with RunningDaemon(tmp_path, instance(port) + service(port, FIRST, check="")) as daemon:
+        before = daemon.wait_for_state("MASTER")
         with connection(VIRTUAL, port):
             for wrong in ("instance other\n", "global_defs {\ndata_plane memory\n}\n", "vrrp_instance W {\n"):
                 with pytest.raises(ControlError):
                     daemon.reload(instance(port) + service(port, SECOND) + wrong)
-                assert daemon.ask(schema.Plan()).refused == daemon.ask(schema.Status()).reload_error != ""
+                assert daemon.request(schema.Plan()).refused == daemon.request(schema.Status()).reload_error != ""
             daemon.file.write_text(
                 instance(port).replace("priority 151", "priority 152") + service(port, FIRST, SECOND, check="")
             )
-            plan = daemon.ask(schema.Plan())
-            assert servers(daemon.ask(schema.Status())) == {FIRST: True}
-            assert daemon.ask(schema.Reload()).steps == plan.steps != []
-            after = daemon.ask(schema.Status())
-            assert daemon.ask(schema.Connections()).total == 1
+            plan = daemon.request(schema.Plan())
+            assert servers(daemon.request(schema.Status())) == {FIRST: True}
+            assert daemon.request(schema.Reload()).steps == plan.steps != []
+            after = daemon.request(schema.Status())
+            assert daemon.request(schema.Connections()).total == 1
     assert (servers(after), after.director.instances[0].priority) == ({FIRST: True, SECOND: True}, 152)
     assert (workers(after), after.reload_error, after.reloaded_at > before.reloaded_at) == (workers(before), "", True)
 
 
 def test_plan_matches_the_reload_that_adds_the_first_discovery_source(tmp_path: Path, port: int) -> None:
     (tmp_path / "servers").write_text(f"{FIRST}\n")
-    with Running(tmp_path, service(port, FIRST, check="")) as daemon:
-        daemon.shows(lambda snapshot: snapshot.balancer.services and servers(snapshot)[FIRST])
+    with RunningDaemon(tmp_path, service(port, FIRST, check="")) as daemon:
+        daemon.wait_for(lambda snapshot: snapshot.balancer.services and servers(snapshot)[FIRST])
         daemon.file.write_text(service(port, "*", check="").replace("lb_algo", f"discover file {tmp_path}/servers\nlb_algo"))
-        plan = daemon.ask(schema.Plan())
-        assert daemon.ask(schema.Reload()).steps == plan.steps != []
+        plan = daemon.request(schema.Plan())
+        assert daemon.request(schema.Reload()).steps == plan.steps != []
 
 
 def test_reloads_start_and_stop_workers_and_notify_systemd(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,53 +102,55 @@ def test_reloads_start_and_stop_workers_and_notify_systemd(tmp_path: Path, port:
         systemd.settimeout(5)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "systemd"))
 
-        def hears(*words: str) -> None:
+        def expect_notifications(*words: str) -> None:
             for word in words:
                 until(lambda word=word: systemd.recv(200).decode().startswith(word))
 
-        with Running(tmp_path, "") as daemon:
-            hears("READY=1")
+        with RunningDaemon(tmp_path, "") as daemon:
+            expect_notifications("READY=1")
             with pytest.raises(ControlError, match="no virtual server"):
-                daemon.ask(schema.Connections())
+                daemon.request(schema.Connections())
             for text, roles in ((service(port, FIRST), {"balancer", "proxy"}), (instance(port), {"director"})):
                 daemon.file.write_text(text)
                 os.kill(daemon.pid, signal.SIGHUP)
-                hears("RELOADING=1", "READY=1")
-                daemon.shows(lambda snapshot, roles=roles: {worker.role for worker in snapshot.workers} == roles)
-            daemon.ask(schema.Stop())
-            hears("STOPPING=1")
-            daemon.ended()
+                expect_notifications("RELOADING=1", "READY=1")
+                daemon.wait_for(lambda snapshot, roles=roles: {worker.role for worker in snapshot.workers} == roles)
+            daemon.request(schema.Stop())
+            expect_notifications("STOPPING=1")
+            daemon.wait_for_exit()
 
 
 def test_dead_workers_are_replaced_and_resume_their_state(tmp_path: Path, port: int) -> None:
-    with Running(tmp_path, instance(port) + service(port, FIRST, SECOND)) as daemon:
-        daemon.becomes("MASTER")
-        former = workers(daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False}))
-        known = daemon.ask(schema.Events()).events[-1].number
-        for pid in former.values():
+    with RunningDaemon(tmp_path, instance(port) + service(port, FIRST, SECOND)) as daemon:
+        daemon.wait_for_state("MASTER")
+        previous = workers(daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False}))
+        known = daemon.request(schema.Events()).events[-1].number
+        for pid in previous.values():
             os.kill(pid, signal.SIGKILL)
-        daemon.shows(lambda snapshot: len({*workers(snapshot).values()} - {*former.values()}) == 3 and servers(snapshot)[FIRST])
+        daemon.wait_for(
+            lambda snapshot: len({*workers(snapshot).values()} - {*previous.values()}) == 3 and servers(snapshot)[FIRST]
+        )
         with connection(VIRTUAL, port) as (_, server):
-            assert (server, daemon.becomes("MASTER").workers[0].restarts) == (FIRST, 1)
-        assert not {event.state for event in daemon.ask(schema.Events(after=known)).events} & {"BACKUP", "UP"}
+            assert (server, daemon.wait_for_state("MASTER").workers[0].restarts) == (FIRST, 1)
+        assert not {event.state for event in daemon.request(schema.Events(after=known)).events} & {"BACKUP", "UP"}
 
 
 def test_planned_failover_failback_and_takeover_at_stop(tmp_path: Path, port: int) -> None:
-    with Running(tmp_path / "2", instance(port, node=2)) as second:
-        with Running(tmp_path / "1", instance(port)) as first:
-            first.becomes("MASTER")
-            second.shows(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
+    with RunningDaemon(tmp_path / "2", instance(port, node=2)) as second:
+        with RunningDaemon(tmp_path / "1", instance(port)) as first:
+            first.wait_for_state("MASTER")
+            second.wait_for(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
             assert [second.relevo("failover", name).status for name in ("V", "nonesuch")] == [1, 1]
             assert first.relevo("failover", "V") == (0, "planned failover of V completed\n", "")
-            first.becomes("BACKUP")
-            second.becomes("MASTER")
+            first.wait_for_state("BACKUP")
+            second.wait_for_state("MASTER")
             assert first.relevo("failover", "V", "--back") == (
                 0,
                 "planned failover of V cleared: the node with the highest priority becomes master\n",
                 "",
             )
-            second.becomes("BACKUP")
-        assert second.becomes("MASTER").director.instances[0].priority_zero_received
+            second.wait_for_state("BACKUP")
+        assert second.wait_for_state("MASTER").director.instances[0].priority_zero_received
 
 
 def test_trackers_and_misc_checks_affect_priority_and_servers(tmp_path: Path, port: int) -> None:
@@ -173,11 +175,13 @@ def test_trackers_and_misc_checks_affect_priority_and_servers(tmp_path: Path, po
     """
     tracking = "track_file {\nweight\n}\ntrack_script {\nwell\n}\ntrack_process {\ntests\n}"
     check = f'MISC_CHECK {{\nmisc_path "/bin/test -e {well}"\n}}'
-    with Running(tmp_path, trackers + instance(port, tracking) + service(port, FIRST, check=check)) as daemon:
-        daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
+    with RunningDaemon(tmp_path, trackers + instance(port, tracking) + service(port, FIRST, check=check)) as daemon:
+        daemon.wait_for(lambda snapshot: snapshot.director.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
         weight.write_text("-5\n")
         well.touch()
-        daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST])
+        daemon.wait_for(
+            lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST]
+        )
 
 
 def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_path: Path, port: int) -> None:
@@ -192,8 +196,8 @@ def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_pa
             stats_dump_file {tmp_path}/counters
         }}
     """
-    with Running(tmp_path, settings + instance(port)) as daemon:
-        daemon.becomes("MASTER")
+    with RunningDaemon(tmp_path, settings + instance(port)) as daemon:
+        daemon.wait_for_state("MASTER")
         assert ((tmp_path / "started").exists(), (tmp_path / "stopped").exists()) == (True, False)
         assert {"Name:\tlb-main", "Umask:\t0027"} <= {*Path(f"/proc/{daemon.pid}/status").read_text().splitlines()}
         for number, name, content in (
@@ -220,8 +224,8 @@ def test_web_process_requires_the_token(tmp_path: Path, port: int) -> None:
             answer = client.getresponse()
             return answer.status, answer.read()
 
-    with Running(tmp_path, f"web {{\nlisten 127.0.0.1 {web}\nread_token {token}\n}}\n" + instance(port)) as daemon:
-        daemon.becomes("MASTER")
+    with RunningDaemon(tmp_path, f"web {{\nlisten 127.0.0.1 {web}\nread_token {token}\n}}\n" + instance(port)) as daemon:
+        daemon.wait_for_state("MASTER")
         status, body = get("/api/v1/status", Authorization="Bearer sesame-sesame-sesame")
         assert (status, json.loads(body)["pid"], get("/api/v1/status")[0]) == (200, daemon.pid, 401)
         daemon.reload(instance(port))
@@ -252,9 +256,9 @@ def test_emails_are_sent_including_the_one_at_stop(tmp_path: Path, port: int) ->
     server = Controller(inbox := Inbox(), hostname="127.0.0.1", port=smtp, server_hostname="test")
     server.start()
     try:
-        with Running(tmp_path, mailing + instance(port, "smtp_alert")) as daemon:
+        with RunningDaemon(tmp_path, mailing + instance(port, "smtp_alert")) as daemon:
             until(lambda: any("MASTER" in subject for subject in inbox.subjects))
-            daemon.shows(lambda snapshot: snapshot.mail.delivered == len(inbox.subjects))
+            daemon.wait_for(lambda snapshot: snapshot.mail.delivered == len(inbox.subjects))
             assert daemon.relevo("alert", "test").status == 0
     finally:
         server.stop()
@@ -266,9 +270,9 @@ def test_file_discovery_works_and_its_recording_replays(tmp_path: Path, port: in
         os.fchmod(listed.fileno(), 0o644)
         listed.write(f"{SECOND}:{port}\n")
         text = service(port, FIRST).replace("lb_algo rr", f"discover file {listed.name}")
-        with Running(tmp_path, instance(port) + text) as daemon:
-            daemon.becomes("MASTER")
-            snapshot = daemon.shows(lambda snapshot: SECOND in servers(snapshot) and snapshot.sources[0].servers == 1)
+        with RunningDaemon(tmp_path, instance(port) + text) as daemon:
+            daemon.wait_for_state("MASTER")
+            snapshot = daemon.wait_for(lambda snapshot: SECOND in servers(snapshot) and snapshot.sources[0].servers == 1)
             assert daemon.relevo("record", tmp_path / "recording").status == 0
     assert [bool(server.source) for server in snapshot.balancer.services[0].servers] == [False, True]
     replayed = relevo("replay", "-j", tmp_path / "recording")
@@ -281,12 +285,12 @@ def test_status_reports_stopping_during_the_shutdown_script(tmp_path: Path, port
     script.write_text(f"#!/bin/sh\ntouch {begun}\nwhile ! test -e {go}; do sleep 0.01; done\n")
     script.chmod(0o755)
     user = pwd.getpwuid(os.geteuid()).pw_name
-    with Running(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
-        daemon.becomes("MASTER")
-        daemon.ask(schema.Stop())
+    with RunningDaemon(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
+        daemon.wait_for_state("MASTER")
+        daemon.request(schema.Stop())
         until(begun.exists, "the script")
         ran = daemon.relevo("status")
         go.touch()
-        daemon.ended()
+        daemon.wait_for_exit()
     assert "is not responding" not in ran.out + ran.err
     assert (ran.status, "the daemon is stopping" in ran.err) == (1, True)

@@ -18,7 +18,7 @@ import pytest
 
 from relevo import config, model
 from relevo.daemon import mail, sandbox
-from relevo.daemon.components import ROLES, SUPERVISOR
+from relevo.daemon.components import ROLES, SUPERVISOR_CAPABILITIES
 from relevo.daemon.config.compiler import COMPILER
 from relevo.daemon.sandbox import Role, confine, identity
 from relevo.host import libc
@@ -39,10 +39,10 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def files() -> Iterator[dict[str, Path]]:
-    with tempfile.TemporaryDirectory() as folder:  # pytest's directory is private to its user
-        Path(folder).chmod(0o755)
-        (Path(folder) / "inside").mkdir()
-        yield files_in(Path(folder) / "inside")
+    with tempfile.TemporaryDirectory() as directory:  # pytest's directory is private to its user
+        Path(directory).chmod(0o755)
+        (Path(directory) / "inside").mkdir()
+        yield files_in(Path(directory) / "inside")
 
 
 @pytest.fixture
@@ -117,8 +117,8 @@ def late_imports(module: str) -> set[str]:
 
 
 def test_compiler_preloads_exactly_its_lazy_imports() -> None:
-    rooms = ((config, "relevo.config."), (model, "relevo.model."))
-    names = [each.name for room, prefix in rooms for each in pkgutil.walk_packages(room.__path__, prefix)]
+    packages = ((config, "relevo.config."), (model, "relevo.model."))
+    names = [each.name for package, prefix in packages for each in pkgutil.walk_packages(package.__path__, prefix)]
     late = set().union(*(late_imports(name) for name in names if name not in NOT_COMPILED))
     late |= {"random"}  # imported for the host environment
     assert late == set(COMPILER.modules)
@@ -126,7 +126,7 @@ def test_compiler_preloads_exactly_its_lazy_imports() -> None:
 
 def test_every_role_has_a_user_of_its_own() -> None:
     names = {role.name: role.user for role in ROLES}
-    numbers = {role.name: role.number for role in ROLES}
+    numbers = {role.name: role.fallback_uid for role in ROLES}
     assert len(set(names.values())) == len(set(numbers.values())) == len(names)
 
 
@@ -154,7 +154,7 @@ def test_files_granted_to_a_role_are_readable(tmp_path: Path) -> None:
     reader, writer = os.pipe()
     if os.fork() == 0:
         os.chdir(tmp_path)
-        role = Role("test", "", os.geteuid(), "", calls=sandbox.RUN | sandbox.DESCRIPTORS | sandbox.LOOK)
+        role = Role("test", "", os.geteuid(), "", calls=sandbox.BASE_CALLS | sandbox.IO_CALLS | sandbox.OPEN_CALLS)
         confine(role, ((tmp_path / "file", READ),))
         os.write(writer, Path("file").read_bytes())
         os._exit(0)
@@ -180,10 +180,10 @@ def test_every_used_codec_is_preloaded() -> None:
 @pytest.mark.skipif(os.geteuid() != 0, reason="not root: workers keep this user")
 def test_without_cap_kill_workers_keep_the_user_and_own_their_files(tmp_path: Path) -> None:
     def without_cap_kill() -> tuple[int, list[str]]:
-        libc.keep_capabilities(SUPERVISOR - {privileges.CAP_KILL})
-        sandbox._lacking.cache_clear()
-        sandbox.give(mail.ROLE, tmp_path)
-        return identity(mail.ROLE)[0], sandbox.shortcomings(ROLES)[:1]
+        libc.keep_capabilities(SUPERVISOR_CAPABILITIES - {privileges.CAP_KILL})
+        sandbox._missing_capabilities.cache_clear()
+        sandbox.chown_to_role(mail.ROLE, tmp_path)
+        return identity(mail.ROLE)[0], sandbox.unavailable_features(ROLES)[:1]
 
     os.chown(tmp_path, USER, USER)
     assert in_child(without_cap_kill) == (0, ["worker processes run as the daemon's user: missing capabilities CAP_KILL"])

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from relevo.daemon.sandbox import names_elsewhere
+from relevo.daemon.sandbox import extra_resolver_paths
 
 
 @pytest.mark.parametrize(
@@ -15,5 +15,5 @@ def test_custom_ca_paths_and_the_resolv_conf_target_are_readable(monkeypatch, ta
     monkeypatch.setenv("SSL_CERT_DIR", "/opt/a:/opt/b:")
     with monkeypatch.context() as patched:
         patched.setattr(os.path, "realpath", lambda _: target)
-        paths = [str(path) for path, _ in names_elsewhere()]
+        paths = [str(path) for path, _ in extra_resolver_paths()]
     assert paths == ["/opt/ca.pem", "/opt/a", "/opt/b", readable]

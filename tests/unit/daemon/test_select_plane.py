@@ -5,17 +5,17 @@ import os
 
 import pytest
 
-from relevo.daemon.select_plane import PlaneChooser, refusal
+from relevo.daemon.select_plane import PlaneSelector, try_load
 from relevo.errors import PlaneError
 from relevo.model import Configuration, Endpoint, GlobalDefs, Protocol, VirtualServer
 from relevo.planes import registry
-from tests.unit.fake_reporter import Heard
+from tests.unit.fake_reporter import FakeReporter
 
 SERVED = Configuration(virtual_servers=(VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP),))
 OWNER = (os.getuid(), os.getgid())
 
 
-class Loaded:
+class FakePlane:
     """A fake data plane that the kernel accepts or rejects."""
 
     def __init__(self, prepare):
@@ -36,30 +36,30 @@ def refuse(_):
     ids=["accepted", "refused", "died"],
 )
 def test_loading_a_plane_returns_why_it_failed(prepare, why):
-    assert asyncio.run(refusal(Loaded(prepare), OWNER)) == why
+    assert asyncio.run(try_load(FakePlane(prepare), OWNER)) == why
 
 
 @pytest.fixture
 def lines(monkeypatch):
     """The log of a system without IPVS, on which eBPF appears available until it is loaded."""
     monkeypatch.setattr(registry, "_unavailable_reason", lambda name: "no ipvs" if name == "ipvs" else "")
-    monkeypatch.setattr(registry, "make", lambda *_: Loaded(refuse))
-    return Heard()
+    monkeypatch.setattr(registry, "make", lambda *_: FakePlane(refuse))
+    return FakeReporter()
 
 
 def test_proxy_is_selected_and_logged_if_the_kernel_rejects_ebpf(tmp_path, lines):
-    chooser = PlaneChooser(tmp_path, lines)
-    assert asyncio.run(chooser.choose(Configuration())).name == "ebpf", "nothing is loaded without virtual servers"
+    selector = PlaneSelector(tmp_path, lines)
+    assert asyncio.run(selector.choose(Configuration())).name == "ebpf", "nothing is loaded without virtual servers"
     assert lines == []
-    assert asyncio.run(chooser.choose(SERVED)).name == "proxy"
+    assert asyncio.run(selector.choose(SERVED)).name == "proxy"
     why = "auto: no ipvs; ebpf is unavailable: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
     assert lines[0] == f"data plane: proxy ({why})"
-    assert lines.held == [f"data plane proxy cannot apply the full configuration: {why}"]
-    assert registry.choose(SERVED, chooser.refused).name == "proxy", "a reload must not select another data plane"
+    assert lines.problems == [f"data plane proxy cannot apply the full configuration: {why}"]
+    assert registry.choose(SERVED, selector.refused).name == "proxy", "a reload must not select another data plane"
 
 
 def test_explicitly_configured_plane_has_no_fallback(tmp_path, lines):
     named = Configuration(virtual_servers=SERVED.virtual_servers, global_defs=GlobalDefs(plane="ebpf"))
     with pytest.raises(PlaneError, match=r"^data_plane ebpf: tc\.bpf\.o: rejected; relevo_tc: invalid func unknown#255$"):
-        asyncio.run(PlaneChooser(tmp_path, lines).choose(named))
+        asyncio.run(PlaneSelector(tmp_path, lines).choose(named))
     assert lines == []

@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
-from relevo.daemon.select_plane import PlaneChooser
-from relevo.errors import NoAnswer
-from relevo.host.files.run_dir import take
+from relevo.api.client import send_request
+from relevo.daemon.select_plane import PlaneSelector
+from relevo.errors import NoResponse
+from relevo.host.files.run_dir import lock_directory
 from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.planes.registry import Choice
 from tests.forked import in_child
-from tests.unit.in_process_daemon import FIRST, Running, following, instance, service, until
+from tests.unit.in_process_daemon import FIRST, RunningDaemon, following, instance, service, until
 
 SERVED = "global_defs {\ndata_plane memory\n}\n" + service(4180, FIRST, check="")
 INTERRUPTED = """
@@ -31,9 +31,9 @@ main()
 """
 
 
-def held_up(folder: Path) -> str:
+def blocked_startup(directory: Path) -> str:
     """Return a configuration whose startup script creates ``waits`` and then blocks until ``go`` exists."""
-    script = f"/bin/sh -c 'touch {folder}/waits; until test -e {folder}/go; do sleep 0.02; done'"
+    script = f"/bin/sh -c 'touch {directory}/waits; until test -e {directory}/go; do sleep 0.02; done'"
     return f'{SERVED}global_defs {{\nstartup_script "{script}"\n}}\n'
 
 
@@ -47,8 +47,8 @@ def test_run_directory_is_locked_before_the_first_import(tmp_path: Path) -> None
     script = f"""
 import os, pathlib, sys
 from relevo.cli.main import main
-from relevo.host.files.run_dir import is_taken
-look = lambda: os._exit(7 if is_taken(pathlib.Path("{tmp_path}")) else 0)
+from relevo.host.files.run_dir import is_locked
+look = lambda: os._exit(7 if is_locked(pathlib.Path("{tmp_path}")) else 0)
 sys.addaudithook(lambda event, about: event == "import" and about[0] == "msgspec" and look())
 main()
 """
@@ -56,18 +56,18 @@ main()
 
 
 def test_command_reports_that_a_daemon_without_a_socket_is_starting(tmp_path: Path) -> None:
-    with pytest.raises(NoAnswer, match="is starting"):
-        in_child(lambda: take(tmp_path) and ask(tmp_path, schema.Status(), timeout_s=0.1))
+    with pytest.raises(NoResponse, match="is starting"):
+        in_child(lambda: lock_directory(tmp_path) and send_request(tmp_path, schema.Status(), timeout_s=0.1))
 
 
 def test_early_signals_and_commands_are_handled_once_the_daemon_is_ready(tmp_path: Path) -> None:
-    with Running(tmp_path, held_up(tmp_path)) as daemon:
+    with RunningDaemon(tmp_path, blocked_startup(tmp_path)) as daemon:
         until((tmp_path / "waits").exists, "the script")
         for number in (signal.SIGHUP, signal.SIGUSR1):
             os.kill(daemon.pid, number)
         with following("status", "--run-dir", daemon.run_dir) as lines:
-            with pytest.raises(NoAnswer, match=r"no response from the daemon at .*: timed out"):
-                ask(daemon.run_dir, schema.Status(), timeout_s=0.4)
+            with pytest.raises(NoResponse, match=r"no response from the daemon at .*: timed out"):
+                send_request(daemon.run_dir, schema.Status(), timeout_s=0.4)
             (tmp_path / "go").touch()
             until(lambda: any("data plane memory" in line for line in lines()), "the answer")
         until((daemon.run_dir / "relevo.data.json").exists, "the dump")
@@ -75,30 +75,30 @@ def test_early_signals_and_commands_are_handled_once_the_daemon_is_ready(tmp_pat
 
 
 def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    choose = PlaneChooser.choose
+    choose = PlaneSelector.choose
 
-    async def slowly(chooser: PlaneChooser, configuration: Configuration) -> Choice:
+    async def slowly(chooser: PlaneSelector, configuration: Configuration) -> Choice:
         while not (tmp_path / "go").exists():
             await asyncio.sleep(0.005)
         return await choose(chooser, configuration)
 
-    monkeypatch.setattr(PlaneChooser, "choose", slowly)
-    monkeypatch.setattr("relevo.daemon.control.component.limit_s", lambda _: 0.02)
-    with Running(tmp_path, SERVED) as daemon:
+    monkeypatch.setattr(PlaneSelector, "choose", slowly)
+    monkeypatch.setattr("relevo.daemon.control.component.response_timeout_s", lambda _: 0.02)
+    with RunningDaemon(tmp_path, SERVED) as daemon:
         until((daemon.run_dir / "control.sock").exists, "the socket")
         try:
-            with pytest.raises(NoAnswer, match="is still starting"):
-                daemon.ask(schema.Plane())
+            with pytest.raises(NoResponse, match="is still starting"):
+                daemon.request(schema.Plane())
         finally:
             (tmp_path / "go").touch()
             until(lambda: "data plane: memory" in daemon.log(), "the start")
-        assert not daemon.ask(schema.Reload()).problems
+        assert not daemon.request(schema.Reload()).problems
 
 
 def test_instance_waiting_for_a_script_reports_the_reason_and_time(tmp_path: Path) -> None:
     slow = 'vrrp_script slow {\nscript "/bin/sleep 60"\ninterval 90\n}\n'
-    with Running(tmp_path, slow + instance(4181, "track_script {\nslow\n}")) as daemon:
-        snapshot = daemon.shows(lambda snapshot: "slow" in snapshot.director.instances[0].reason)
+    with RunningDaemon(tmp_path, slow + instance(4181, "track_script {\nslow\n}")) as daemon:
+        snapshot = daemon.wait_for(lambda snapshot: "slow" in snapshot.director.instances[0].reason)
         assert snapshot.director.instances[0].since_at > snapshot.started_at - 1
         ran = daemon.relevo("status", "--problems")
         assert (ran.status, f"V {Kind.STARTING.sentence}" in ran.out) == (3, True)
@@ -106,7 +106,7 @@ def test_instance_waiting_for_a_script_reports_the_reason_and_time(tmp_path: Pat
 
 def test_second_daemon_is_rejected_before_it_runs_a_script(tmp_path: Path) -> None:
     scripts = "".join(f'{name}_script "/bin/touch {tmp_path}/ran"\n' for name in ("startup", "shutdown"))
-    with Running(tmp_path, SERVED) as daemon:
-        daemon.shows(lambda snapshot: snapshot.balancer)
-        second = Running(tmp_path, f"{SERVED}global_defs {{\n{scripts}}}\n")
-        assert (second.ended(), "another Relevo" in second.log(), (tmp_path / "ran").exists()) == (1, True, False)
+    with RunningDaemon(tmp_path, SERVED) as daemon:
+        daemon.wait_for(lambda snapshot: snapshot.balancer)
+        second = RunningDaemon(tmp_path, f"{SERVED}global_defs {{\n{scripts}}}\n")
+        assert (second.wait_for_exit(), "another Relevo" in second.log(), (tmp_path / "ran").exists()) == (1, True, False)

@@ -13,20 +13,20 @@ import msgspec
 import pytest
 
 from relevo.daemon import supervisor as supervisors
-from relevo.daemon.balancer.component import BalancerPart
-from relevo.daemon.balancer.messages import Orders
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.balancer.messages import UseOverrides
 from relevo.daemon.child import Process
-from relevo.daemon.component import Part
-from relevo.daemon.config.load_protocol import Reading
+from relevo.daemon.component import Component
+from relevo.daemon.config.load_protocol import LoadResult
 from relevo.daemon.host_setup import PidFiles
-from relevo.daemon.messages import Reload, StepsTaken
+from relevo.daemon.messages import Reload, ReloadSteps
 from relevo.daemon.options import EXIT_FAILED, Options
 from relevo.daemon.supervisor import Supervisor
-from relevo.daemon.trackers.component import TrackersPart
-from relevo.daemon.vrrp.component import DirectorPart
-from relevo.daemon.worker_component import Started
-from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer
-from tests.unit.daemon.fake_daemon import House, Told, until
+from relevo.daemon.trackers.component import TrackersComponent
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.daemon.worker_component import ProcessStarted
+from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
 
 SERVER = RealServer(endpoint=Endpoint("10.0.0.1", 80))
 BURST = 600
@@ -36,16 +36,16 @@ def fail(*_: object) -> None:
     raise OSError("no process")
 
 
-def supervisor_in(folder: Path, configuration: Configuration | None = None, **options: Any) -> Supervisor:
-    return Supervisor(Options("-", folder, folder, **options), configuration or Configuration())
+def supervisor_in(directory: Path, configuration: Configuration | None = None, **options: Any) -> Supervisor:
+    return Supervisor(Options("-", directory, directory, **options), configuration or Configuration())
 
 
 def test_snapshot_does_not_wait_for_a_worker_that_closed_its_channel(tmp_path: Path) -> None:
     async def work() -> tuple[float, bool]:
         supervisor = supervisor_in(tmp_path)
-        part = supervisor.find(BalancerPart)
-        part.process = Process(socket.socket.close, "hangs-up", part.says)
-        await part.process.listen(part.take, fail)
+        component = supervisor.find(BalancerComponent)
+        component.process = Process(socket.socket.close, "hangs-up", component.from_worker)
+        await component.process.listen(component.handle_message, fail)
         loop = asyncio.get_running_loop()
         begun = loop.time()
         snapshot = await supervisor.snapshot()
@@ -59,11 +59,11 @@ def test_snapshot_does_not_wait_for_a_worker_that_closed_its_channel(tmp_path: P
 def test_worker_started_during_a_snapshot_is_not_included(tmp_path: Path) -> None:
     async def work() -> list[str]:
         supervisor = supervisor_in(tmp_path)
-        supervisor.find(BalancerPart).process = (asked := Told()).as_process()
+        supervisor.find(BalancerComponent).process = (process := FakeProcess()).as_process()
         taking = asyncio.create_task(supervisor._take_snapshot())
-        await until(lambda: asked.sent != [])
-        supervisor.find(DirectorPart).process = Told().as_process()
-        asked.questions.answer_all(None)
+        await until(lambda: process.sent != [])
+        supervisor.find(VrrpComponent).process = FakeProcess().as_process()
+        process.requests.resolve_all(None)
         return [worker.role for worker in (await taking).workers]
 
     assert asyncio.run(work()) == ["balancer"]
@@ -89,22 +89,22 @@ def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch: pyte
 
 def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path) -> None:
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
-    former = Configuration(virtual_servers=(service,))
+    previous = Configuration(virtual_servers=(service,))
     new = Configuration(virtual_servers=(msgspec.structs.replace(service, real_servers=()),))
 
     async def work() -> list[type]:
-        supervisor = supervisor_in(tmp_path, former)
+        supervisor = supervisor_in(tmp_path, previous)
         supervisor.starting = False
-        part, told = supervisor.find(BalancerPart), Told()
-        part.process = told.as_process()
-        part.orders.present = (ServerOrder(service.name, str(SERVER.endpoint), ServerMode.MAINT, 0, False),)
-        reload = asyncio.create_task(supervisor._use(new))
+        component, process = supervisor.find(BalancerComponent), FakeProcess()
+        component.process = process.as_process()
+        component.overrides.active = (ServerOverride(service.name, str(SERVER.endpoint), ServerMode.MAINT, 0, False),)
+        reload = asyncio.create_task(supervisor._apply(new))
         await asyncio.sleep(0)
-        told.questions.answer_all(StepsTaken(1))
+        process.requests.resolve_all(ReloadSteps(1))
         await reload
-        return [type(message) for message in told.sent if isinstance(message, Reload | Orders)]
+        return [type(message) for message in process.sent if isinstance(message, Reload | UseOverrides)]
 
-    assert asyncio.run(work()) == [Reload, Orders]
+    assert asyncio.run(work()) == [Reload, UseOverrides]
 
 
 def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,14 +115,14 @@ def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: p
     async def work() -> None:
         supervisor = supervisor_in(tmp_path, served)
         supervisor.starting = False
-        part, told, replaced = supervisor.find(BalancerPart), Told(), asyncio.Event()
-        part.process = told.as_process()
-        monkeypatch.setattr(part, "reloaded", replaced.set)
-        monkeypatch.setattr(part, "start", lambda: None)
-        reload = asyncio.create_task(supervisor._use(served))
-        await until(lambda: any(isinstance(message, Reload) for message in told.sent))
+        component, process, replaced = supervisor.find(BalancerComponent), FakeProcess(), asyncio.Event()
+        component.process = process.as_process()
+        monkeypatch.setattr(component, "reloaded", replaced.set)
+        monkeypatch.setattr(component, "start", lambda: None)
+        reload = asyncio.create_task(supervisor._apply(served))
+        await until(lambda: any(isinstance(message, Reload) for message in process.sent))
         assert not replaced.is_set()
-        told.questions.answer_all(StepsTaken(1))
+        process.requests.resolve_all(ReloadSteps(1))
         await reload
         assert replaced.is_set()
 
@@ -139,26 +139,26 @@ def test_reload_interrupted_by_a_stop_or_an_error_returns_the_cause(
     async def work() -> str:
         supervisor = supervisor_in(tmp_path)
 
-        async def read(*_: object) -> Reading:
+        async def read(*_: object) -> LoadResult:
             supervisor.stopping = stopped
-            return Reading()
+            return LoadResult()
 
         monkeypatch.setattr(supervisors, "read_candidate", read)
-        monkeypatch.setattr(supervisor, "_use", fail)
+        monkeypatch.setattr(supervisor, "_apply", fail)
         return str(await supervisor.reload())
 
     assert asyncio.run(work()) == expected
 
 
 def test_exception_in_one_component_does_not_block_a_broadcast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    heard, lines = [], []
+    received, lines = [], []
 
     supervisor = supervisor_in(tmp_path)
     monkeypatch.setattr(supervisor, "log", lambda text, *_: lines.append(text))
-    monkeypatch.setattr(supervisor.find(TrackersPart), "hear", fail)
-    monkeypatch.setattr(supervisor.find(DirectorPart), "hear", heard.append)
-    supervisor.tell("event")
-    assert "event" in heard
+    monkeypatch.setattr(supervisor.find(TrackersComponent), "receive", fail)
+    monkeypatch.setattr(supervisor.find(VrrpComponent), "receive", received.append)
+    supervisor.broadcast("event")
+    assert "event" in received
     assert lines[:1] == ["component trackers failed to process str: OSError: no process"]
 
 
@@ -178,11 +178,11 @@ def test_stop_completes_despite_errors_and_removes_the_vips(tmp_path: Path, monk
 
     async def work() -> int:
         supervisor = supervisor_in(tmp_path)
-        director = supervisor.find(DirectorPart)
-        director._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
-        monkeypatch.setattr(director, "given_up", lambda: given_up.append("director"))
+        vrrp = supervisor.find(VrrpComponent)
+        vrrp._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
+        monkeypatch.setattr(vrrp, "on_give_up", lambda: given_up.append("director"))
         if fails:
-            monkeypatch.setattr(supervisor.find(TrackersPart), "end", fail)
+            monkeypatch.setattr(supervisor.find(TrackersComponent), "shutdown", fail)
         return await _stopped(supervisor)
 
     assert asyncio.run(work()) == (EXIT_FAILED if fails else 0)
@@ -193,9 +193,9 @@ def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monke
     """Workers, firewall rules and PID files must not outlive the daemon because one component fails to stop."""
     ended, lines = [], []
 
-    def fails(part: Part) -> Any:
+    def fails(component: Component) -> Any:
         async def end() -> None:
-            ended.append(type(part))
+            ended.append(type(component))
             raise OSError("no")
 
         return end
@@ -203,10 +203,10 @@ def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monke
     async def work() -> list[type]:
         supervisor = supervisor_in(tmp_path)
         monkeypatch.setattr(supervisor, "log", lambda text, *_: lines.append(text))
-        for part in supervisor.parts.values():
-            monkeypatch.setattr(part, "end", fails(part))
+        for component in supervisor.components.values():
+            monkeypatch.setattr(component, "shutdown", fails(component))
         assert await _stopped(supervisor) == EXIT_FAILED
-        return [type(part) for part in supervisor.parts.values()]
+        return [type(component) for component in supervisor.components.values()]
 
     started = asyncio.run(work())
     assert ended == started[::-1]
@@ -220,7 +220,7 @@ def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkeypatch:
     async def work() -> int:
         supervisor = supervisor_in(tmp_path, pid_files={"main": tmp_path / "pid"})
         (tmp_path / "pid").write_text(f"{os.getpid()}\n")
-        monkeypatch.setattr(supervisor.find(BalancerPart), "leave", fail)
+        monkeypatch.setattr(supervisor.find(BalancerComponent), "prepare_stop", fail)
         return await _stopped(supervisor)
 
     assert asyncio.run(work()) == EXIT_FAILED
@@ -228,14 +228,14 @@ def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkeypatch:
 
 
 def test_pid_file_that_is_a_fifo_is_preserved(tmp_path: Path) -> None:
-    house, pipe = House(tmp_path), tmp_path / "pipe"
-    house.options = Options("-", tmp_path, tmp_path, pid_files={"main": pipe, "director": tmp_path / "pid"})
-    part = PidFiles(house)
+    daemon, pipe = FakeDaemon(tmp_path), tmp_path / "pipe"
+    daemon.options = Options("-", tmp_path, tmp_path, pid_files={"main": pipe, "director": tmp_path / "pid"})
+    component = PidFiles(daemon)
     os.mkfifo(pipe)
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
     for number, name in enumerate(("main", "director", "balancer")):
-        part.hear(Started(name, number))
+        component.receive(ProcessStarted(name, number))
     assert (os.read(reader, 9), (tmp_path / "pid").read_text()) == (b"0\n", "1\n")
     os.close(reader)
-    asyncio.run(part.end())
+    asyncio.run(component.shutdown())
     assert os.listdir(tmp_path) == ["pipe"]

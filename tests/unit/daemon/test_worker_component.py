@@ -14,17 +14,17 @@ import pytest
 
 from relevo.daemon import child, worker_component
 from relevo.daemon.channel import pack
-from relevo.daemon.child import Process, end_of
-from relevo.daemon.vrrp.component import DirectorPart
+from relevo.daemon.child import Process, wait_for_exit
+from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.vrrp.messages import FromWorker
-from relevo.daemon.worker_component import GivenUp
+from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.host.processes import fork as forks
 from relevo.host.processes.fork import fork
-from relevo.host.processes.run_command import Outcome, run_command, wait_by_descriptors
+from relevo.host.processes.run_command import Outcome, run_command, use_pidfd_watcher
 from relevo.model import Configuration, VrrpInstance
 from relevo.node.vrrp.effects import GroupChanged
 from relevo.node.vrrp.inputs import Synced
-from tests.unit.daemon.fake_daemon import House, Told, until
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
 
 ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
 
@@ -34,9 +34,9 @@ def test_fork_does_not_disturb_running_commands(tmp_path: Path) -> None:
     begun, go = tmp_path / "begun", tmp_path / "go"
 
     async def work() -> Outcome:
-        wait_by_descriptors()
+        use_pidfd_watcher()
         script = f"touch {begun}; while ! test -e {go}; do sleep 0.02; done"
-        command = asyncio.create_task(run_command(["/bin/sh", "-c", script], limit_s=30.0))
+        command = asyncio.create_task(run_command(["/bin/sh", "-c", script], timeout_s=30.0))
         async with asyncio.timeout(20):
             while not begun.exists():
                 await asyncio.sleep(0.01)
@@ -50,7 +50,7 @@ def test_fork_does_not_disturb_running_commands(tmp_path: Path) -> None:
 
 def test_a_worker_has_a_loop_of_its_own() -> None:
     async def work() -> int:
-        wait_by_descriptors()
+        use_pidfd_watcher()
         pid = fork(lambda: asyncio.run(asyncio.sleep(0)), "forked", [])
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
@@ -80,7 +80,7 @@ def test_early_signal_to_a_child_does_not_reach_its_parent(monkeypatch: pytest.M
             ours.recv(1)
 
 
-def says(data: bytes, sock: socket.socket) -> None:
+def send_and_wait(data: bytes, sock: socket.socket) -> None:
     """Send data, and wait for the channel to close."""
     sock.sendall(data)
     sock.recv(1)
@@ -89,33 +89,33 @@ def says(data: bytes, sock: socket.socket) -> None:
 @pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1", pack(Synced(True))])
 def test_worker_that_sends_an_invalid_message_is_killed(data: bytes) -> None:
     """This includes another worker's message type, which means that the worker is compromised."""
-    complaints: list[str] = []
+    errors: list[str] = []
 
     async def work() -> int:
-        process = Process(partial(says, data), "lies", FromWorker)
+        process = Process(partial(send_and_wait, data), "lies", FromWorker)
         async with asyncio.timeout(10):
-            await process.listen(complaints.append, complaints.append)
-            return await end_of(process.pid)
+            await process.listen(errors.append, errors.append)
+            return await wait_for_exit(process.pid)
 
     assert asyncio.run(work()) == -9
-    assert "killed after sending an invalid message" in complaints[0]
-    assert data != pack(Synced(True)) or "Synced" in complaints[0]
+    assert "killed after sending an invalid message" in errors[0]
+    assert data != pack(Synced(True)) or "Synced" in errors[0]
 
 
 def test_message_handler_error_is_logged_and_the_next_message_is_processed(tmp_path: Path) -> None:
-    heard: list[Any] = []
+    received: list[Any] = []
 
     def take(message: Any) -> None:
-        heard.append(message)
-        if len(heard) == 1:
+        received.append(message)
+        if len(received) == 1:
             raise OSError("no process")
 
-    part = DirectorPart(house := House(tmp_path))
-    part.take = take  # type: ignore[method-assign]
+    component = VrrpComponent(daemon := FakeDaemon(tmp_path))
+    component.handle_message = take  # type: ignore[method-assign]
     for _ in range(2):
-        part._handle(GroupChanged("VG", "MASTER"))
-    assert house.lines == ["VRRP process: failed to process its GroupChanged message: OSError: no process"]
-    assert len(heard) == 2
+        component._handle(GroupChanged("VG", "MASTER"))
+    assert daemon.lines == ["VRRP process: failed to process its GroupChanged message: OSError: no process"]
+    assert len(received) == 2
 
 
 def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,20 +129,20 @@ def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeyp
         return real(*how)
 
     async def work() -> None:
-        house = House(tmp_path)
-        house.configuration = ONE_INSTANCE
-        part = DirectorPart(house)
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
         monkeypatch.setattr(child, "fork_connected", refuse_once)
         monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
-        monkeypatch.setattr(part, "body", lambda: lambda sock: signal.pause())
-        part.start()
-        assert house.news[0] == GivenUp("director")
+        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
+        component.start()
+        assert daemon.news[0] == WorkerGivenUp("director")
         async with asyncio.timeout(10):
-            while part.process is None:
+            while component.process is None:
                 await asyncio.sleep(0.01)
-            house.stopping = True
-            part.process.kill()
-            await part.process.ended.wait()
+            daemon.stopping = True
+            component.process.kill()
+            await component.process.ended.wait()
 
     asyncio.run(work())
 
@@ -152,34 +152,34 @@ def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
     async def work() -> list[str]:
-        house = House(tmp_path)
-        house.configuration = ONE_INSTANCE
-        part = DirectorPart(house)
-        part.process = Told().as_process()
-        part._ready = True
-        monkeypatch.setattr(part, "body", lambda: lambda sock: None)
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
+        component.process = FakeProcess().as_process()
+        component._ready = True
+        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: None)
         monkeypatch.setattr(child, "fork_connected", refuse)
-        part._replace(part.process, "was killed by signal 9")
-        assert house.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
-        return [event.state for event in house.record.history.latest(10)]
+        component._replace(component.process, "was killed by signal 9")
+        assert daemon.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
+        return [event.state for event in daemon.history_store.history.latest(10)]
 
     assert asyncio.run(work()) == []
 
 
 def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
-        house = House(tmp_path)
-        house.configuration = ONE_INSTANCE
-        part = DirectorPart(house)
-        monkeypatch.setattr(part, "body", lambda: lambda sock: sock.recv(1))
-        part.start()
-        monkeypatch.setattr(part, "depends_on", lambda: "another configuration")
-        part.reloaded()
-        house.configuration = Configuration()  # another reload before the worker has exited
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
+        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: sock.recv(1))
+        component.start()
+        monkeypatch.setattr(component, "fixed_settings", lambda: "another configuration")
+        component.reloaded()
+        daemon.configuration = Configuration()  # another reload before the worker has exited
         try:
-            await until(lambda: part.process is None)
+            await until(lambda: component.process is None)
         finally:
-            part.hurry()
+            component.force_stop()
 
     asyncio.run(work())
 
@@ -189,44 +189,44 @@ def test_reload_supersedes_the_pending_retry_of_a_failed_worker(
     needed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def work() -> None:
-        house, started, tried = House(tmp_path), [], asyncio.Event()
-        part = DirectorPart(house)
+        daemon, started, tried = FakeDaemon(tmp_path), [], asyncio.Event()
+        component = VrrpComponent(daemon)
 
         def spawn() -> None:
-            part.process = Told().as_process()
-            started.append(part.process)
+            component.process = FakeProcess().as_process()
+            started.append(component.process)
 
         monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.0)
-        monkeypatch.setattr(part, "_spawn", spawn)
-        part.process = Told().as_process()
-        part._give_up("it died")
+        monkeypatch.setattr(component, "_spawn", spawn)
+        component.process = FakeProcess().as_process()
+        component._give_up("it died")
         if needed:
-            house.configuration = ONE_INSTANCE
-            part.start()
-            assert started == [part.process]
+            daemon.configuration = ONE_INSTANCE
+            component.start()
+            assert started == [component.process]
         asyncio.get_running_loop().call_later(0.001, tried.set)
         await tried.wait()
-        assert [part.process] == (started if needed else [None])
+        assert [component.process] == (started if needed else [None])
 
     asyncio.run(work())
 
 
 def test_worker_exit_is_handled_after_its_last_messages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    count, heard = 20_000, []
+    count, received = 20_000, []
 
-    def say_much(sock: socket.socket) -> None:
+    def send_many(sock: socket.socket) -> None:
         sock.sendall(pack(GroupChanged("VG", "MASTER")) * count)
 
     async def work() -> int:
-        house = House(tmp_path)
-        house.configuration = ONE_INSTANCE
-        part = DirectorPart(house)
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
         lost = asyncio.get_running_loop().create_future()
-        monkeypatch.setattr(part, "body", lambda: say_much)
-        monkeypatch.setattr(part, "take", heard.append)
-        monkeypatch.setattr(part, "lost", lambda: lost.set_result(len(heard)))
-        monkeypatch.setattr(part, "_replace", lambda *_: None)
-        part.start()
+        monkeypatch.setattr(component, "entry_point", lambda: send_many)
+        monkeypatch.setattr(component, "handle_message", received.append)
+        monkeypatch.setattr(component, "on_death", lambda: lost.set_result(len(received)))
+        monkeypatch.setattr(component, "_replace", lambda *_: None)
+        component.start()
         async with asyncio.timeout(10):
             return int(await lost)
 

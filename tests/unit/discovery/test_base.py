@@ -4,10 +4,10 @@ import h11
 import msgspec
 import pytest
 
-from relevo.daemon.discovery.messages import FromWorker, SourceAnswer
-from relevo.discovery.base import LONGEST_REFUSAL, MAX_TEXT, _error_message, checked, reason_of, weighted
+from relevo.daemon.discovery.messages import FromWorker, SourceResult
+from relevo.discovery.base import MAX_ERROR_BODY, MAX_TEXT, _error_message, error_text, normalise_weights, sanitise_result
 from relevo.model.discovery import FoundServer, Source, SourceKind
-from relevo.node.discovery.found_servers import MAX_FOUND, normal
+from relevo.node.discovery.found_servers import MAX_DISCOVERED, normalise
 from relevo.wire.framing import decoder
 
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
@@ -27,21 +27,21 @@ SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
 )
 def test_invalid_server_is_serialisable_and_identifiable(odd, shown):
     good = FoundServer("10.0.0.2", 80, 5)
-    answer = checked((odd, good))
+    answer = sanitise_result((odd, good))
     assert answer == (FoundServer(shown), good)
-    assert decoder(FromWorker)(msgspec.msgpack.encode(SourceAnswer(SOURCE, answer))).servers == answer
-    assert normal(answer[0]) is None
+    assert decoder(FromWorker)(msgspec.msgpack.encode(SourceResult(SOURCE, answer))).servers == answer
+    assert normalise(answer[0]) is None
 
 
 def test_error_text_is_one_encodable_line():
-    assert checked("'\ud800'\nis invalid: Größe") == "'\\ud800'\\nis invalid: Größe"
-    assert len(checked("x" * 10**6)) == MAX_TEXT
+    assert sanitise_result("'\ud800'\nis invalid: Größe") == "'\\ud800'\\nis invalid: Größe"
+    assert len(sanitise_result("x" * 10**6)) == MAX_TEXT
 
 
 def test_too_many_servers_is_an_error():
-    answer = [FoundServer(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}") for n in range(MAX_FOUND + 1)]
-    assert checked(tuple(answer)) == f"the source lists {MAX_FOUND + 1} servers, but the maximum is {MAX_FOUND}"
-    assert len(checked((*answer[1:], answer[1]))) == MAX_FOUND, "duplicates are counted once"
+    answer = [FoundServer(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}") for n in range(MAX_DISCOVERED + 1)]
+    assert sanitise_result(tuple(answer)) == f"the source lists {MAX_DISCOVERED + 1} servers, but the maximum is {MAX_DISCOVERED}"
+    assert len(sanitise_result((*answer[1:], answer[1]))) == MAX_DISCOVERED, "duplicates are counted once"
 
 
 @pytest.mark.parametrize(
@@ -50,14 +50,14 @@ def test_too_many_servers_is_an_error():
 )
 def test_default_weights_defer_to_the_configuration_and_weight_0_becomes_1(weights, usual, expected):
     servers = [FoundServer(f"10.0.0.{n}", 80, weight) for n, weight in enumerate(weights)]
-    assert tuple(each.weight for each in weighted(servers, usual)) == expected
+    assert tuple(each.weight for each in normalise_weights(servers, usual)) == expected
 
 
 def test_invalid_token_is_not_leaked_in_the_error_text():
     with pytest.raises(h11.LocalProtocolError) as failure:
         h11.Request(method="GET", target="/", headers=[("Host", "x"), ("Authorization", "Bearer se\ncret")])
-    assert reason_of(failure.value) == "cannot send the request: invalid URL or token"
+    assert error_text(failure.value) == "cannot send the request: invalid URL or token"
 
 
 def test_deeply_nested_error_body_is_treated_as_text():
-    assert _error_message(b"[" * LONGEST_REFUSAL) == "[" * LONGEST_REFUSAL
+    assert _error_message(b"[" * MAX_ERROR_BODY) == "[" * MAX_ERROR_BODY

@@ -11,66 +11,66 @@ import dns.resolver
 import pytest
 
 from relevo.discovery import consul, etcd, http, kubernetes, resolve_hosts, streams
-from relevo.discovery.base import checked
-from relevo.discovery.dns import KEPT_S, LOOKED_AT, Questions, Rotation
+from relevo.discovery.base import sanitise_result
+from relevo.discovery.dns import KEEP_TRANSPORT_S, ROTATION_WINDOW, DnsClient, RotationMerger
 from relevo.model import Protocol
 from relevo.model.discovery import FoundServer, PartialAnswer, Source, SourceKind
 
 ONE, TWO, THREE = (FoundServer(f"10.0.0.{n}", 80) for n in (1, 2, 3))
 
 
-class Server:
+class FakeHttpServer:
     """A fake HTTP server that records requests. A response is a status, headers and body documents; ``...`` blocks forever."""
 
     def __init__(self, monkeypatch, *answers):
-        self.left, self.asked = list(answers), []
+        self.remaining, self.requests = list(answers), []
         for module in (consul, etcd, http, kubernetes, streams):
             monkeypatch.setattr(module, "request", self.request)
 
     @contextlib.asynccontextmanager
     async def request(self, url, headers, body=b"", **_):
-        self.asked.append((url.partition("192.0.2.1/")[2], headers, json.loads(body or "null")))
-        if not self.left:
+        self.requests.append((url.partition("192.0.2.1/")[2], headers, json.loads(body or "null")))
+        if not self.remaining:
             await asyncio.Event().wait()
-        status, found, *documents = self.left.pop(0)
+        status, found, *documents = self.remaining.pop(0)
 
-        async def pieces():
+        async def chunks():
             for each in documents:
                 if each is ...:
                     await asyncio.Event().wait()
                 yield json.dumps(each).encode() + b"\n"
-            if not self.left:
+            if not self.remaining:
                 await asyncio.Event().wait()
 
         async def read():
             return json.dumps(documents[0]).encode()
 
-        yield SimpleNamespace(status=status, headers=found, body=pieces(), read=read)
+        yield SimpleNamespace(status=status, headers=found, body=chunks(), read=read)
 
 
 @pytest.fixture
-def heard(monkeypatch):
+def collect(monkeypatch):
     """Return a function that collects ``count`` results from a source, with all delays removed."""
 
     async def sleep(_, real=asyncio.sleep):
         await real(0)
 
-    def hear(module, count, token="", **source):
-        async def story():
+    def run(module, count, token="", **source):
+        async def scenario():
             found = []
             monkeypatch.setattr(asyncio, "sleep", sleep)
-            monkeypatch.setattr("relevo.discovery.base.REFUSED_S", (0.0,))
-            asked = Source(at="http://192.0.2.1", **source)
-            async with asyncio.timeout(5), contextlib.aclosing(module.watch(asked, lambda: token)) as answers:
+            monkeypatch.setattr("relevo.discovery.base.AUTH_BACKOFF_S", (0.0,))
+            requests = Source(at="http://192.0.2.1", **source)
+            async with asyncio.timeout(5), contextlib.aclosing(module.watch(requests, lambda: token)) as answers:
                 async for answer in answers:
                     found.append(answer)
                     if len(found) == count:
                         break
             return found
 
-        return asyncio.run(story())
+        return asyncio.run(scenario())
 
-    return hear
+    return run
 
 
 # -- Consul ------------------------------------------------------------------------------------------------------------
@@ -83,14 +83,16 @@ def instance(address, **service):
 BOTH = [instance("10.0.0.1"), instance("10.0.0.2")]
 
 
-def test_servers_hidden_by_consul_acls_are_kept(monkeypatch, heard):
+def test_servers_hidden_by_consul_acls_are_kept(monkeypatch, collect):
     filtered = {"x-consul-results-filtered-by-acls": "true"}
-    Server(monkeypatch, (200, {}, BOTH), (200, filtered, []), (200, filtered, [instance("10.0.0.3")]), (200, {}, BOTH[:1]))
-    answers = heard(consul, 4, "t", kind=SourceKind.CONSUL, name="web")
+    FakeHttpServer(
+        monkeypatch, (200, {}, BOTH), (200, filtered, []), (200, filtered, [instance("10.0.0.3")]), (200, {}, BOTH[:1])
+    )
+    answers = collect(consul, 4, "t", kind=SourceKind.CONSUL, name="web")
     assert answers == [
         (ONE, TWO),
-        PartialAnswer((ONE, TWO), consul.NO_RIGHTS),
-        PartialAnswer((ONE, TWO, THREE), consul.NO_RIGHTS),
+        PartialAnswer((ONE, TWO), consul.ACL_FILTERED),
+        PartialAnswer((ONE, TWO, THREE), consul.ACL_FILTERED),
         (ONE,),
     ]
 
@@ -103,20 +105,20 @@ def test_servers_hidden_by_consul_acls_are_kept(monkeypatch, heard):
         ({"x-consul-knownleader": "false"}, "t", "agent has no leader"),
     ],
 )
-def test_empty_consul_response_is_explained_by_its_headers(monkeypatch, heard, headers, token, problem):
-    Server(monkeypatch, (200, headers, []))
-    (answer,) = heard(consul, 1, token, kind=SourceKind.CONSUL, name="web")
+def test_empty_consul_response_is_explained_by_its_headers(monkeypatch, collect, headers, token, problem):
+    FakeHttpServer(monkeypatch, (200, headers, []))
+    (answer,) = collect(consul, 1, token, kind=SourceKind.CONSUL, name="web")
     assert problem in getattr(answer, "problem", answer)
 
 
-def test_consul_streaming_backend_without_a_leader_is_not_a_problem(monkeypatch, heard):
-    Server(monkeypatch, (200, {"x-consul-knownleader": "false", "x-consul-query-backend": "streaming"}, BOTH))
-    assert heard(consul, 1, kind=SourceKind.CONSUL, name="web") == [(ONE, TWO)]
+def test_consul_streaming_backend_without_a_leader_is_not_a_problem(monkeypatch, collect):
+    FakeHttpServer(monkeypatch, (200, {"x-consul-knownleader": "false", "x-consul-query-backend": "streaming"}, BOTH))
+    assert collect(consul, 1, kind=SourceKind.CONSUL, name="web") == [(ONE, TWO)]
 
 
-def test_consul_instance_without_a_port_is_skipped(monkeypatch, heard):
-    Server(monkeypatch, (200, {}, [*BOTH, instance("10.0.0.3", Port=None, ID="odd"), None]))
-    (answer,) = heard(consul, 1, kind=SourceKind.CONSUL, name="web")
+def test_consul_instance_without_a_port_is_skipped(monkeypatch, collect):
+    FakeHttpServer(monkeypatch, (200, {}, [*BOTH, instance("10.0.0.3", Port=None, ID="odd"), None]))
+    (answer,) = collect(consul, 1, kind=SourceKind.CONSUL, name="web")
     assert answer.servers == (ONE, TWO)
     assert answer.problem.startswith("instance odd: missing address or port; instance ?: ")
 
@@ -124,9 +126,9 @@ def test_consul_instance_without_a_port_is_skipped(monkeypatch, heard):
 # -- rejected credentials ------------------------------------------------------------------------------------------------
 
 
-def test_auth_error_includes_the_message_and_masks_the_token(monkeypatch, heard):
-    Server(monkeypatch, (403, {}, {"message": "ACL not found: secret-1"}))
-    assert heard(consul, 1, "secret-1", kind=SourceKind.CONSUL, name="web") == ["status 403: ACL not found: ***"]
+def test_auth_error_includes_the_message_and_masks_the_token(monkeypatch, collect):
+    FakeHttpServer(monkeypatch, (403, {}, {"message": "ACL not found: secret-1"}))
+    assert collect(consul, 1, "secret-1", kind=SourceKind.CONSUL, name="web") == ["status 403: ACL not found: ***"]
 
 
 @pytest.mark.parametrize(
@@ -134,34 +136,34 @@ def test_auth_error_includes_the_message_and_masks_the_token(monkeypatch, heard)
     [(http, 401, ""), (consul, 403, ""), (kubernetes, 403, "long " * 99), (etcd, 400, "etcdserver: user name is empty")],
     ids=["http", "consul", "kubernetes", "etcd"],
 )
-def test_auth_error_without_a_token_has_a_hint(monkeypatch, heard, module, status, message):
-    Server(monkeypatch, (status, {}, {"message": message}))
-    (answer,) = heard(module, 1, kind=SourceKind(module.__name__.rpartition(".")[2]), name="web/shop")
-    assert checked(answer).endswith("configure 'token file:PATH'")
+def test_auth_error_without_a_token_has_a_hint(monkeypatch, collect, module, status, message):
+    FakeHttpServer(monkeypatch, (status, {}, {"message": message}))
+    (answer,) = collect(module, 1, kind=SourceKind(module.__name__.rpartition(".")[2]), name="web/shop")
+    assert sanitise_result(answer).endswith("configure 'token file:PATH'")
 
 
 @pytest.mark.parametrize("old", ["old", ""])
 @pytest.mark.parametrize(("status", "times"), [(401, 1), (403, 1), (503, 30)])
 def test_rejected_request_is_retried_when_the_token_changes(monkeypatch, status, times, old):
-    shown, pauses = [old], []
+    token, pauses = [old], []
 
     async def sleep(seconds, real=asyncio.sleep):
         pauses.append(seconds)
         if len(pauses) == 30:
-            shown[0] = "new"
+            token[0] = "new"
         await real(0)
 
-    async def story():
-        server = Server(monkeypatch, *[(status, {}, {})] * 40)
+    async def scenario():
+        server = FakeHttpServer(monkeypatch, *[(status, {}, {})] * 40)
         monkeypatch.setattr(asyncio, "sleep", sleep)
         source = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
-        async with asyncio.timeout(5), contextlib.aclosing(http.watch(source, lambda: shown[0])) as answers:
+        async with asyncio.timeout(5), contextlib.aclosing(http.watch(source, lambda: token[0])) as answers:
             async for _ in answers:
-                if shown[0] == "new":
+                if token[0] == "new":
                     break
-        return [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.asked]
+        return [headers.get("Authorization", "").removeprefix("Bearer ") for _, headers, _ in server.requests]
 
-    assert asyncio.run(story()) == [old] * times + ["new"]
+    assert asyncio.run(scenario()) == [old] * times + ["new"]
 
 
 # -- etcd --------------------------------------------------------------------------------------------------------------
@@ -179,15 +181,15 @@ CREATED = {"result": {"created": True}}
 ETCD = {"kind": SourceKind.ETCD, "name": "/web/"}
 
 
-def test_invalid_etcd_key_is_reported_and_a_lock_is_ignored(monkeypatch, heard):
+def test_invalid_etcd_key_is_reported_and_a_lock_is_ignored(monkeypatch, collect):
     lock = key("/web/lock/694d77aa9e38260f", lease=str(0x694D77AA9E38260F))
-    server = Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
+    server = FakeHttpServer(monkeypatch, listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
     problem, remark = "key /web/note: line 1: invalid server '10.0.0.300'", "ignoring lock keys: /web/lock"
-    assert heard(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), problem, remark)]
-    assert server.asked[0][1] == {"Grpc-Metadata-hasleader": "true", "Authorization": "abc.9"}
+    assert collect(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), problem, remark)]
+    assert server.requests[0][1] == {"Grpc-Metadata-hasleader": "true", "Authorization": "abc.9"}
 
 
-def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(monkeypatch, heard):
+def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(monkeypatch, collect):
     def put(name):
         return {"result": {"events": [{"kv": key(name, lease="255")}]}}
 
@@ -195,45 +197,47 @@ def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(monkeypatch, heard):
         ("/web/deploy/ff", "", True),
         ("/web/10.0.0.2:80", "key /web/10.0.0.2:80: the server list is empty", False),
     ):
-        Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
-        answer = heard(etcd, 2, **ETCD)[-1]
+        FakeHttpServer(monkeypatch, listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
+        answer = collect(etcd, 2, **ETCD)[-1]
         assert (answer.servers, answer.problem, bool(answer.remark)) == ((ONE,), problem, remarks)
 
 
-def test_etcd_logs_in_again_when_the_token_expires(monkeypatch, heard):
+def test_etcd_logs_in_again_when_the_token_expires(monkeypatch, collect):
     good, expired = listed(key("/web/1", "10.0.0.1:80")), (401, {}, {"message": "etcdserver: invalid auth token"})
     tokens = [(200, {}, {"token": f"t.{n}"}) for n in (1, 2)]
-    server = Server(monkeypatch, tokens[0], good, (200, {}, CREATED), expired, tokens[1], good)
-    assert set(heard(etcd, 3, "relevo:hunter2", **ETCD)) == {(ONE,)}
-    assert [path for path, *_ in server.asked].count("v3/auth/authenticate") == 2
-    assert server.asked[0][2] == {"name": "relevo", "password": "hunter2"}
-    assert server.asked[-1][1]["Authorization"] == "t.2"
+    server = FakeHttpServer(monkeypatch, tokens[0], good, (200, {}, CREATED), expired, tokens[1], good)
+    assert set(collect(etcd, 3, "relevo:hunter2", **ETCD)) == {(ONE,)}
+    assert [path for path, *_ in server.requests].count("v3/auth/authenticate") == 2
+    assert server.requests[0][2] == {"name": "relevo", "password": "hunter2"}
+    assert server.requests[-1][1]["Authorization"] == "t.2"
 
 
-def test_etcd_permission_error_does_not_trigger_an_immediate_login(monkeypatch, heard):
-    Server(monkeypatch, (200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"}))
-    assert heard(etcd, 2, "relevo:hunter2", **ETCD)[-1] == PartialAnswer((ONE,), "status 403: denied")
+def test_etcd_permission_error_does_not_trigger_an_immediate_login(monkeypatch, collect):
+    FakeHttpServer(
+        monkeypatch, (200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"})
+    )
+    assert collect(etcd, 2, "relevo:hunter2", **ETCD)[-1] == PartialAnswer((ONE,), "status 403: denied")
 
 
-def test_wrong_etcd_password_is_not_retried_in_a_loop(monkeypatch, heard):
+def test_wrong_etcd_password_is_not_retried_in_a_loop(monkeypatch, collect):
     wrong = (400, {}, {"message": "etcdserver: authentication failed, invalid user ID or password"})
-    Server(monkeypatch, wrong, wrong)
-    (answer,) = heard(etcd, 1, "relevo:hunter2", **ETCD)
+    FakeHttpServer(monkeypatch, wrong, wrong)
+    (answer,) = collect(etcd, 1, "relevo:hunter2", **ETCD)
     assert answer == "status 400: etcdserver: authentication failed, invalid user ID or password"
 
 
-def test_etcd_watch_restarts_before_its_token_expires(monkeypatch, heard):
-    monkeypatch.setattr(etcd, "TOKEN_S", 0.01)
+def test_etcd_watch_restarts_before_its_token_expires(monkeypatch, collect):
+    monkeypatch.setattr(etcd, "WATCH_RESTART_S", 0.01)
     good = listed(key("/web/1", "10.0.0.1:80"))
-    server = Server(monkeypatch, *[good, (200, {}, CREATED, ...)] * 2, good)
-    heard(etcd, 5, "abc.9", **ETCD)
-    assert [path.rpartition("/")[2] for path, *_ in server.asked] == ["range", "watch", "range", "watch", "range"]
+    server = FakeHttpServer(monkeypatch, *[good, (200, {}, CREATED, ...)] * 2, good)
+    collect(etcd, 5, "abc.9", **ETCD)
+    assert [path.rpartition("/")[2] for path, *_ in server.requests] == ["range", "watch", "range", "watch", "range"]
 
 
-def test_etcd_leader_loss_is_a_problem_and_keeps_the_servers(monkeypatch, heard):
+def test_etcd_leader_loss_is_a_problem_and_keeps_the_servers(monkeypatch, collect):
     good, lost = listed(key("/web/1", "10.0.0.1:80")), {"error": {"message": "etcdserver: no leader"}}
-    Server(monkeypatch, good, (200, {}, CREATED, lost), good, (200, {}, CREATED))
-    answers = heard(etcd, 5, **ETCD)
+    FakeHttpServer(monkeypatch, good, (200, {}, CREATED, lost), good, (200, {}, CREATED))
+    answers = collect(etcd, 5, **ETCD)
     assert answers[2:] == [PartialAnswer((ONE,), "etcdserver: no leader")] * 2 + [(ONE,)], (
         "the problem lasts until a new watch starts"
     )
@@ -242,7 +246,7 @@ def test_etcd_leader_loss_is_a_problem_and_keeps_the_servers(monkeypatch, heard)
 # -- Kubernetes ----------------------------------------------------------------------------------------------------------
 
 
-def of_kubernetes(*ports, name="default/web", **more):
+def kubernetes_servers(*ports, name="default/web", **more):
     endpoints = [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"], "conditions": {"ready": False}}]
     described = [dict(zip(("port", "name", "protocol"), each, strict=False)) for each in ports]
     source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name=name, **{"protocol": Protocol.TCP, **more})
@@ -254,15 +258,15 @@ HTTPS, HTTP3, METRICS = (8443, "https", "TCP"), (8443, "http3", "UDP"), (9100, "
 
 @pytest.mark.parametrize("name", ["default/web", "default/web:8443"])
 def test_tcp_and_udp_may_share_a_number(name):
-    assert of_kubernetes(HTTPS, HTTP3, name=name) == (FoundServer("10.0.0.1", 8443),)
-    assert of_kubernetes(HTTPS, (9443, "http3", "UDP"), name=name) == (FoundServer("10.0.0.1", 8443),)
-    assert of_kubernetes(HTTPS, HTTP3, name=name, protocol=None) == (FoundServer("10.0.0.1", 8443),)
+    assert kubernetes_servers(HTTPS, HTTP3, name=name) == (FoundServer("10.0.0.1", 8443),)
+    assert kubernetes_servers(HTTPS, (9443, "http3", "UDP"), name=name) == (FoundServer("10.0.0.1", 8443),)
+    assert kubernetes_servers(HTTPS, HTTP3, name=name, protocol=None) == (FoundServer("10.0.0.1", 8443),)
 
 
 def test_several_ports_need_a_configured_port_or_raise_a_problem():
-    assert of_kubernetes(HTTPS, METRICS, port=8443) == (FoundServer("10.0.0.1"),)
-    assert of_kubernetes(HTTPS, METRICS, name="default/web:metrics") == (FoundServer("10.0.0.1", 9100),)
-    answer = of_kubernetes(HTTPS, METRICS)
+    assert kubernetes_servers(HTTPS, METRICS, port=8443) == (FoundServer("10.0.0.1"),)
+    assert kubernetes_servers(HTTPS, METRICS, name="default/web:metrics") == (FoundServer("10.0.0.1", 9100),)
+    answer = kubernetes_servers(HTTPS, METRICS)
     assert (answer.servers, "several ports" in answer.problem) == ((FoundServer("10.0.0.1"),), True)
 
 
@@ -272,24 +276,24 @@ def test_unknown_kubernetes_service_is_reported():
 
 
 def test_endpoints_without_the_requested_port_are_reported():
-    assert of_kubernetes(HTTPS, name="default/web:80") == "some endpoints have no TCP port 80, only TCP 8443 https"
-    assert of_kubernetes(HTTP3) == "some endpoints have no TCP port, only UDP 8443 http3"
+    assert kubernetes_servers(HTTPS, name="default/web:80") == "some endpoints have no TCP port 80, only TCP 8443 https"
+    assert kubernetes_servers(HTTP3) == "some endpoints have no TCP port, only UDP 8443 http3"
 
 
-def test_forbidden_watch_stays_a_problem_although_listing_succeeds(monkeypatch, heard):
+def test_forbidden_watch_stays_a_problem_although_listing_succeeds(monkeypatch, collect):
     slices = {"metadata": {"resourceVersion": "1"}, "items": []}
     slices["items"] = [{"metadata": {"name": "web-1"}, "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.0.0.1"]}]}]
-    Server(monkeypatch, *[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
-    answers = heard(kubernetes, 4, "token", kind=SourceKind.KUBERNETES, name="default/web")
+    FakeHttpServer(monkeypatch, *[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
+    answers = collect(kubernetes, 4, "token", kind=SourceKind.KUBERNETES, name="default/web")
     assert answers == [(ONE,), *[PartialAnswer((ONE,), "status 403: cannot watch resource")] * 3]
 
 
 # -- HTTP ----------------------------------------------------------------------------------------------------------------
 
 
-def test_paginated_response_is_reported_as_partial(monkeypatch, heard):
-    Server(monkeypatch, (200, {"link": '<https://192.0.2.1/?page=2>; rel="next"'}, ["10.0.0.1:80"]))
-    (answer,) = heard(http, 1, kind=SourceKind.HTTP)
+def test_paginated_response_is_reported_as_partial(monkeypatch, collect):
+    FakeHttpServer(monkeypatch, (200, {"link": '<https://192.0.2.1/?page=2>; rel="next"'}, ["10.0.0.1:80"]))
+    (answer,) = collect(http, 1, kind=SourceKind.HTTP)
     assert (answer.servers, "first page" in answer.problem) == ((ONE,), True)
 
 
@@ -297,7 +301,7 @@ def test_paginated_response_is_reported_as_partial(monkeypatch, heard):
 
 
 def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypatch):
-    monkeypatch.setattr(resolve_hosts, "AGAIN_S", 0)
+    monkeypatch.setattr(resolve_hosts, "REFRESH_S", 0)
     known = iter([["10.0.0.1"], ["10.0.0.1", "10.0.0.2"], OSError(-3, "Temporary failure in name resolution"), []])
 
     async def source():
@@ -311,13 +315,13 @@ def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypa
             raise found
         return [(2, 1, 6, "", (address, 0)) for address in found]
 
-    async def story():
+    async def scenario():
         monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", look_up)
         answers = resolve_hosts.with_addresses(source())
         async with asyncio.timeout(5), contextlib.aclosing(answers):
             return [await anext(answers) for _ in range(3)]
 
-    first, second, third = asyncio.run(story())
+    first, second, third = asyncio.run(scenario())
     assert (first, second) == ((ONE, THREE), (ONE, TWO, THREE))
     assert third == PartialAnswer((ONE, TWO, THREE), "cannot resolve web.example: Temporary failure in name resolution")
 
@@ -325,19 +329,19 @@ def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypa
 # -- DNS -----------------------------------------------------------------------------------------------------------------
 
 
-class NameServer:
+class FakeNameServer:
     """A fake name server with one result per transport: ``tcp``, ``edns`` or ``plain`` UDP. An exception is raised."""
 
-    def __init__(self, **ways):
-        self.ways, self.asked = ways, []
+    def __init__(self, **transports):
+        self.transports, self.requests = transports, []
 
     def resolver(self):
         made = SimpleNamespace(edns=False)
 
         async def resolve(_name, _kind, tcp=False, **_):
-            way = "tcp" if tcp else "edns" if made.edns else "plain"
-            self.asked.append(way)
-            found = self.ways[way]
+            transport = "tcp" if tcp else "edns" if made.edns else "plain"
+            self.requests.append(transport)
+            found = self.transports[transport]
             if isinstance(found, Exception):
                 raise found
             return found
@@ -346,47 +350,47 @@ class NameServer:
         return made
 
 
-def asking(server, monkeypatch, *steps):
+def query_at(server, monkeypatch, *steps):
     """Query at each step's time, after applying its transport changes. Return the results."""
-    questions, found = Questions(server.resolver), []
-    for at, ways in steps:
-        server.ways |= ways
+    client, found = DnsClient(server.resolver), []
+    for at, transports in steps:
+        server.transports |= transports
         monkeypatch.setattr(time, "monotonic", lambda at=at: 1000.0 + at)
         try:
-            found.append(asyncio.run(questions.resolve("web", "A")))
+            found.append(asyncio.run(client.resolve("web", "A")))
         except dns.resolver.NoNameservers:
             found.append(None)
     return found
 
 
-GONE = dns.resolver.NoNameservers()
+SERVER_FAILURE = dns.resolver.NoNameservers()
 
 
 def test_dns_does_not_fall_back_to_udp_soon_after_tcp_worked(monkeypatch):
-    server = NameServer(tcp=10, edns=3, plain=3)
-    assert asking(server, monkeypatch, (0, {}), (1, {"tcp": GONE}), (KEPT_S, {})) == [10, None, 3]
+    server = FakeNameServer(tcp=10, edns=3, plain=3)
+    assert query_at(server, monkeypatch, (0, {}), (1, {"tcp": SERVER_FAILURE}), (KEEP_TRANSPORT_S, {})) == [10, None, 3]
 
 
 def test_dns_falls_back_to_udp_and_then_to_udp_without_edns(monkeypatch):
-    server = NameServer(tcp=GONE, edns=GONE, plain=3)
-    assert asking(server, monkeypatch, (0, {}), (1, {})) == [3, 3]
-    assert server.asked == ["tcp", "edns", "plain", "edns", "plain"], "TCP is not tried each time"
+    server = FakeNameServer(tcp=SERVER_FAILURE, edns=SERVER_FAILURE, plain=3)
+    assert query_at(server, monkeypatch, (0, {}), (1, {})) == [3, 3]
+    assert server.requests == ["tcp", "edns", "plain", "edns", "plain"], "TCP is not tried each time"
 
 
 def test_rotating_responses_are_merged_until_the_rotation_stops():
-    rotation = Rotation()
+    rotation = RotationMerger()
     for answer in ((ONE, TWO), (TWO,), (ONE, TWO), (TWO, THREE), (THREE,)):
-        assert rotation.joined(answer) == answer, "servers disappear, return and are replaced"
+        assert rotation.merge(answer) == answer, "servers disappear, return and are replaced"
     for answer in ((ONE, TWO), (TWO, THREE), (ONE, THREE)):
-        last = rotation.joined(answer)
+        last = rotation.merge(answer)
     assert (last.servers, "merged" in last.problem) == ((ONE, TWO, THREE), True)
-    assert rotation.joined(()) == ()
-    for _ in range(LOOKED_AT):
-        last = rotation.joined((ONE,))
+    assert rotation.merge(()) == ()
+    for _ in range(ROTATION_WINDOW):
+        last = rotation.merge((ONE,))
     assert last == (ONE,)
 
 
 def test_failover_and_failback_are_not_merged():
-    rotation = Rotation()
+    rotation = RotationMerger()
     for answer in ((ONE,), (TWO,), (ONE,), (ONE,), (TWO,)):
-        assert rotation.joined(answer) == answer
+        assert rotation.merge(answer) == answer

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.discovery.server_list import read_listing
+from relevo.discovery.server_list import parse_server_list
 from relevo.model.discovery import FoundServer, PartialAnswer
 
 ONE, TWO = FoundServer("10.0.0.1", 80), FoundServer("2001:db8::1", 8080, 5)
@@ -20,36 +20,36 @@ ONE, TWO = FoundServer("10.0.0.1", 80), FoundServer("2001:db8::1", 8080, 5)
     ],
 )
 def test_text_and_json_formats(text):
-    assert read_listing(text.encode()) == (ONE, TWO)
+    assert parse_server_list(text.encode()) == (ONE, TWO)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
 def test_common_editor_encodings(encoding):
-    assert read_listing("# Büro\r\n10.0.0.1:80\r\n[2001:db8::1]:8080 5\r\n".encode(encoding)) == (ONE, TWO)
+    assert parse_server_list("# Büro\r\n10.0.0.1:80\r\n[2001:db8::1]:8080 5\r\n".encode(encoding)) == (ONE, TWO)
 
 
 def test_prometheus_file_sd_targets():
     text = '[{"targets": ["10.0.0.1:80"], "labels": {"job": "web"}}, {"targets": ["10.0.0.2"]}]'
-    assert read_listing(text.encode()) == (ONE, FoundServer("10.0.0.2"))
+    assert parse_server_list(text.encode()) == (ONE, FoundServer("10.0.0.2"))
 
 
 def test_invalid_entry_is_skipped_and_reported_with_its_position():
     text = "10.0.0.1:80\n\n10.0.0.2;80\n"
-    assert read_listing(text.encode()) == PartialAnswer((ONE,), "line 3: invalid server '10.0.0.2;80'")
+    assert parse_server_list(text.encode()) == PartialAnswer((ONE,), "line 3: invalid server '10.0.0.2;80'")
     text = '[{"targets": ["10.0.0.1:80", 5]}, "10.0.0.1:http"]'
     problem = "entry 1, target 2: invalid server 5; entry 2: invalid server '10.0.0.1:http'"
-    assert read_listing(text.encode()) == PartialAnswer((ONE,), problem)
+    assert parse_server_list(text.encode()) == PartialAnswer((ONE,), problem)
 
 
 def test_host_names_are_accepted():
     text = '[{"targets": ["web-1.example:80", "web_2"]}]'
-    assert read_listing(text.encode()) == (FoundServer("web-1.example", 80), FoundServer("web_2"))
+    assert parse_server_list(text.encode()) == (FoundServer("web-1.example", 80), FoundServer("web_2"))
 
 
 @pytest.mark.parametrize("line", ["10.0.0.3 8080", "10.0.0.3 80", "2001:db8::3 443"])
 def test_weight_that_looks_like_a_port_causes_a_warning(line):
     address, _, number = line.partition(" ")
-    answer = read_listing(line.encode())
+    answer = parse_server_list(line.encode())
     assert answer.servers == (FoundServer(address, 0, int(number)),), "the number has been a weight in every release"
     right = f"[{address}]:{number}" if ":" in address else f"{address}:{number}"
     assert answer.problem == f"line 1: {number} is used as the weight of {address}; write {right} if it is a port"
@@ -57,20 +57,20 @@ def test_weight_that_looks_like_a_port_causes_a_warning(line):
 
 @pytest.mark.parametrize("line", ["10.0.0.3 100", "10.0.0.3:80 8080", "10.0.0.3:0 8080", "[2001:db8::3]:0 443"])
 def test_unambiguous_weight_causes_no_warning(line):
-    (server,) = read_listing(line.encode())
+    (server,) = parse_server_list(line.encode())
     assert server.weight == int(line.partition(" ")[2])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_byte_order_mark_is_ignored(encoding):
-    assert read_listing("10.0.0.1:80\n".encode(encoding)) == (ONE,)
-    assert read_listing("10.0.0.1:80  # Büro".encode("latin-1")) == (ONE,)
+    assert parse_server_list("10.0.0.1:80\n".encode(encoding)) == (ONE,)
+    assert parse_server_list("10.0.0.1:80  # Büro".encode("latin-1")) == (ONE,)
 
 
 def test_empty_json_list_is_valid_but_empty_text_is_an_error():
-    assert read_listing(b"[]") == ()
+    assert parse_server_list(b"[]") == ()
     with pytest.raises(ValueError, match="the server list is empty"):
-        read_listing(b" \n")
+        parse_server_list(b" \n")
 
 
 @pytest.mark.parametrize(
@@ -92,12 +92,12 @@ def test_empty_json_list_is_valid_but_empty_text_is_an_error():
 )
 def test_invalid_list_raises_with_the_cause(text, error):
     with pytest.raises(ValueError, match=error):
-        read_listing(text.encode())
+        parse_server_list(text.encode())
 
 
 @given(st.binary(max_size=200) | st.text(alphabet='[]{}":,0123456789.abcdef \n', max_size=200).map(str.encode))
 def test_arbitrary_input_is_parsed_or_raises_value_error(data):
     try:
-        read_listing(data)
+        parse_server_list(data)
     except ValueError:
         pass

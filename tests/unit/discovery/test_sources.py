@@ -18,17 +18,17 @@ import pytest
 
 from relevo.discovery import consul, etcd, file, kubernetes, streams
 from relevo.discovery import dns as names
-from relevo.discovery.base import USUAL_S
+from relevo.discovery.base import DEFAULT_INTERVAL_S
 from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, Source, SourceKind
 
 
-class Resolver:
-    """A fake resolver that responds once ``together`` queries are pending. Record types in ``silent`` then time out."""
+class FakeResolver:
+    """A fake resolver that responds once ``concurrent`` queries are pending. Record types in ``silent`` then time out."""
 
-    def __init__(self, *records, together=1, silent=()):
+    def __init__(self, *records, concurrent=1, silent=()):
         self.records = [dns.rrset.from_text(*each) for each in records]
-        self.together = together
+        self.concurrent = concurrent
         self.silent = silent
         self.with_ipv6 = set()
         self.open = 0
@@ -38,52 +38,52 @@ class Resolver:
         kind = dns.rdatatype.RdataType.make(kind)
         if kind != dns.rdatatype.SRV:
             self.open += 1
-            if self.open == self.together:
+            if self.open == self.concurrent:
                 self.enough.set()
             await self.enough.wait()
         if kind in self.silent:
             raise dns.resolver.LifetimeTimeout(timeout=10, errors=[])
-        asked = dns.message.make_query(name, kind)
-        response = dns.message.make_response(asked)
+        requests = dns.message.make_query(name, kind)
+        response = dns.message.make_response(requests)
         response.answer += [each for each in self.records if each.rdtype in (kind, dns.rdatatype.CNAME)]
         response = dns.message.from_wire(response.to_wire())
-        answer = dns.resolver.Answer(asked.question[0].name, kind, dns.rdataclass.IN, response)
+        answer = dns.resolver.Answer(requests.question[0].name, kind, dns.rdataclass.IN, response)
         if answer.rrset is None:
             raise dns.resolver.NoAnswer(response=response)
         return answer
 
 
 def resolved(make, name):
-    async def story():
+    async def scenario():
         async with asyncio.timeout(5):
             return await names.resolve(make(), name)
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 def test_shortest_ttl_in_the_cname_chain_applies():
     alias = ("app.example.", 5, "IN", "CNAME", "blue.example.")
     address = ("blue.example.", 3600, "IN", "A", "10.0.0.1")
-    assert resolved(lambda: Resolver(alias, address), "app.example.") == ((FoundServer("10.0.0.1"),), 5.0)
+    assert resolved(lambda: FakeResolver(alias, address), "app.example.") == ((FoundServer("10.0.0.1"),), 5.0)
 
 
 def test_ttl_of_an_srv_alias_applies():
     alias = ("_http.app.example.", 5, "IN", "CNAME", "_http.blue.example.")
     service = ("_http.blue.example.", 300, "IN", "SRV", "0 0 80 a.example.")
     records = (alias, service, ("a.example.", 300, "IN", "A", "10.0.0.1"))
-    assert resolved(lambda: Resolver(*records, together=2), "_http.app.example.") == ((FoundServer("10.0.0.1", 80),), 5.0)
+    assert resolved(lambda: FakeResolver(*records, concurrent=2), "_http.app.example.") == ((FoundServer("10.0.0.1", 80),), 5.0)
 
 
 def test_srv_targets_are_resolved_concurrently_for_both_ip_versions():
     records = [("_http._tcp.example.", 60, "IN", "SRV", *(f"0 {n} 80 web-{n}.example." for n in (1, 2, 3)))]
     records += [(f"web-{n}.example.", 30, "IN", "A", f"10.0.0.{n}") for n in (1, 2, 3)]
-    found, ttl_s = resolved(lambda: Resolver(*records, together=6, silent={dns.rdatatype.AAAA}), "_http._tcp.example.")
+    found, ttl_s = resolved(lambda: FakeResolver(*records, concurrent=6, silent={dns.rdatatype.AAAA}), "_http._tcp.example.")
     assert sorted(found) == [FoundServer(f"10.0.0.{n}", 80, n) for n in (1, 2, 3)]
     assert ttl_s == 30.0
 
 
 def test_failed_aaaa_query_does_not_remove_servers():
-    server = Resolver(("web.example.", 30, "IN", "A", "10.0.0.1"), ("web.example.", 30, "IN", "AAAA", "2001:db8::1"))
+    server = FakeResolver(("web.example.", 30, "IN", "A", "10.0.0.1"), ("web.example.", 30, "IN", "AAAA", "2001:db8::1"))
     found, _ = resolved(lambda: server, "web.example.")
     assert found == (FoundServer("10.0.0.1"), FoundServer("2001:db8::1"))
     server.silent = {dns.rdatatype.AAAA}
@@ -94,11 +94,11 @@ def test_failed_aaaa_query_does_not_remove_servers():
 def test_srv_target_without_addresses_is_skipped():
     records = [("_http._tcp.example.", 60, "IN", "SRV", *(f"0 0 80 web-{n}.example." for n in (1, 2)))]
     records += [("web-1.example.", 30, "IN", "A", "10.0.0.1")]
-    assert resolved(lambda: Resolver(*records), "_http._tcp.example.")[0] == (FoundServer("10.0.0.1", 80),)
+    assert resolved(lambda: FakeResolver(*records), "_http._tcp.example.")[0] == (FoundServer("10.0.0.1", 80),)
 
 
 @pytest.fixture
-def pauses(monkeypatch):
+def delays(monkeypatch):
     """Record the delays of the sources instead of sleeping."""
     found = []
 
@@ -113,16 +113,16 @@ def pauses(monkeypatch):
 @pytest.fixture
 def watched(monkeypatch):
     """Return a function that watches a source, and calls ``then`` with each result until that returns true."""
-    monkeypatch.setattr(file, "LOOK_S", 0.001)
+    monkeypatch.setattr(file, "POLL_INTERVAL_S", 0.001)
 
     def watch(module, source, then):
-        async def story():
+        async def scenario():
             async with asyncio.timeout(5), contextlib.aclosing(module.watch(source, lambda: "")) as answers:
                 async for answer in answers:
                     if then(answer):
                         return
 
-        asyncio.run(story())
+        asyncio.run(scenario())
 
     return watch
 
@@ -130,26 +130,26 @@ def watched(monkeypatch):
 def test_file_is_reread_when_its_permissions_change(watched, tmp_path):
     path = tmp_path / "servers"
     path.write_text("10.0.0.1\n")
-    heard = []
+    results = []
 
     def then(answer):
-        heard.append(answer)
+        results.append(answer)
         before = path.stat()
-        while len(heard) == 1 and path.stat().st_ctime_ns == before.st_ctime_ns:  # the kernel's timestamps are coarse
+        while len(results) == 1 and path.stat().st_ctime_ns == before.st_ctime_ns:  # the kernel's timestamps are coarse
             path.chmod(0o644)
-        return len(heard) == 2
+        return len(results) == 2
 
     watched(file, Source(kind=SourceKind.FILE, at=os.fspath(path)), then)
-    assert heard == [(FoundServer("10.0.0.1"),)] * 2
+    assert results == [(FoundServer("10.0.0.1"),)] * 2
 
 
 def test_fifo_is_reported_as_not_a_regular_file(watched, tmp_path):
     path = tmp_path / "servers"
     os.mkfifo(path)
-    heard = []
+    results = []
     with open(path, "r+b", buffering=0):  # a writer that has written nothing yet
-        watched(file, Source(kind=SourceKind.FILE, at=os.fspath(path)), lambda answer: heard.append(answer) or True)
-    assert heard == ["not a regular file"]
+        watched(file, Source(kind=SourceKind.FILE, at=os.fspath(path)), lambda answer: results.append(answer) or True)
+    assert results == ["not a regular file"]
 
 
 def entry(name, server="", **more):
@@ -170,24 +170,24 @@ def test_etcd_change_parses_one_value_and_simultaneous_changes_are_batched(watch
         for event in ({"kv": entry("5", "10.0.0.5")}, {"type": "DELETE", "kv": entry("1")}, {"kv": entry("2", "10.0.0.9")}):
             yield json.loads(json.dumps({"result": {"events": [event]}}))
 
-    def reading(data, read_listing=etcd.read_listing):
+    def reading(data, read_listing=etcd.parse_server_list):
         read.append(data)
         return read_listing(data)
 
     monkeypatch.setattr(etcd, "_list", listed)
-    monkeypatch.setattr(etcd, "changes", changes)
-    monkeypatch.setattr(etcd, "read_listing", reading)
-    heard = []
+    monkeypatch.setattr(etcd, "stream_documents", changes)
+    monkeypatch.setattr(etcd, "parse_server_list", reading)
+    results = []
     watched(
         etcd,
         Source(kind=SourceKind.ETCD, at="http://192.0.2.1", name="/"),
-        lambda answer: heard.append(answer) or len(heard) == 2,
+        lambda answer: results.append(answer) or len(results) == 2,
     )
-    assert heard[1] == tuple(FoundServer(f"10.0.0.{n}") for n in (9, 3, 4, 5))
+    assert results[1] == tuple(FoundServer(f"10.0.0.{n}") for n in (9, 3, 4, 5))
     assert read[4:] == [b"10.0.0.5", b"10.0.0.9"]
 
 
-def test_deleted_etcd_server_stays_deleted_when_the_watch_fails(watched, pauses, monkeypatch):
+def test_deleted_etcd_server_stays_deleted_when_the_watch_fails(watched, delays, monkeypatch):
     async def listed(_source, _token):
         return [entry("1", "10.0.0.1"), entry("2", "10.0.0.2")], 7
 
@@ -196,12 +196,12 @@ def test_deleted_etcd_server_stays_deleted_when_the_watch_fails(watched, pauses,
         raise OSError(errno.ECONNRESET, "connection reset")
 
     monkeypatch.setattr(etcd, "_list", listed)
-    monkeypatch.setattr(etcd, "changes", changes)
-    heard = []
+    monkeypatch.setattr(etcd, "stream_documents", changes)
+    results = []
     source = Source(kind=SourceKind.ETCD, at="http://192.0.2.1", name="/")
-    watched(etcd, source, lambda answer: heard.append(answer) or len(heard) == 3)
-    assert heard[1] == (FoundServer("10.0.0.2"),)
-    assert heard[2].servers == heard[1]
+    watched(etcd, source, lambda answer: results.append(answer) or len(results) == 3)
+    assert results[1] == (FoundServer("10.0.0.2"),)
+    assert results[2].servers == results[1]
 
 
 def test_first_change_is_immediate_and_later_ones_are_batched():
@@ -211,38 +211,38 @@ def test_first_change_is_immediate_and_later_ones_are_batched():
             for _ in range(10):
                 await asyncio.sleep(0)
 
-    async def story():
-        return [batch async for batch in streams.gathered(found())]
+    async def scenario():
+        return [batch async for batch in streams.batched(found())]
 
-    assert asyncio.run(story()) == [[0], [1, 2, 3]]
+    assert asyncio.run(scenario()) == [[0], [1, 2, 3]]
 
 
 def test_stream_error_is_raised_after_the_pending_events(monkeypatch):
-    monkeypatch.setattr(streams, "TOGETHER_S", 0)
-    heard = []
+    monkeypatch.setattr(streams, "BATCH_S", 0)
+    results = []
 
     async def ending():
         yield 1
         yield 2
         raise ValueError("a line is too long")
 
-    async def story():
-        async for batch in streams.gathered(ending()):
-            heard.append(batch)
+    async def scenario():
+        async for batch in streams.batched(ending()):
+            results.append(batch)
 
     with pytest.raises(ValueError, match="a line is too long"):
-        asyncio.run(story())
-    assert heard == [[1, 2]]
+        asyncio.run(scenario())
+    assert results == [[1, 2]]
 
 
-def answering(monkeypatch, module, *answers):
+def fake_responses(monkeypatch, module, *answers):
     """Give a module these responses, each a status, headers and lines. Return the list that records its requests."""
-    asked, left = [], iter(answers)
+    requests, remaining = [], iter(answers)
 
     @contextlib.asynccontextmanager
-    async def request(url, **how):
-        asked.append((url, how["headers"]))
-        status, headers, lines = next(left)
+    async def request(url, **options):
+        requests.append((url, options["headers"]))
+        status, headers, lines = next(remaining)
 
         async def body():
             for line in lines:
@@ -256,47 +256,47 @@ def answering(monkeypatch, module, *answers):
         yield SimpleNamespace(status=status, headers=headers, body=body(), read=read)
 
     monkeypatch.setattr(module, "request", request)
-    return asked
+    return requests
 
 
-def test_name_is_queried_again_when_its_ttl_expires(watched, pauses, monkeypatch):
+def test_name_is_queried_again_when_its_ttl_expires(watched, delays, monkeypatch):
     async def resolve(*_):
         return (), 60.0
 
     monkeypatch.setattr(names, "resolve", resolve)
     for every_s in (0.0, 7.0):
         source = Source(kind=SourceKind.DNS, at="web.example", every_s=every_s, server=Endpoint("192.0.2.1", 53))
-        heard = []
-        watched(names, source, lambda answer, heard=heard: heard.append(answer) or len(heard) == 2)
-    assert pauses == [60.0, 7.0]
+        results = []
+        watched(names, source, lambda answer, results=results: results.append(answer) or len(results) == 2)
+    assert delays == [60.0, 7.0]
 
 
-def test_name_servers_are_reloaded_after_a_failure(watched, pauses, monkeypatch):
-    asked = []
+def test_name_servers_are_reloaded_after_a_failure(watched, delays, monkeypatch):
+    requests = []
 
-    async def resolve(questions, _):
-        questions._make_resolvers()
-        asked.append(questions._by_tcp)
+    async def resolve(client, _):
+        client._make_resolvers()
+        requests.append(client._by_tcp)
         raise dns.resolver.NXDOMAIN
 
     monkeypatch.setattr(names, "resolve", resolve)
     source = Source(kind=SourceKind.DNS, at="web.example", server=Endpoint("192.0.2.1", 53))
-    watched(names, source, lambda _: len(asked) == 2)
-    assert asked[0] is not asked[1]
+    watched(names, source, lambda _: len(requests) == 2)
+    assert requests[0] is not requests[1]
 
 
-def test_consul_requests_are_rate_limited(watched, pauses, monkeypatch):
+def test_consul_requests_are_rate_limited(watched, delays, monkeypatch):
     instances = [{"Service": {"Address": "10.0.0.1", "Port": 80, "Weights": {"Passing": 1}}}]
-    answering(monkeypatch, consul, (200, {"x-consul-index": "7"}, [instances]), *[(200, {}, [instances])] * 2)
-    heard = []
+    fake_responses(monkeypatch, consul, (200, {"x-consul-index": "7"}, [instances]), *[(200, {}, [instances])] * 2)
+    results = []
     source = Source(kind=SourceKind.CONSUL, at="http://192.0.2.1", name="web")
-    watched(consul, source, lambda answer: heard.append(answer) or len(heard) == 3)
-    assert heard == [(FoundServer("10.0.0.1", 80),)] * 3
-    assert pauses == [consul.PAUSE_S, USUAL_S], "without an index, Consul does not block"
+    watched(consul, source, lambda answer: results.append(answer) or len(results) == 3)
+    assert results == [(FoundServer("10.0.0.1", 80),)] * 3
+    assert delays == [consul.MIN_INTERVAL_S, DEFAULT_INTERVAL_S], "without an index, Consul does not block"
 
 
 @pytest.mark.parametrize(("module", "empty"), [(etcd, []), (kubernetes, {})])
-def test_watch_that_ends_immediately_delays_the_next_list(watched, pauses, monkeypatch, module, empty):
+def test_watch_that_ends_immediately_delays_the_next_list(watched, delays, monkeypatch, module, empty):
     async def listed(*_):
         return type(empty)(), 7
 
@@ -306,13 +306,13 @@ def test_watch_that_ends_immediately_delays_the_next_list(watched, pauses, monke
 
     monkeypatch.setattr(module, "_list", listed)
     monkeypatch.setattr(module, "changes", changes)
-    heard = []
+    results = []
     source = Source(kind=SourceKind.ETCD, at="http://192.0.2.1", name="default/web")
-    watched(module, source, lambda answer: heard.append(answer) or len(heard) == 2)
-    assert pauses == [streams.PAUSE_S]
+    watched(module, source, lambda answer: results.append(answer) or len(results) == 2)
+    assert delays == [streams.RELIST_DELAY_S]
 
 
-def test_replaced_kubernetes_endpoint_stays_replaced_when_the_watch_fails(watched, pauses, monkeypatch):
+def test_replaced_kubernetes_endpoint_stays_replaced_when_the_watch_fails(watched, delays, monkeypatch):
     def slice_with(address):
         return {"metadata": {"name": "web-1"}, "endpoints": [{"addresses": [address]}]}
 
@@ -324,24 +324,24 @@ def test_replaced_kubernetes_endpoint_stays_replaced_when_the_watch_fails(watche
         raise OSError(errno.ECONNRESET, "connection reset")
 
     monkeypatch.setattr(kubernetes, "_list", listed)
-    monkeypatch.setattr(kubernetes, "changes", changes)
-    heard = []
+    monkeypatch.setattr(kubernetes, "stream_documents", changes)
+    results = []
     source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web")
-    watched(kubernetes, source, lambda answer: heard.append(answer) or len(heard) == 3)
-    assert heard[1] == (FoundServer("10.0.0.2"),)
-    assert heard[2].servers == heard[1]
+    watched(kubernetes, source, lambda answer: results.append(answer) or len(results) == 3)
+    assert results[1] == (FoundServer("10.0.0.2"),)
+    assert results[2].servers == results[1]
 
 
 def test_kubernetes_port_is_not_part_of_the_service_name(monkeypatch):
-    asked = answering(monkeypatch, kubernetes, (200, {}, [{"items": [], "metadata": {"resourceVersion": "7"}}]))
+    requests = fake_responses(monkeypatch, kubernetes, (200, {}, [{"items": [], "metadata": {"resourceVersion": "7"}}]))
     asyncio.run(kubernetes._list(Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web:http"), str))
-    assert asked[0][0].endswith("/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dweb")
+    assert requests[0][0].endswith("/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dweb")
 
 
 def test_file_is_not_read_while_it_is_being_written(watched, tmp_path, monkeypatch):
     path = tmp_path / "servers"
     path.write_text("10.0.0.1\n")
-    texts, heard = iter(["10.0.0.2\n10.0.", "10.0.0.2\n10.0.0.3\n"]), []
+    texts, results = iter(["10.0.0.2\n10.0.", "10.0.0.2\n10.0.0.3\n"]), []
 
     async def sleep(_, real=asyncio.sleep):
         if text := next(texts, ""):
@@ -350,19 +350,22 @@ def test_file_is_not_read_while_it_is_being_written(watched, tmp_path, monkeypat
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
     source = Source(kind=SourceKind.FILE, at=os.fspath(path))
-    watched(file, source, lambda answer: heard.append(answer) or len(heard) == 2)
-    assert heard == [(FoundServer("10.0.0.1"),), (FoundServer("10.0.0.2"), FoundServer("10.0.0.3"))]
+    watched(file, source, lambda answer: results.append(answer) or len(results) == 2)
+    assert results == [(FoundServer("10.0.0.1"),), (FoundServer("10.0.0.2"), FoundServer("10.0.0.3"))]
 
 
 def changes_of(monkeypatch, status, lines):
     """Return all documents of a watch."""
-    answering(monkeypatch, streams, (status, {}, lines))
+    fake_responses(monkeypatch, streams, (status, {}, lines))
 
-    async def story():
+    async def scenario():
         async with asyncio.timeout(5):
-            return [each async for each in streams.changes("http://192.0.2.1", headers={}, lasts_s=streams.LIST_AGAIN_S)]
+            return [
+                each
+                async for each in streams.stream_documents("http://192.0.2.1", headers={}, duration_s=streams.RELIST_INTERVAL_S)
+            ]
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 def test_watch_ends_on_410_and_raises_on_403(monkeypatch):
@@ -373,5 +376,5 @@ def test_watch_ends_on_410_and_raises_on_403(monkeypatch):
 
 
 def test_idle_watch_ends_after_the_relist_interval(monkeypatch):
-    monkeypatch.setattr(streams, "LIST_AGAIN_S", 0.01)
+    monkeypatch.setattr(streams, "RELIST_INTERVAL_S", 0.01)
     assert changes_of(monkeypatch, 200, []) == [{}]

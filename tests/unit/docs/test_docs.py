@@ -66,8 +66,8 @@ def test_readme_is_short_starts_with_commands_and_links_to_every_page() -> None:
 
 def test_contributing_lists_every_source_package() -> None:
     text = (ROOT / "CONTRIBUTING.md").read_text()
-    folders = {path.name for path in (ROOT / "src" / "relevo").iterdir() if path.is_dir() and path.name != "__pycache__"}
-    assert {folder for folder in folders if f"{folder}/" not in text} == set()
+    directories = {path.name for path in (ROOT / "src" / "relevo").iterdir() if path.is_dir() and path.name != "__pycache__"}
+    assert {directory for directory in directories if f"{directory}/" not in text} == set()
 
 
 @pytest.mark.parametrize("command", COMMANDS)

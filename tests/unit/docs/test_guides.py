@@ -91,7 +91,7 @@ def test_configuration_in_a_guide_compiles_without_warnings(page: Path, tmp_path
         if CONFIGURATION.match(block):
             file = tmp_path / f"{number}.conf"
             file.write_text(block, encoding="utf-8")
-            assert [str(each) for each in compile_file(str(file)).findings if each.severity not in IGNORED] == []
+            assert [str(each) for each in compile_file(str(file)).diagnostics if each.severity not in IGNORED] == []
 
 
 def test_getting_started_configuration_keeps_connections_during_an_upgrade(tmp_path: Path) -> None:
@@ -144,4 +144,6 @@ def test_the_site_is_built_without_a_warning(tmp_path: Path) -> None:
     )
     assert (done.returncode, done.stderr) == (0, "")
     page = (tmp_path / "es" / "getting-started.html").read_text(encoding="utf-8")
-    assert not re.findall(r'(?:src|href)="https?://(?!127\.0\.0\.1)[^"]*\.(?:js|css|woff2?)', page), "the site loads resources from another host"
+    assert not re.findall(r'(?:src|href)="https?://(?!127\.0\.0\.1)[^"]*\.(?:js|css|woff2?)', page), (
+        "the site loads resources from another host"
+    )

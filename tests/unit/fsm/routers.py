@@ -2,7 +2,7 @@
 
 from relevo.fsm.events import Log
 from relevo.fsm.faults import Fault, FaultKind
-from relevo.fsm.vrrp import AdvertReceived, HandOver, SetFaults, Start, State, Stop, VrrpMachine
+from relevo.fsm.vrrp import AdvertReceived, BeginFailover, SetFaults, Start, State, Stop, VrrpMachine
 from relevo.model import GarpPolicy, VirtualAddress, VrrpInstance
 from relevo.wire.vrrp import Advert
 
@@ -21,7 +21,7 @@ def router(*, grouped=False, **changes):
     return VrrpMachine(instance(**changes), OWN, grouped=grouped)
 
 
-def heard(priority, source=HIGH, *, interval=1.0, addresses=(VIP,), version=2):
+def advert_from(priority, source=HIGH, *, interval=1.0, addresses=(VIP,), version=2):
     return AdvertReceived(Advert(version, 51, priority, interval, addresses), source)
 
 
@@ -52,7 +52,7 @@ def fault(**changes):
 def handing_over(**changes):
     """A router that began a planned failover at 0 s."""
     machine = master(**changes)
-    machine.receive(HandOver(), 0.0)
+    machine.receive(BeginFailover(), 0.0)
     return machine
 
 
@@ -62,7 +62,7 @@ def leaving(**changes):
     return machine
 
 
-REACH = {
+BUILDERS = {
     State.INIT: router,
     State.BACKUP: backup,
     State.MASTER: lambda: master(garp=GarpPolicy(refresh_s=30.0, elsewhere_s=40.0)),
@@ -72,7 +72,7 @@ REACH = {
 }
 
 
-def acts(effects):
+def actions(effects):
     """Return the effects without the log lines."""
     return [effect for effect in effects if not isinstance(effect, Log)]
 

@@ -6,10 +6,10 @@ from heapq import heappop, heappush
 import msgspec
 import pytest
 
-from relevo.fsm.bfd import BfdMachine, Send, Symbol, Verdict
+from relevo.fsm.bfd import BfdMachine, Send, SessionStatus, Symbol
 from relevo.model.bfd import BfdSession
 from relevo.wire.bfd import ControlPacket, Diagnostic, SessionState
-from tests.unit.fsm.transition_coverage import assert_sound, force, walk
+from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
 
 ADMIN_DOWN, DOWN, INIT, UP = SessionState
 SESSION = BfdSession(name="B", neighbour="10.0.0.2", multiplier=3)
@@ -43,39 +43,39 @@ def stopped():
     return machine
 
 
-REACH = {ADMIN_DOWN: stopped, DOWN: fresh, INIT: lambda: reached(DOWN), UP: lambda: reached(DOWN, INIT)}
+BUILDERS = {ADMIN_DOWN: stopped, DOWN: fresh, INIT: lambda: reached(DOWN), UP: lambda: reached(DOWN, INIT)}
 
 
 def feed(machine, symbol):
     if symbol.name.endswith("_TIMER"):
-        return force(machine, symbol)
+        return fire_timer(machine, symbol)
     return machine.stop(1.0) if symbol is Symbol.STOP else machine.receive(packet(STATES[symbol]), 1.0)
 
 
 def test_transition_table_is_consistent():
-    assert_sound(BfdMachine, {DOWN}, SessionState)
+    assert_table_consistent(BfdMachine, {DOWN}, SessionState)
 
 
 def test_every_transition_is_exercised(monkeypatch):
-    walk(monkeypatch, BfdMachine, REACH, feed)
+    exercise_transitions(monkeypatch, BfdMachine, BUILDERS, feed)
 
 
 def sent(effects):
     return [effect.packet for effect in effects if isinstance(effect, Send)]
 
 
-def verdicts(effects):
-    return [(effect.up, effect.reason) for effect in effects if isinstance(effect, Verdict)]
+def statuses(effects):
+    return [(effect.up, effect.reason) for effect in effects if isinstance(effect, SessionStatus)]
 
 
 def test_three_way_handshake_brings_session_up_and_shortens_interval():
     machine = fresh()
     (first,) = sent(machine.expire(0.0))
-    assert (first.state, first.yours, first.desired_min_tx_s) == (DOWN, 0, 1.0)
+    assert (first.state, first.your_discriminator, first.desired_min_tx_s) == (DOWN, 0, 1.0)
     (second,) = sent(machine.receive(packet(DOWN), 0.1))
-    assert (second.state, second.yours) == (INIT, 9)
+    assert (second.state, second.your_discriminator) == (INIT, 9)
     effects = machine.receive(packet(INIT), 0.2)
-    assert verdicts(effects) == [(True, "the neighbour confirmed the session")]
+    assert statuses(effects) == [(True, "the neighbour confirmed the session")]
     (third,) = sent(effects)
     assert (third.state, third.desired_min_tx_s, third.poll) == (UP, 0.01, True)
     assert machine.deadline() == pytest.approx(0.2 + 0.01 * 0.875)
@@ -92,7 +92,7 @@ def test_session_goes_down_after_detection_time():
     lost = []
     while machine.deadline() <= 1.08 + 1e-9:
         lost += machine.expire(machine.deadline())
-    assert verdicts(lost) == [(False, "no packet from 10.0.0.2 for 0.08 s")]
+    assert statuses(lost) == [(False, "no packet from 10.0.0.2 for 0.08 s")]
     assert (sent(lost)[-1].state, sent(lost)[-1].diagnostic) == (DOWN, Diagnostic.EXPIRED)
 
 
@@ -106,7 +106,7 @@ def test_session_that_never_comes_up_is_reported_down():
     found = []
     while machine.deadline() <= 3.0:
         found += machine.expire(machine.deadline())
-    assert verdicts(found) == [(False, "no packet received")]
+    assert statuses(found) == [(False, "no packet received")]
 
 
 def test_passive_end_waits_for_neighbour():
@@ -132,8 +132,8 @@ def test_longer_tx_interval_applies_after_poll_sequence():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, final=True), 1.0)
     machine.reconfigure(msgspec.structs.replace(SESSION, min_tx_s=0.1), 1.0)
-    (told,) = sent(machine.expire(1.0 + 0.00875))
-    assert (told.poll, told.desired_min_tx_s) == (True, 0.1)
+    (poll,) = sent(machine.expire(1.0 + 0.00875))
+    assert (poll.poll, poll.desired_min_tx_s) == (True, 0.1)
     assert machine.deadline() < 1.03
     machine.receive(packet(UP, final=True), 1.02)
     machine.expire(machine.deadline())
@@ -180,15 +180,15 @@ def test_stop_sends_admin_down():
     assert (last.state, last.diagnostic) == (ADMIN_DOWN, Diagnostic.ADMIN_DOWN)
 
 
-class Wire:
+class Link:
     """A link between two ends. Each packet takes a millisecond, and is dropped with probability ``loss``."""
 
     def __init__(self, seed, loss):
-        self.draw = random.Random(seed)
+        self.rng = random.Random(seed)
         self.loss = loss
-        self.ends = [BfdMachine(SESSION, number, self.draw.random, 0.0) for number in (1, 2)]
+        self.ends = [BfdMachine(SESSION, number, self.rng.random, 0.0) for number in (1, 2)]
         self.packets = []
-        self.verdicts = ([], [])
+        self.statuses = ([], [])
         self.number = 0
 
     def run(self, until, cut=lambda now: False):
@@ -198,30 +198,30 @@ class Wire:
                 return
             if self.packets and self.packets[0][0] == due:
                 _, _, to, sent_packet = heappop(self.packets)
-                self.take(to, self.ends[to].receive(sent_packet, due), due, cut)
+                self.deliver(to, self.ends[to].receive(sent_packet, due), due, cut)
             for number, end in enumerate(self.ends):
                 if end.deadline() <= due:
-                    self.take(number, end.expire(due), due, cut)
+                    self.deliver(number, end.expire(due), due, cut)
 
-    def take(self, number, effects, now, cut):
-        self.verdicts[number].extend((now, effect.up) for effect in effects if isinstance(effect, Verdict))
+    def deliver(self, number, effects, now, cut):
+        self.statuses[number].extend((now, effect.up) for effect in effects if isinstance(effect, SessionStatus))
         for each in sent(effects):
             self.number += 1
-            if not cut(now) and self.draw.random() >= self.loss:
+            if not cut(now) and self.rng.random() >= self.loss:
                 heappush(self.packets, (now + 0.001, self.number, 1 - number, each))
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_two_ends_come_up_detect_link_failure_and_recover(seed):
-    wire = Wire(seed, loss=0.05)
-    wire.run(8.0)
-    assert [end.state for end in wire.ends] == [UP, UP]
-    for found in wire.verdicts:
+    link = Link(seed, loss=0.05)
+    link.run(8.0)
+    assert [end.state for end in link.ends] == [UP, UP]
+    for found in link.statuses:
         found.clear()
-    wire.run(9.0, cut=lambda now: now >= 8.0)
-    for found in wire.verdicts:
+    link.run(9.0, cut=lambda now: now >= 8.0)
+    for found in link.statuses:
         (at, up), *more = found
         assert (up, more) == (False, [])
         assert 8.0 < at < 8.0 + 3 * 0.01 + 0.012, "three intervals, plus the packet in flight"
-    wire.run(18.0)
-    assert [end.state for end in wire.ends] == [UP, UP]
+    link.run(18.0)
+    assert [end.state for end in link.ends] == [UP, UP]

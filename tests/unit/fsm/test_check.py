@@ -2,14 +2,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.fsm.check import CheckMachine, Failure, FailureNoted, Probe, Result, State, Symbol, Verdict
+from relevo.fsm.check import CheckMachine, CheckStatus, Failure, Probe, ProbeFailed, Result, State, Symbol
 from relevo.model.checks import CheckTiming
-from tests.unit.fsm.transition_coverage import assert_sound, walk
+from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 from tests.unit.reasons import because
 
 PASSED = Result()
 REFUSED = Result(Failure.REFUSED)
-NO_PORT = Result.not_asked("no port")
+NO_PORT = Result.not_run("no port")
 WHY = "connection refused"
 
 
@@ -31,7 +31,7 @@ def after(*results, **changes):
     return machine
 
 
-REACH = {
+BUILDERS = {
     State.UNPROVEN_UP: lambda: CheckMachine(timing(), 0.0),
     State.UNPROVEN_DOWN: lambda: CheckMachine(timing(alpha=True), 0.0),
     State.UP: lambda: after(PASSED),
@@ -44,22 +44,22 @@ def feed(machine, symbol):
     if symbol is Symbol.DUE:
         machine._due = 50.0
         return machine.expire(50.0)
-    return machine.receive({Symbol.PASSED: PASSED, Symbol.FAILED: REFUSED, Symbol.NOT_ASKED: NO_PORT}[symbol], 50.0)
+    return machine.receive({Symbol.PASSED: PASSED, Symbol.FAILED: REFUSED, Symbol.NOT_RUN: NO_PORT}[symbol], 50.0)
 
 
 def test_transition_table_is_consistent():
-    assert_sound(CheckMachine, {State.UNPROVEN_UP, State.UNPROVEN_DOWN}, State)
+    assert_table_consistent(CheckMachine, {State.UNPROVEN_UP, State.UNPROVEN_DOWN}, State)
 
 
 def test_every_transition_is_exercised(monkeypatch):
-    walk(monkeypatch, CheckMachine, REACH, feed)
+    exercise_transitions(monkeypatch, CheckMachine, BUILDERS, feed)
 
 
 def test_local_network_failure_is_retried_after_a_second():
-    cut_off = Result(Failure.UNREACHABLE, "Network is unreachable", local=True)
-    machine = after(PASSED, *[cut_off] * 3)
+    no_route = Result(Failure.UNREACHABLE, "Network is unreachable", local=True)
+    machine = after(PASSED, *[no_route] * 3)
     assert (machine.state, machine.deadline()) == (State.DOWN, 10 + 3 + 3 + 1)
-    probe(machine, cut_off, machine.deadline())
+    probe(machine, no_route, machine.deadline())
     assert machine.deadline() == 18
     probe(machine, REFUSED, machine.deadline())
     assert machine.deadline() == 28, "a failure at the server uses delay_loop"
@@ -67,7 +67,7 @@ def test_local_network_failure_is_retried_after_a_second():
 
 @pytest.mark.parametrize("state", State)
 def test_probe_not_run_changes_nothing_and_is_retried_soon(state):
-    machine = REACH[state]()
+    machine = BUILDERS[state]()
     known = (machine.state, machine.failures, machine.last)
     for now in range(50, 55):
         assert probe(machine, NO_PORT, now) == []
@@ -76,7 +76,7 @@ def test_probe_not_run_changes_nothing_and_is_retried_soon(state):
 
 @pytest.mark.parametrize("state", State)
 def test_up_follows_from_the_state(state):
-    assert REACH[state]().up is (state in (State.UNPROVEN_UP, State.UP, State.RETRYING))
+    assert BUILDERS[state]().up is (state in (State.UNPROVEN_UP, State.UP, State.RETRYING))
 
 
 def test_the_first_probe_starts_at_the_given_time():
@@ -89,7 +89,7 @@ def test_the_first_probe_starts_at_the_given_time():
 def test_without_alpha_first_failure_marks_server_down():
     machine = CheckMachine(timing(retry=5), 0.0)
     assert machine.up
-    assert probe(machine, REFUSED, 0.0) == [Verdict(False, because(WHY))]
+    assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(WHY))]
     assert not machine.up
     assert machine.deadline() == 10.0
 
@@ -103,44 +103,44 @@ def test_without_alpha_a_first_success_changes_nothing():
 def test_with_alpha_server_is_down_until_first_success():
     machine = CheckMachine(timing(alpha=True), 0.0)
     assert not machine.up
-    assert probe(machine, REFUSED, 0.0) == [Verdict(False, because(WHY))]
-    assert probe(machine, REFUSED, 10.0) == [FailureNoted(2, because(WHY))]
-    assert probe(machine, PASSED, 20.0) == [Verdict(True, because(""))]
+    assert probe(machine, REFUSED, 0.0) == [CheckStatus(False, because(WHY))]
+    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(2, because(WHY))]
+    assert probe(machine, PASSED, 20.0) == [CheckStatus(True, because(""))]
     assert machine.up
 
 
 def test_server_goes_down_after_retries_spaced_by_delay_before_retry():
     machine = after(PASSED, retry=2)
-    assert probe(machine, REFUSED, 10.0) == [FailureNoted(1, because(WHY))]
+    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(1, because(WHY))]
     assert machine.deadline() == 13.0
-    assert probe(machine, Result(Failure.STATUS, "500"), 13.0) == [FailureNoted(2, because("status: 500"))]
+    assert probe(machine, Result(Failure.STATUS, "500"), 13.0) == [ProbeFailed(2, because("status: 500"))]
     assert machine.up
     assert machine.deadline() == 16.0
-    assert probe(machine, REFUSED, 16.0) == [Verdict(False, because(WHY))]
+    assert probe(machine, REFUSED, 16.0) == [CheckStatus(False, because(WHY))]
     assert machine.deadline() == 26.0
     assert machine.failures == 3
 
 
 def test_with_retry_0_single_failure_marks_server_down():
     machine = after(PASSED, retry=0)
-    assert probe(machine, REFUSED, 10.0) == [Verdict(False, because(WHY))]
+    assert probe(machine, REFUSED, 10.0) == [CheckStatus(False, because(WHY))]
 
 
 def test_success_resets_failure_count():
     machine = after(PASSED, REFUSED, REFUSED, PASSED)
     assert machine.failures == 0
-    assert probe(machine, REFUSED, 50.0) == [FailureNoted(1, because(WHY))]
+    assert probe(machine, REFUSED, 50.0) == [ProbeFailed(1, because(WHY))]
 
 
 def test_one_success_marks_server_up_and_uses_delay_loop():
     machine = after(REFUSED, REFUSED)
-    assert probe(machine, PASSED, 20.0) == [Verdict(True, because(""))]
+    assert probe(machine, PASSED, 20.0) == [CheckStatus(True, because(""))]
     assert (machine.state, machine.deadline(), machine.failures) == (State.UP, 30.0, 0)
 
 
 def test_failures_while_down_are_reported_and_counted():
     machine = after(REFUSED)
-    assert probe(machine, REFUSED, 10.0) == [FailureNoted(2, because(WHY))]
+    assert probe(machine, REFUSED, 10.0) == [ProbeFailed(2, because(WHY))]
     assert machine.deadline() == 20.0
 
 
@@ -152,7 +152,7 @@ def test_status_is_kept_across_reload(up, state):
 
 def test_retries_apply_immediately_to_status_kept_across_reload():
     machine = CheckMachine(timing(), 0.0, up=True)
-    assert probe(machine, REFUSED, 0.0) == [FailureNoted(1, because(WHY))]
+    assert probe(machine, REFUSED, 0.0) == [ProbeFailed(1, because(WHY))]
 
 
 def test_since_is_time_of_last_status_change():
@@ -185,13 +185,13 @@ def test_reason_before_first_result_is_not_checked():
 @given(st.booleans(), st.integers(0, 4), st.lists(st.booleans(), max_size=40))
 def test_status_matches_model_for_random_results(alpha, retry, outcomes):
     machine = CheckMachine(timing(alpha=alpha, retry=retry), 0.0)
-    up, row, proven = not alpha, 0, False
+    up, row, has_result = not alpha, 0, False
     for good in outcomes:
         now = machine.deadline()
         effects = probe(machine, PASSED if good else REFUSED, now)
         row = 0 if good else row + 1
-        was, up = up, good or (up and proven and row <= retry)
-        first_and_down, proven = not proven and not up, True
+        was, up = up, good or (up and has_result and row <= retry)
+        first_and_down, has_result = not has_result and not up, True
         assert machine.up is up
-        assert [e.up for e in effects if isinstance(e, Verdict)] == ([up] if up is not was or first_and_down else [])
+        assert [e.up for e in effects if isinstance(e, CheckStatus)] == ([up] if up is not was or first_and_down else [])
         assert machine.deadline() == now + (3.0 if machine.state is State.RETRYING else 10.0)

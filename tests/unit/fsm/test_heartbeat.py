@@ -5,115 +5,115 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.fsm.heartbeat import Heard, Hearing, Heartbeat, SendBeat
+from relevo.fsm.heartbeat import HeartbeatMachine, Liveness, PeerLiveness, SendHeartbeat
 from relevo.wire import heartbeat, signed_hello
-from relevo.wire.heartbeat import Beat, Stance
+from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
 
 A, B, KEY = "192.0.2.1", "192.0.2.2", b"k" * 32
-MASTER = (Stance(1, A, 150, master=True),)
+MASTER = (InstanceStatus(1, A, 150, master=True),)
 
 
 class Pair:
-    """Two state machines whose clocks differ by a day. ``heard`` holds the status changes that b reported."""
+    """Two state machines whose clocks differ by a day. ``changes`` holds the status changes that b reported."""
 
     def __init__(self, key_of_a=KEY):
-        self.now, self.heard, self.sent_by_a, self._under_way = 0.0, [], [], []
-        self.a, self.b = Heartbeat(A, [B], key_of_a, 0.25, 86_400.0), Heartbeat(B, [A], KEY, 0.75, 0.0)
-        self.a.say(MASTER, 86_400.0)
+        self.now, self.changes, self.sent_by_a, self._in_flight = 0.0, [], [], []
+        self.a, self.b = HeartbeatMachine(A, [B], key_of_a, 0.25, 86_400.0), HeartbeatMachine(B, [A], KEY, 0.75, 0.0)
+        self.a.set_statuses(MASTER, 86_400.0)
 
     def run(self, seconds, *, to_b=0.0, to_a=0.0):
         """Deliver heartbeats with these delays; ``None`` drops them."""
         for _ in range(round(seconds / 0.002)):
             self.now += 0.002
             for effect in self.a.expire(self.now + 86_400):
-                if isinstance(effect, SendBeat):
+                if isinstance(effect, SendHeartbeat):
                     self.sent_by_a.append(effect.payload)
-                    self._under_way += [] if to_b is None else [(self.now + to_b, B, effect.payload)]
+                    self._in_flight += [] if to_b is None else [(self.now + to_b, B, effect.payload)]
             for effect in self.b.expire(self.now):
-                if isinstance(effect, Heard):
-                    self.heard.append(effect)
+                if isinstance(effect, PeerLiveness):
+                    self.changes.append(effect)
                 elif to_a is not None:
-                    self._under_way.append((self.now + to_a, A, effect.payload))
-            for _, receiver, payload in (beat for beat in self._under_way if beat[0] <= self.now):
+                    self._in_flight.append((self.now + to_a, A, effect.payload))
+            for _, receiver, payload in (message for message in self._in_flight if message[0] <= self.now):
                 if receiver == A:
                     self.a.receive(B, payload, self.now + 86_400)
                 else:
-                    self.heard += self.b.receive(A, payload, self.now)
-            self._under_way = [beat for beat in self._under_way if beat[0] > self.now]
+                    self.changes += self.b.receive(A, payload, self.now)
+            self._in_flight = [message for message in self._in_flight if message[0] > self.now]
         return self
 
-    def said(self, **delays):
+    def problems(self, **delays):
         """Return the reasons of the problems that b raises after three seconds of hellos from a."""
         for _ in range(3):
-            assert self.b.hear_hello(A, self.now) == []
+            assert self.b.receive_hello(A, self.now) == []
             self.run(1.0, **delays)
-        return [condition.why.kind for condition in self.b.hear_hello(A, self.now)]
+        return [condition.why.kind for condition in self.b.receive_hello(A, self.now)]
 
 
 def test_peers_connect_immediately_and_only_changes_are_reported():
     pair = Pair().run(0.03)
-    assert pair.heard[-1] == Heard(A, Hearing.HEARD, True, MASTER)
-    pair.heard.clear()
-    assert (pair.said(), pair.heard) == ([], [])
+    assert pair.changes[-1] == PeerLiveness(A, Liveness.HEARD, True, MASTER)
+    pair.changes.clear()
+    assert (pair.problems(), pair.changes) == ([], [])
     assert len(pair.sent_by_a) < 35
 
 
 def test_silent_peer_is_doubted_and_then_lost():
     pair = Pair().run(1.0)
-    assert pair.run(0.3, to_b=None).heard[-1].hearing is Hearing.DOUBTED
-    assert pair.run(0.16, to_b=None).heard[-1].hearing is Hearing.LOST
-    assert pair.heard[-1].stances == MASTER
+    assert pair.run(0.3, to_b=None).changes[-1].hearing is Liveness.DOUBTED
+    assert pair.run(0.16, to_b=None).changes[-1].hearing is Liveness.LOST
+    assert pair.changes[-1].stances == MASTER
 
 
 def test_local_stall_does_not_mark_peer_lost():
     pair = Pair().run(1.0)
     pair.now += 60.0
-    assert pair.run(0.06, to_b=None).heard[-1].hearing is Hearing.HEARD
+    assert pair.run(0.06, to_b=None).changes[-1].hearing is Liveness.HEARD
 
 
 def test_replayed_heartbeats_do_not_keep_dead_peer_alive():
     pair = Pair().run(2.0)
     for payload in list(pair.sent_by_a):
-        pair.heard += pair.b.receive(A, payload, pair.now)
+        pair.changes += pair.b.receive(A, payload, pair.now)
         pair.run(0.025, to_b=None)
-    assert pair.heard[-1].hearing is Hearing.LOST
+    assert pair.changes[-1].hearing is Liveness.LOST
 
 
 def test_reordered_heartbeat_is_ignored():
     pair = Pair().run(1.0)
     older = pair.sent_by_a[-1]
-    pair.a.say((), pair.now + 86_400)
-    assert pair.run(0.004).heard[-1].stances == ()
+    pair.a.set_statuses((), pair.now + 86_400)
+    assert pair.run(0.004).changes[-1].stances == ()
     assert pair.b.receive(A, older, pair.now) == []
 
 
 def test_heartbeats_of_previous_run_are_ignored():
     pair = Pair().run(1.0)
-    restarted = Heartbeat(B, [A], KEY, 0.5, 0.0)
-    assert not [heard for payload in pair.sent_by_a for heard in restarted.receive(A, payload, pair.now)]
+    restarted = HeartbeatMachine(B, [A], KEY, 0.5, 0.0)
+    assert not [changes for payload in pair.sent_by_a for changes in restarted.receive(A, payload, pair.now)]
 
 
 def test_peer_restarted_with_lower_clock_is_accepted_before_it_is_doubted():
     pair = Pair().run(1.0)
-    pair.a = Heartbeat(A, [B], KEY, 0.1, pair.now + 86_400)
-    assert pair.run(0.5).heard[-1] == Heard(A, Hearing.HEARD, True)
-    assert all(heard.hearing is Hearing.HEARD for heard in pair.heard)
+    pair.a = HeartbeatMachine(A, [B], KEY, 0.1, pair.now + 86_400)
+    assert pair.run(0.5).changes[-1] == PeerLiveness(A, Liveness.HEARD, True)
+    assert all(changes.hearing is Liveness.HEARD for changes in pair.changes)
 
 
 def test_heartbeats_are_accepted_while_return_path_is_blocked():
     pair = Pair().run(1.0).run(0.5, to_a=None)
-    assert (pair.said(to_a=None), pair.heard[-1]) == (["beats_not_taken"], Heard(A, Hearing.HEARD, False, MASTER))
+    assert (pair.problems(to_a=None), pair.changes[-1]) == (["beats_not_taken"], PeerLiveness(A, Liveness.HEARD, False, MASTER))
 
 
 def test_late_heartbeats_are_rejected_and_reported():
     pair = Pair().run(1.0).run(0.5, to_b=0.3)
-    assert (pair.said(to_b=0.3), pair.heard[-1].hearing) == (["beats_late"], Hearing.LOST)
+    assert (pair.problems(to_b=0.3), pair.changes[-1].hearing) == (["beats_late"], Liveness.LOST)
 
 
 @pytest.mark.parametrize("key", [b"o" * 32, b""])
 def test_heartbeats_with_wrong_or_no_key_are_rejected(key):
     pair = Pair(key)
-    assert (pair.said(), pair.heard) == (["beats_missing"], [])
+    assert (pair.problems(), pair.changes) == (["beats_missing"], [])
 
 
 def test_heartbeat_is_not_accepted_as_hello():
@@ -122,23 +122,25 @@ def test_heartbeat_is_not_accepted_as_hello():
 
 @given(st.floats(), st.floats(), st.floats(0, 1e9) | st.floats(2e11, allow_nan=False))
 def test_without_key_forged_heartbeat_still_needs_correct_echo(clock, age_s, echo):
-    forged = heartbeat.encode(Beat(clock, echo, age_s, True, False, MASTER), b"", A, B)
-    assert Heartbeat(B, [A], b"", 0.1, 0.0).receive(A, forged, 5.0) == []
+    forged = heartbeat.encode(HeartbeatMessage(clock, echo, age_s, True, False, MASTER), b"", A, B)
+    assert HeartbeatMachine(B, [A], b"", 0.1, 0.0).receive(A, forged, 5.0) == []
 
 
-@pytest.mark.parametrize("stance", [Stance(1, "lb1", 100), Stance(1, A, 256), Stance(1, A, 100, follows="\n")])
+@pytest.mark.parametrize(
+    "stance", [InstanceStatus(1, "lb1", 100), InstanceStatus(1, A, 256), InstanceStatus(1, A, 100, master_source="\n")]
+)
 def test_heartbeat_with_invalid_status_is_rejected(stance):
     pair = Pair()
-    pair.a.say((stance,), 86_400.0)
-    assert pair.run(0.3).heard == []
+    pair.a.set_statuses((stance,), 86_400.0)
+    assert pair.run(0.3).changes == []
 
 
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_are_rejected_without_exception(body):
-    assert Heartbeat(B, [A], b"", 0.1, 0.0).receive(A, bytes(32) + body, 5.0) == []
+    assert HeartbeatMachine(B, [A], b"", 0.1, 0.0).receive(A, bytes(32) + body, 5.0) == []
 
 
 def test_heartbeat_with_extra_fields_of_later_release_is_decoded():
     body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [[1, A, 150, True, False, "", None, None, "", "new"]], "new"])
-    message = signed_hello.seal(body, KEY, A, f"{B}:{heartbeat.PORT}")
-    assert heartbeat.decode(message, KEY, A, B) == Beat(1.0, 2.0, 0.0, True, False, MASTER)
+    message = signed_hello.sign(body, KEY, A, f"{B}:{heartbeat.PORT}")
+    assert heartbeat.decode(message, KEY, A, B) == HeartbeatMessage(1.0, 2.0, 0.0, True, False, MASTER)

@@ -5,10 +5,10 @@ from hypothesis import strategies as st
 from relevo.errors import ImpossibleTransition
 from relevo.fsm import mail_queue
 from relevo.fsm.mail_queue import (
+    BatchPause,
     Deliver,
+    Dequeue,
     Failed,
-    Forget,
-    Gathering,
     MailQueueMachine,
     Postponed,
     Queued,
@@ -16,7 +16,7 @@ from relevo.fsm.mail_queue import (
     State,
     Symbol,
 )
-from tests.unit.fsm.transition_coverage import assert_sound, force, walk
+from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
 
 INPUTS = {
     Symbol.QUEUED: Queued(2),
@@ -33,7 +33,7 @@ def queue(*given):
     return machine
 
 
-REACH = {
+BUILDERS = {
     State.IDLE: queue,
     State.SENDING: lambda: queue(Queued(1)),
     State.WAITING: lambda: queue(Queued(1), Failed(1, "timeout")),
@@ -41,21 +41,21 @@ REACH = {
 
 
 def feed(machine, symbol):
-    return force(machine, symbol) if symbol is Symbol.RETRY else machine.receive(INPUTS[symbol], 0.0)
+    return fire_timer(machine, symbol) if symbol is Symbol.RETRY else machine.receive(INPUTS[symbol], 0.0)
 
 
 def test_transition_table_is_consistent():
-    assert_sound(MailQueueMachine, {State.IDLE}, State)
+    assert_table_consistent(MailQueueMachine, {State.IDLE}, State)
 
 
 def test_every_transition_is_exercised(monkeypatch):
-    walk(monkeypatch, MailQueueMachine, REACH, feed)
+    exercise_transitions(monkeypatch, MailQueueMachine, BUILDERS, feed)
 
 
 def test_idle_queue_sends_immediately():
     machine = MailQueueMachine()
     assert machine.receive(Queued(1), 0.0) == [Deliver((1,))]
-    assert machine.receive(Sent(1), 1.0) == [Forget((1,), True)]
+    assert machine.receive(Sent(1), 1.0) == [Dequeue((1,), True)]
     assert (machine.state, len(machine), machine.deadline()) == (State.IDLE, 0, None)
 
 
@@ -63,8 +63,8 @@ def test_alerts_are_sent_in_queue_order():
     machine = queue(Queued(1))
     assert machine.receive(Queued(2), 0.0) == []
     assert machine.receive(Queued(3), 0.0) == []
-    assert machine.receive(Sent(1), 1.0) == [Forget((1,), True), Deliver((2,))]
-    assert machine.receive(Sent(2), 2.0) == [Forget((2,), True), Deliver((3,))]
+    assert machine.receive(Sent(1), 1.0) == [Dequeue((1,), True), Deliver((2,))]
+    assert machine.receive(Sent(2), 2.0) == [Dequeue((2,), True), Deliver((3,))]
 
 
 def test_undeliverable_alert_delays_the_others():
@@ -98,7 +98,7 @@ def test_delivery_resets_backoff():
 def test_permanent_rejection_drops_only_that_alert():
     machine = queue(Queued(1), Queued(2))
     answer = Failed(1, "550 no such user", permanent=True)
-    assert machine.receive(answer, 0.0) == [Forget((1,), False, "550 no such user"), Deliver((2,))]
+    assert machine.receive(answer, 0.0) == [Dequeue((1,), False, "550 no such user"), Deliver((2,))]
     assert machine.last_error == "550 no such user"
 
 
@@ -110,7 +110,7 @@ def test_queue_is_idle_after_last_alert_is_rejected():
 def test_newest_alerts_are_dropped_and_counted_when_queue_is_full(monkeypatch):
     monkeypatch.setattr(mail_queue, "MAX_QUEUED", 2)
     machine = queue(Queued(1), Queued(2))
-    assert machine.receive(Queued(3), 0.0) == [Forget((3,), False, "the queue is full (2 alerts)")]
+    assert machine.receive(Queued(3), 0.0) == [Dequeue((3,), False, "the queue is full (2 alerts)")]
     assert (machine.refused, len(machine)) == (1, 2)
     machine.receive(Sent(1), 0.0)
     assert machine.receive(Queued(4), 0.0) == []
@@ -119,14 +119,14 @@ def test_newest_alerts_are_dropped_and_counted_when_queue_is_full(monkeypatch):
 def test_backlog_is_batched_and_sent_singly_if_batch_is_rejected():
     machine = queue(*map(Queued, range(1, 13)))
     rest = tuple(range(2, 13))
-    assert machine.receive(Sent(1), 1.0) == [Forget((1,), True), Deliver(rest)]
+    assert machine.receive(Sent(1), 1.0) == [Dequeue((1,), True), Deliver(rest)]
     too_long = Failed(2, "552 too long", permanent=True)
     assert machine.receive(too_long, 2.0) == [Deliver((2,))]
     machine.receive(Queued(13), 2.0)
-    assert machine.receive(Failed(2, "550", permanent=True), 3.0) == [Forget((2,), False, "550"), Deliver((3,))]
+    assert machine.receive(Failed(2, "550", permanent=True), 3.0) == [Dequeue((2,), False, "550"), Deliver((3,))]
     for number in rest[1:]:
         machine.receive(Sent(number), 4.0)
-    assert machine.receive(Sent(13), 5.0) == [Forget((13,), True)]
+    assert machine.receive(Sent(13), 5.0) == [Dequeue((13,), True)]
 
 
 def test_batch_has_at_most_a_thousand_alerts():
@@ -137,7 +137,7 @@ def test_batch_has_at_most_a_thousand_alerts():
 
 def test_alerts_accumulate_during_pause_after_batch():
     machine = queue(*map(Queued, range(1, 13)), Sent(1))
-    assert machine.receive(Sent(2), 1.0) == [Forget(tuple(range(2, 13)), True), Gathering(mail_queue.GATHER_S)]
+    assert machine.receive(Sent(2), 1.0) == [Dequeue(tuple(range(2, 13)), True), BatchPause(mail_queue.BATCH_PAUSE_S)]
     for number in range(13, 113):
         assert machine.receive(Queued(number), 1.1) == []
     assert machine.expire(machine.deadline()) == [Deliver(tuple(range(13, 113)))]
@@ -148,9 +148,9 @@ def test_alerts_accumulate_during_pause_after_batch():
 
 def test_flush_skips_pause_after_batch():
     machine = queue(*map(Queued, range(1, 13)), Sent(1))
-    machine.hurried = True
+    machine.flushing = True
     assert machine.receive(Queued(13), 1.0) == []
-    assert machine.receive(Sent(2), 1.0) == [Forget(tuple(range(2, 13)), True), Deliver((13,))]
+    assert machine.receive(Sent(2), 1.0) == [Dequeue(tuple(range(2, 13)), True), Deliver((13,))]
 
 
 def test_an_unexpected_outcome_is_a_programming_error():
@@ -173,7 +173,7 @@ def test_backoff_does_not_overflow_after_days():
 
 @given(st.lists(st.sampled_from(("queue", "queue", "queue", "sent", "failed", "rejected", "wait")), max_size=200))
 def test_every_alert_is_dequeued_once_in_order_with_one_delivery_at_a_time(steps):
-    machine, now, queued, forgotten, under_way = MailQueueMachine(), 0.0, 0, [], []
+    machine, now, queued, dequeued, in_flight = MailQueueMachine(), 0.0, 0, [], []
     for step in steps:
         effects = []
         if step == "queue":
@@ -182,13 +182,13 @@ def test_every_alert_is_dequeued_once_in_order_with_one_delivery_at_a_time(steps
         elif step == "wait":
             now = max(now, machine.deadline() or now)
             effects = machine.expire(now)
-        elif under_way:
-            number = under_way.pop()
+        elif in_flight:
+            number = in_flight.pop()
             answers = {"sent": Sent(number), "failed": Failed(number, "x"), "rejected": Failed(number, "x", permanent=True)}
             effects = machine.receive(answers[step], now)
-        forgotten += [number for e in effects if isinstance(e, Forget) for number in e.numbers]
-        under_way += [e.numbers[0] for e in effects if isinstance(e, Deliver)]
-        assert len(under_way) == (machine.state is State.SENDING)
+        dequeued += [number for e in effects if isinstance(e, Dequeue) for number in e.numbers]
+        in_flight += [e.numbers[0] for e in effects if isinstance(e, Deliver)]
+        assert len(in_flight) == (machine.state is State.SENDING)
         assert (machine.deadline() is not None) is (machine.state is State.WAITING)
-        assert len(machine) == queued - len(forgotten)
-    assert forgotten == list(range(1, len(forgotten) + 1))
+        assert len(machine) == queued - len(dequeued)
+    assert dequeued == list(range(1, len(dequeued) + 1))

@@ -5,12 +5,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
-from relevo.fsm.pool import CheckVerdict, Grown, PoolMachine, State, Symbol
-from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOrder, ServiceKey, VirtualServer
+from relevo.fsm.pool import CheckUpdate, PoolMachine, State, Symbol, WeightsRaised
+from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
 from relevo.model.diff import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
 from relevo.planes.ipvs import convert
-from tests.unit.fsm.transition_coverage import assert_sound, walk
+from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 from tests.unit.reasons import because
 
 VIP = Endpoint("192.0.2.1", 80)
@@ -31,17 +31,17 @@ def service(*servers, **changes):
     return VirtualServer(endpoint=VIP, protocol=Protocol.TCP, real_servers=servers, **changes)
 
 
-def four(down=(), **changes):
+def four_servers(down=(), **changes):
     """Four servers of weight 1 and one of weight 0; with quorum 2 ± 1: up at 3, down at 0."""
     servers = (*(server(n) for n in range(1, 5)), server(5, 0))
     return PoolMachine(service(*servers, quorum=2, hysteresis=1, **changes), 0.0, [(at(n), TCP, "starts down") for n in down])
 
 
-def turn(machine, number, up, *, check=TCP, now=1.0, reason="timeout"):
-    return news(machine.receive(CheckVerdict(at(number), check, up, "" if up else reason), now))
+def set_check(machine, number, up, *, check=TCP, now=1.0, reason="timeout"):
+    return without_duplicate_logs(machine.receive(CheckUpdate(at(number), check, up, "" if up else reason), now))
 
 
-def news(effects):
+def without_duplicate_logs(effects):
     """Return the effects without the log lines that duplicate an event; ``test_balancer`` covers those."""
     return [
         effect for effect in effects if not isinstance(effect, Log) or re.match("Changing weight|.* sorry server", effect.text)
@@ -53,7 +53,7 @@ def changed(number, up, check=TCP, reason="", *, transition=False):
     return ServerChanged("[192.0.2.1]:tcp:80", f"[10.0.0.{number}]:tcp:80", up, transition, kind, because(reason))
 
 
-def turned(number, up, check=TCP, reason=""):
+def transitioned(number, up, check=TCP, reason=""):
     return changed(number, up, check, because(reason), transition=True)
 
 
@@ -72,28 +72,28 @@ def weights(machine):
 
 def feed(machine, symbol):
     """Change one server after the other until the live weight yields the symbol."""
-    live = {Symbol.ENOUGH: 3, Symbol.BETWEEN: 2, Symbol.TOO_LITTLE: 0}[symbol]
+    live = {Symbol.QUORUM_REACHED: 3, Symbol.WITHIN_HYSTERESIS: 2, Symbol.BELOW_QUORUM: 0}[symbol]
     if machine.state is State.DOWN:
-        turn(machine, 5, True)
+        set_check(machine, 5, True)
     for number in range(1, 5):
         if machine.servers[at(number)].up is not (number <= live):
-            turn(machine, number, number <= live)
+            set_check(machine, number, number <= live)
 
 
-REACH = {State.UP: four, State.DOWN: lambda: four(down=(1, 2, 3, 4, 5))}
+BUILDERS = {State.UP: four_servers, State.DOWN: lambda: four_servers(down=(1, 2, 3, 4, 5))}
 
 
 def test_transition_table_is_consistent():
-    assert_sound(PoolMachine, {State.UP}, State)
+    assert_table_consistent(PoolMachine, {State.UP}, State)
 
 
 def test_every_transition_is_exercised(monkeypatch):
-    walk(monkeypatch, PoolMachine, REACH, feed)
+    exercise_transitions(monkeypatch, PoolMachine, BUILDERS, feed)
 
 
 def test_pool_has_no_timers_without_slow_start():
-    assert four().deadline() is None
-    assert four().expire(1e9) == []
+    assert four_servers().deadline() is None
+    assert four_servers().expire(1e9) == []
 
 
 # -- quorum -----------------------------------------------------------------------------------------------------------
@@ -132,31 +132,31 @@ def test_initial_failure_of_unknown_server_is_ignored():
 
 
 def test_hysteresis_keeps_the_quorum_between_the_two_limits():
-    machine = four()
-    story = [(1, False, []), (2, False, []), (3, False, []), (4, False, [False]), (1, True, []), (2, True, []), (3, True, [True])]
-    for number, up, quorum in story:
-        assert [e.up for e in turn(machine, number, up) if isinstance(e, QuorumChanged)] == quorum
+    machine = four_servers()
+    steps = [(1, False, []), (2, False, []), (3, False, []), (4, False, [False]), (1, True, []), (2, True, []), (3, True, [True])]
+    for number, up, quorum in steps:
+        assert [e.up for e in set_check(machine, number, up) if isinstance(e, QuorumChanged)] == quorum
 
 
 def test_the_quorum_is_lost_below_quorum_minus_hysteresis():
     machine = PoolMachine(service(server(1, 3), server(2, 2), server(3, 1), quorum=4, hysteresis=1), 0.0)
-    assert turn(machine, 2, False)[1:] == []  # 4 live
-    assert turn(machine, 3, False)[1:] == []  # 3 live, 3 is the lower limit
-    turn(machine, 3, True)
-    assert turn(machine, 1, False)[1:] == [quorum(False, 1)]
+    assert set_check(machine, 2, False)[1:] == []  # 4 live
+    assert set_check(machine, 3, False)[1:] == []  # 3 live, 3 is the lower limit
+    set_check(machine, 3, True)
+    assert set_check(machine, 1, False)[1:] == [quorum(False, 1)]
 
 
 def test_losing_the_last_server_reports_changes_in_order():
     machine = PoolMachine(service(server(1)), 0.0)
-    effects = turn(machine, 1, False, now=7.0)
-    assert effects == [turned(1, False, TCP, because("timeout")), quorum(False, 0)]
+    effects = set_check(machine, 1, False, now=7.0)
+    assert effects == [transitioned(1, False, TCP, because("timeout")), quorum(False, 0)]
     assert machine.since == machine.servers[at(1)].since == 7.0
 
 
 def test_returning_server_reports_changes_in_order():
     machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0, [(at(1), TCP, "")])
-    effects = turn(machine, 1, True)
-    assert effects == [turned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
+    effects = set_check(machine, 1, True)
+    assert effects == [transitioned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
 
 
 # -- checks -----------------------------------------------------------------------------------------------------------
@@ -164,34 +164,34 @@ def test_returning_server_reports_changes_in_order():
 
 def test_a_server_with_several_checks_is_up_when_all_are():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
-    assert turn(machine, 1, False, check=TCP) == [turned(1, False, TCP, because("timeout"))]
-    assert turn(machine, 1, False, check=OTHER, reason="tls") == [changed(1, False, OTHER, because("tls"))]
+    assert set_check(machine, 1, False, check=TCP) == [transitioned(1, False, TCP, because("timeout"))]
+    assert set_check(machine, 1, False, check=OTHER, reason="tls") == [changed(1, False, OTHER, because("tls"))]
     assert machine.servers[at(1)].failing == {TCP: "timeout", OTHER: "tls"}
-    assert turn(machine, 1, True, check=TCP) == [changed(1, True, TCP, because(""))]
-    assert turn(machine, 1, True, check=OTHER) == [turned(1, True, OTHER, because(""))]
+    assert set_check(machine, 1, True, check=TCP) == [changed(1, True, TCP, because(""))]
+    assert set_check(machine, 1, True, check=OTHER) == [transitioned(1, True, OTHER, because(""))]
 
 
 def test_second_failing_check_does_not_change_quorum():
     machine = PoolMachine(service(server(1)), 0.0)
-    turn(machine, 1, False, check=TCP)
-    assert turn(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
+    set_check(machine, 1, False, check=TCP)
+    assert set_check(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
 
 
 def test_second_failing_check_is_not_a_transition():
-    machine = four(down=(1,))
-    turn(machine, 1, True)
-    turn(machine, 1, False)
-    assert turn(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
+    machine = four_servers(down=(1,))
+    set_check(machine, 1, True)
+    set_check(machine, 1, False)
+    assert set_check(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
 
 
 def test_since_is_kept_while_server_state_is_unchanged():
     machine = PoolMachine(service(server(1)), 0.0)
-    turn(machine, 1, False, check=TCP, now=2.0)
-    turn(machine, 1, False, check=OTHER, now=3.0)
+    set_check(machine, 1, False, check=TCP, now=2.0)
+    set_check(machine, 1, False, check=OTHER, now=3.0)
     assert machine.servers[at(1)].since == 2.0
 
 
-# -- data plane entries ------- ---------------------------------------------------------------------------------------
+# -- data plane entries -----------------------------------------------------------------------------------------------
 
 
 def test_service_entry_matches_configuration():
@@ -230,56 +230,56 @@ def test_server_entry_matches_configuration():
 
 def test_servers_keep_configured_order():
     machine = PoolMachine(service(server(2), server(1), server(3)), 0.0)
-    turn(machine, 2, False)
-    turn(machine, 2, True)
+    set_check(machine, 2, False)
+    set_check(machine, 2, True)
     assert list(weights(machine)) == [at(2), at(1), at(3)]
 
 
 def test_failing_server_is_removed():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert weights(machine) == {at(2): 1}
 
 
 def test_inhibit_on_failure_keeps_server_at_weight_0():
     machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2)), 0.0)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert weights(machine) == {at(1): 0, at(2): 1}
-    turn(machine, 1, True)
+    set_check(machine, 1, True)
     assert weights(machine) == {at(1): 5, at(2): 1}
 
 
 def test_losing_the_quorum_without_a_sorry_server_leaves_the_remaining_servers():
     machine = PoolMachine(service(server(1), server(2), quorum=2), 0.0)
-    assert turn(machine, 1, False)[1:] == [quorum(False, 1)]
+    assert set_check(machine, 1, False)[1:] == [quorum(False, 1)]
     assert not machine.uses_sorry
     assert weights(machine) == {at(2): 1}
 
 
 def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
     machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.DR), 0.0)
-    assert turn(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
+    assert set_check(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
     assert machine.desired()[0].servers == (ServerEntry(endpoint=SORRY, weight=1, forwarding=Forwarding.DR),)
-    assert turn(machine, 1, True)[1:] == [quorum(True, 2), sorry(SORRY, False)]
+    assert set_check(machine, 1, True)[1:] == [quorum(True, 2), sorry(SORRY, False)]
     assert weights(machine) == {at(1): 1, at(2): 1}
 
 
 def test_live_inhibited_server_stays_at_weight_0_with_sorry_server():
     machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2), quorum=6, sorry_server=SORRY), 0.0)
-    turn(machine, 2, False)
+    set_check(machine, 2, False)
     assert weights(machine) == {at(1): 0, SORRY: 1}
 
 
 def test_failed_inhibited_server_stays_at_weight_0_with_sorry_server():
     machine = PoolMachine(service(server(1, inhibit_on_failure=True), sorry_server=SORRY), 0.0)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert weights(machine) == {at(1): 0, SORRY: 1}
 
 
 def test_sorry_server_inhibit_keeps_it_at_weight_0():
     machine = PoolMachine(service(server(1), sorry_server=SORRY, sorry_server_inhibit=True), 0.0)
     assert weights(machine) == {at(1): 1, SORRY: 0}
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert weights(machine) == {SORRY: 1}
 
 
@@ -288,18 +288,18 @@ def test_a_sorry_server_that_is_also_a_real_server_is_listed_once(inhibit):
     declared = server(1, inhibit_on_failure=True)
     machine = PoolMachine(service(declared, server(2), sorry_server=at(1), sorry_server_inhibit=inhibit, quorum=2), 0.0)
     for number in (1, 2):
-        turn(machine, number, False)
+        set_check(machine, number, False)
         endpoints = [entry.endpoint for entry in machine.desired()[0].servers]
         assert len(endpoints) == len(set(endpoints))
 
 
 @given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 1), st.booleans()), max_size=30), st.integers(1, 4), st.booleans())
-def test_data_plane_has_live_servers_or_only_sorry_server(verdicts, quorum, sorry):
+def test_data_plane_has_live_servers_or_only_sorry_server(results, quorum, sorry):
     machine = PoolMachine(service(*(server(n) for n in range(1, 5)), quorum=quorum, sorry_server=SORRY if sorry else None), 0.0)
     failing = set()
-    for number, check, up in verdicts:
+    for number, check, up in results:
         was = machine.state
-        effects = turn(machine, number, up, check=(TCP, OTHER)[check])
+        effects = set_check(machine, number, up, check=(TCP, OTHER)[check])
         (failing.discard if up else failing.add)((number, check))
         live = {at(n) for n in range(1, 5)} - {at(n) for n, _ in failing}
         assert machine.live_weight() == len(live)
@@ -319,11 +319,11 @@ def test_virtual_server_group_has_one_entry_per_member():
     keys = (ServiceKey(Protocol.TCP, VIP), ServiceKey(Protocol.TCP, Endpoint("192.0.2.2", 8080)), ServiceKey.of_mark(4))
     anywhere = RealServer(endpoint=Endpoint("10.0.0.9"))
     machine = PoolMachine(service(server(1), anywhere, group="G", members=keys, sorry_server=Endpoint("10.0.0.99")), 0.0)
-    handed = machine.desired()
-    assert [item.service.key for item in handed] == list(keys)
-    assert [[entry.endpoint.port for entry in item.servers] for item in handed] == [[80, 80], [80, 8080], [80, 0]]
-    machine.receive(CheckVerdict(at(1), TCP, False, "gone"), 1.0)
-    machine.receive(CheckVerdict(anywhere.endpoint, TCP, False, "gone"), 1.0)
+    entries = machine.desired()
+    assert [item.service.key for item in entries] == list(keys)
+    assert [[entry.endpoint.port for entry in item.servers] for item in entries] == [[80, 80], [80, 8080], [80, 0]]
+    machine.receive(CheckUpdate(at(1), TCP, False, "gone"), 1.0)
+    machine.receive(CheckUpdate(anywhere.endpoint, TCP, False, "gone"), 1.0)
     assert [[str(entry.endpoint) for entry in item.servers] for item in machine.desired()] == [
         ["10.0.0.99:80"],
         ["10.0.0.99:8080"],
@@ -341,21 +341,21 @@ def test_local_addresses_apply_only_to_fullnat_servers():
 
 
 def reconfigure(machine, *servers, down=(), now=5.0, **changes):
-    return news(machine.reconfigure(service(*servers, **changes), {at(n): {TCP: "timeout"} for n in down}, now))
+    return without_duplicate_logs(machine.reconfigure(service(*servers, **changes), {at(n): {TCP: "timeout"} for n in down}, now))
 
 
 def test_reload_with_same_configuration_changes_nothing():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
-    turn(machine, 2, False)
+    set_check(machine, 2, False)
     assert reconfigure(machine, server(1), server(2), down=(2,)) == []
     assert [health.since for health in machine.servers.values()] == [0.0, 1.0]
 
 
 def test_removing_the_last_live_server_loses_the_quorum():
     machine = PoolMachine(service(server(1), server(2), sorry_server=SORRY), 0.0)
-    turn(machine, 2, False)
+    set_check(machine, 2, False)
     assert reconfigure(machine, server(2), down=(2,), sorry_server=SORRY) == [
-        turned(1, False, None, because("removed from the configuration")),
+        transitioned(1, False, None, because("removed from the configuration")),
         quorum(False, 0),
         sorry(SORRY, True),
     ]
@@ -363,17 +363,17 @@ def test_removing_the_last_live_server_loses_the_quorum():
 
 def test_adding_a_live_server_gains_the_quorum():
     machine = PoolMachine(service(server(1)), 0.0)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert reconfigure(machine, server(1), server(2), down=(1,)) == [
-        turned(2, True, None, because("added to the configuration")),
+        transitioned(2, True, None, because("added to the configuration")),
         quorum(True, 1),
     ]
 
 
 def test_hysteresis_persists_across_reload():
     machine = PoolMachine(service(server(1), server(2), server(3), quorum=2, hysteresis=1), 0.0)
-    turn(machine, 2, False)
-    turn(machine, 3, False)
+    set_check(machine, 2, False)
+    set_check(machine, 3, False)
     assert reconfigure(machine, server(1), server(2), server(3, 2), down=(2, 3), quorum=2, hysteresis=1) == []
     assert machine.state is State.UP
 
@@ -385,7 +385,7 @@ def test_raising_quorum_above_live_weight_loses_it():
 
 def test_a_changed_weight_of_a_server_in_service_is_reported():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
-    turn(machine, 2, False)
+    set_check(machine, 2, False)
     assert reconfigure(machine, server(1, 3), server(2, 3), down=(2,)) == [
         Log("Changing weight from 1 to 3 for active service [10.0.0.1]:tcp:80 of VS [192.0.2.1]:tcp:80")
     ]
@@ -393,8 +393,8 @@ def test_a_changed_weight_of_a_server_in_service_is_reported():
 
 def test_a_server_whose_failed_check_is_removed_returns():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
-    turn(machine, 2, False)
-    assert reconfigure(machine, server(1), server(2)) == [turned(2, True, None, because("its failed check was removed"))]
+    set_check(machine, 2, False)
+    assert reconfigure(machine, server(1), server(2)) == [transitioned(2, True, None, because("its failed check was removed"))]
     assert machine.servers[at(2)].since == 5.0
 
 
@@ -412,66 +412,70 @@ OTHER_SORRY = Endpoint("127.0.0.1", 9090)
 )
 def test_a_replaced_sorry_server_in_service_is_reported(before, after, changes):
     machine = PoolMachine(service(server(1), sorry_server=before), 0.0)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert reconfigure(machine, server(1), down=(1,), sorry_server=after) == changes
 
 
 def test_reload_that_gains_quorum_and_changes_sorry_server_removes_previous_one():
     machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     effects = reconfigure(machine, server(1), server(2), down=(1,), sorry_server=OTHER_SORRY)
     assert effects[-2:] == [quorum(True, 1), sorry(SORRY, False)]
 
 
-# -- max_unavailable ------------------- -------------------------------------------------------------------------------
+# -- max_unavailable ---------------------------------------------------------------------------------------------------
 
 
 def up(machine):
     return [number for number in range(1, 7) if at(number) in machine.servers and machine.servers[at(number)].up]
 
 
-def guarded(count=4, most=50, **changes):
-    return PoolMachine(service(*(server(n) for n in range(1, count + 1)), max_unavailable=most, **changes), 0.0)
+def with_max_unavailable(count=4, percent=50, **changes):
+    return PoolMachine(service(*(server(n) for n in range(1, count + 1)), max_unavailable=percent, **changes), 0.0)
 
 
 def test_max_unavailable_limits_removed_servers():
-    machine = guarded(sorry_server=SORRY)
-    assert [type(turn(machine, number, False)[0]) for number in (2, 4)] == [ServerChanged] * 2
-    assert turn(machine, 1, False) == [changed(1, False, TCP, because("timeout"))]
-    assert turn(machine, 3, False) == [changed(3, False, TCP, because("timeout"))]
+    machine = with_max_unavailable(sorry_server=SORRY)
+    assert [type(set_check(machine, number, False)[0]) for number in (2, 4)] == [ServerChanged] * 2
+    assert set_check(machine, 1, False) == [changed(1, False, TCP, because("timeout"))]
+    assert set_check(machine, 3, False) == [changed(3, False, TCP, because("timeout"))]
     assert (up(machine), machine.state, machine.uses_sorry) == ([1, 3], State.UP, False)
 
 
 def test_kept_server_is_removed_when_another_returns():
-    machine = guarded()
+    machine = with_max_unavailable()
     for now, number in enumerate((2, 4, 3, 1)):
-        turn(machine, number, False, now=float(now))
-    assert turn(machine, 4, True, now=9.0) == [
-        turned(4, True, TCP, because("")),
-        turned(3, False, TCP, because("timeout")),
+        set_check(machine, number, False, now=float(now))
+    assert set_check(machine, 4, True, now=9.0) == [
+        transitioned(4, True, TCP, because("")),
+        transitioned(3, False, TCP, because("timeout")),
     ]
     assert up(machine) == [1, 4]
     assert machine.servers[at(3)].since == 9.0
-    assert turn(machine, 1, True) == [changed(1, True, TCP, because(""))]
+    assert set_check(machine, 1, True) == [changed(1, True, TCP, because(""))]
     assert up(machine) == [1, 4]
 
 
 def test_max_unavailable_allows_at_least_one_removal_and_0_disables_it():
-    assert [len(up(machine)) for machine in (guarded(4, 1), guarded(4, 0)) if [turn(machine, n, False) for n in range(1, 5)]] == [
+    assert [
+        len(up(machine))
+        for machine in (with_max_unavailable(4, 1), with_max_unavailable(4, 0))
+        if [set_check(machine, n, False) for n in range(1, 5)]
+    ] == [
         3,
         0,
     ]
 
 
 def test_reload_that_removes_max_unavailable_removes_all_failed_servers():
-    machine = guarded()
+    machine = with_max_unavailable()
     for number in range(1, 5):
-        turn(machine, number, False)
+        set_check(machine, number, False)
     failing = {at(number): {TCP: "timeout"} for number in range(1, 5)}
     unlimited = service(*(server(n) for n in range(1, 5)))
-    assert machine.reconfigure(guarded().service, failing, 2.0) == []
+    assert machine.reconfigure(with_max_unavailable().service, failing, 2.0) == []
     assert up(machine) == [3, 4]
-    assert [type(each) for each in news(machine.reconfigure(unlimited, failing, 2.0))] == [
+    assert [type(each) for each in without_duplicate_logs(machine.reconfigure(unlimited, failing, 2.0))] == [
         ServerChanged,
         ServerChanged,
         QuorumChanged,
@@ -479,17 +483,17 @@ def test_reload_that_removes_max_unavailable_removes_all_failed_servers():
 
 
 @given(st.lists(st.tuples(st.integers(1, 6), st.booleans(), st.sampled_from([TCP, OTHER]))), st.integers(1, 100))
-def test_removed_servers_never_exceed_limit_and_all_return_on_recovery(verdicts, most):
-    machine = guarded(6, most)
-    for now, (number, passes, check) in enumerate(verdicts):
-        turn(machine, number, passes, check=check, now=float(now))
+def test_removed_servers_never_exceed_limit_and_all_return_on_recovery(results, percent):
+    machine = with_max_unavailable(6, percent)
+    for now, (number, passes, check) in enumerate(results):
+        set_check(machine, number, passes, check=check, now=float(now))
         out = 6 - len(up(machine))
         failing = sum(not health.passes for health in machine.servers.values())
-        assert out == min(failing, max(1, 6 * most // 100))
+        assert out == min(failing, max(1, 6 * percent // 100))
         assert machine.live_weight() == len(up(machine))
     for number in range(1, 7):
         for check in (TCP, OTHER):
-            turn(machine, number, True, check=check, now=1e6)
+            set_check(machine, number, True, check=check, now=1e6)
     assert up(machine) == [1, 2, 3, 4, 5, 6]
 
 
@@ -503,11 +507,11 @@ def slow(weight=100, **changes):
 def test_slow_start_raises_weight_in_steps():
     machine = slow()
     assert (weights(machine), machine.deadline()) == ({at(1): 100, at(2): 100}, None)
-    turn(machine, 1, False)
-    turn(machine, 1, True, now=10.0)
+    set_check(machine, 1, False)
+    set_check(machine, 1, True, now=10.0)
     assert (weights(machine)[at(1)], machine.deadline()) == (5, 11.0)
     assert machine.expire(10.9) == []
-    assert machine.expire(11.0) == [Grown()]
+    assert machine.expire(11.0) == [WeightsRaised()]
     assert weights(machine)[at(1)] == 10
     machine.expire(20.0)
     assert weights(machine)[at(1)] == 55
@@ -517,16 +521,16 @@ def test_slow_start_raises_weight_in_steps():
 
 def test_quorum_uses_full_weight_during_slow_start():
     machine = slow(quorum=200)
-    turn(machine, 1, False)
+    set_check(machine, 1, False)
     assert machine.state is State.DOWN
-    turn(machine, 1, True, now=10.0)
+    set_check(machine, 1, True, now=10.0)
     assert (machine.state, machine.live_weight()) == (State.UP, 200)
 
 
 def test_reload_continues_slow_start_and_begins_one_for_new_server():
     machine = slow()
-    turn(machine, 1, False)
-    turn(machine, 1, True, now=10.0)
+    set_check(machine, 1, False)
+    set_check(machine, 1, True, now=10.0)
     machine.expire(15.0)
     more = service(server(1, 50, slow_start_s=20.0), server(3, 40, slow_start_s=10.0))
     machine.reconfigure(more, {}, 15.5)
@@ -537,26 +541,26 @@ def test_reload_continues_slow_start_and_begins_one_for_new_server():
 
 def test_slow_start_never_rounds_weight_to_0():
     machine = slow(2)
-    turn(machine, 1, False)
-    turn(machine, 1, True, now=10.0)
+    set_check(machine, 1, False)
+    set_check(machine, 1, True, now=10.0)
     assert weights(machine)[at(1)] == 1
 
 
 def test_kept_server_leaving_maintenance_is_removed_when_limit_allows():
-    machine = guarded(3, 34)
-    turn(machine, 1, False)
-    turn(machine, 2, False)
-    machine.set_order(at(2), ServerOrder("", "", ServerMode.MAINT), 2.0)
-    turn(machine, 1, True)
-    machine.set_order(at(2), None, 3.0)
+    machine = with_max_unavailable(3, 34)
+    set_check(machine, 1, False)
+    set_check(machine, 2, False)
+    machine.set_override(at(2), ServerOverride("", "", ServerMode.MAINT), 2.0)
+    set_check(machine, 1, True)
+    machine.set_override(at(2), None, 3.0)
     assert up(machine) == [1, 3]
 
 
 def test_slow_start_steps_of_many_servers_are_batched():
     machine = PoolMachine(service(*(server(n, 100, slow_start_s=20.0) for n in range(1, 5))), 0.0)
     for number in range(1, 5):
-        turn(machine, number, False)
-        turn(machine, number, True, now=10.0 + number / 10)
+        set_check(machine, number, False)
+        set_check(machine, number, True, now=10.0 + number / 10)
     assert machine.deadline() == 11.1
     machine.expire(11.1)
     assert machine.deadline() == 12.1

@@ -9,14 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from relevo.fsm.sync_batches import ASK_AGAIN_S, KEPT, Batches
-from relevo.fsm.sync_peers import GIVE_UP_S, HELLO_S, MAX_PEERS, PEER_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
+from relevo.fsm.sync_batches import MAX_UNACKED, REQUEST_RETRY_S, BatchTracker
+from relevo.fsm.sync_peers import HELLO_S, MAX_PEERS, PEER_TIMEOUT_S, RESEND_TIMEOUT_S, RESYNC_RETRY_S, SyncPeers
 from relevo.fsm.sync_states import (
     Import,
     InSync,
     MessageReceived,
     PeerRefusal,
-    PrepareHandover,
+    PrepareFailover,
     Refused,
     Send,
     SendEntries,
@@ -26,8 +26,8 @@ from relevo.fsm.sync_states import (
     Symbol,
     SyncComplete,
 )
-from relevo.wire.sync_messages import MAX_MISSING, Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
-from tests.unit.fsm.transition_coverage import assert_sound, walk
+from relevo.wire.sync_messages import MAX_MISSING, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
+from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions
 
 US, THEM = b"ourselve", b"themselv"
 KNOWN = ((US, 0),)
@@ -37,7 +37,7 @@ BODY = {
     Symbol.HELLO_CURRENT: Hello(True, 0, KNOWN),
     Symbol.HELLO_LAG: Hello(True, 9, KNOWN),
     Symbol.ENTRIES: Entries(1, b"message"),
-    Symbol.MISSING: Missing(US, (1,)),
+    Symbol.MISSING: RetransmitRequest(US, (1,)),
     Symbol.RESYNC_REQUEST: ResyncRequest(US),
     Symbol.RESYNC_COMPLETE: ResyncEnd(1, 0),
     Symbol.RESYNC_GAP: ResyncEnd(1, 5),
@@ -69,7 +69,7 @@ class OnePeer:
         return self.peer.state if THEM in self.machine.peers else State.UNVERIFIED
 
 
-REACH = {
+BUILDERS = {
     State.UNVERIFIED: OnePeer,
     State.PEER: lambda: OnePeer(Symbol.HELLO_PEER),
     State.SYNCING: lambda: OnePeer(Symbol.HELLO_CURRENT),
@@ -85,7 +85,7 @@ def bodies(effects):
 
 
 def test_transition_table_is_consistent():
-    assert_sound(SyncPeers, {State.UNVERIFIED}, set(State))
+    assert_table_consistent(SyncPeers, {State.UNVERIFIED}, set(State))
 
 
 def test_every_transition_is_exercised(monkeypatch):
@@ -98,7 +98,7 @@ def test_every_transition_is_exercised(monkeypatch):
         for backup in (False, True):
             one.machine.receive(SetRoles(False, backup), 0.0)
 
-    walk(monkeypatch, SyncPeers, REACH, feed)
+    exercise_transitions(monkeypatch, SyncPeers, BUILDERS, feed)
 
 
 # -- verification ------------------------------------------------------------------------------------------------------
@@ -215,7 +215,7 @@ def test_a_resync_whose_end_arrives_early_completes_with_its_last_message():
 
 
 def test_a_hello_reveals_a_lost_message_and_the_next_one_leads_to_a_resync_request():
-    one = REACH[State.SYNCED]()
+    one = BUILDERS[State.SYNCED]()
     one.receive(Entries(1, b"m"))
     assert one.receive(Hello(True, 1, KNOWN)) == []
     assert one.receive(Hello(True, 2, KNOWN)) == [InSync(False)]
@@ -223,7 +223,7 @@ def test_a_hello_reveals_a_lost_message_and_the_next_one_leads_to_a_resync_reque
 
 
 def test_a_message_that_arrives_after_its_hello_closes_the_gap():
-    one = REACH[State.SYNCED]()
+    one = BUILDERS[State.SYNCED]()
     one.receive(Hello(True, 1, KNOWN))
     one.receive(Entries(1, b"m"))
     assert one.receive(Hello(True, 1, KNOWN)) == [InSync(True)]
@@ -245,7 +245,7 @@ def test_live_entries_do_not_complete_a_resync():
 
 
 def test_a_node_that_becomes_backup_requests_the_entries_that_it_did_not_import():
-    one = REACH[State.SYNCED]()
+    one = BUILDERS[State.SYNCED]()
     one.machine.receive(SetRoles(True, False), 0.0)
     assert one.receive(Entries(1, b"m")) == []
     assert one.machine.receive(SetRoles(False, True), 1.0)[-1] == InSync(False)
@@ -291,36 +291,36 @@ def test_a_resync_that_failed_is_requested_again():
 
 def test_planned_failover_sends_all_connections_and_peers_acknowledge_them():
     master = OnePeer(Symbol.HELLO_PEER)
-    assert master.machine.receive(PrepareHandover(), 0.0) == [StartSync(full=True, half_open=True)]
+    assert master.machine.receive(PrepareFailover(), 0.0) == [StartSync(full=True, half_open=True)]
     master.machine.receive(SendEntries(b"m"), 0.0)
     (done,) = bodies(master.machine.receive(SyncComplete(), 0.0))
     assert not master.machine.all_acked
-    backup = REACH[State.SYNCED]()
+    backup = BUILDERS[State.SYNCED]()
     backup.receive(Entries(1, b"m"))
     (hello,) = bodies(backup.receive(done))
     assert hello.seen == ((THEM, 1),)
     master.receive(Hello(False, 0, ((US, 1),)))
     assert master.machine.all_acked
-    assert master.machine.receive(PrepareHandover(), 0.0) == [StartSync(full=False, half_open=True)], "a partial sync is enough"
+    assert master.machine.receive(PrepareFailover(), 0.0) == [StartSync(full=False, half_open=True)], "a partial sync is enough"
 
 
 def test_planned_failover_during_resync_starts_full_sync_with_half_open_connections():
     master = OnePeer(Symbol.HELLO_PEER)
     master.machine.receive(SetRoles(True, False), 0.0)
     assert master.receive(ResyncRequest(US)) == [FULL_SYNC]
-    assert master.machine.receive(PrepareHandover(), 0.0) == []
+    assert master.machine.receive(PrepareFailover(), 0.0) == []
     assert master.receive(ResyncRequest(US)) == []
     assert master.machine.receive(SyncComplete(), 0.0)[-1] == StartSync(full=True, half_open=True)
 
 
 def test_a_node_without_a_master_is_not_in_sync():
-    one = REACH[State.SYNCED]()
+    one = BUILDERS[State.SYNCED]()
     assert one.machine.in_sync
     assert one.machine.expire(PEER_TIMEOUT_S + 1)[-1] == InSync(False)
 
 
 def test_a_hello_every_second_lists_sessions_and_acknowledges_their_entries():
-    one = REACH[State.SYNCED]()
+    one = BUILDERS[State.SYNCED]()
     one.receive(Entries(1, b"m"))
     assert one.machine.deadline() == 0.0
     assert bodies(one.machine.expire(0.0)) == [Hello(False, 0, ((THEM, 1),), resends=True)]
@@ -338,7 +338,7 @@ def test_failed_resyncs_are_retried_with_backoff():
     assert requested == [0, 1, 2, 5, 12, 27, 42, 57]
 
 
-# -- retransmission ----------------- ----------------------------------------------------------------------------------
+# -- retransmission ----------------------------------------------------------------------------------------------------
 
 
 def synced():
@@ -348,7 +348,7 @@ def synced():
 def test_lost_batch_is_requested_and_later_ones_are_imported_again():
     one = synced()
     effects = one.receive(Entries(2, b"closed"))
-    assert (effects[0], bodies(effects)) == (Import(b"closed"), [Missing(THEM, (1,))])
+    assert (effects[0], bodies(effects)) == (Import(b"closed"), [RetransmitRequest(THEM, (1,))])
     assert one.receive(Hello(True, 2, KNOWN), 0.1) == [], "the request is pending, and the node is still in sync"
     assert one.receive(Entries(1, b"established"), 0.1) == [Import(b"established"), Import(b"closed")]
     assert one.receive(Entries(1, b"established"), 0.1) == [], "resent for another node"
@@ -356,53 +356,55 @@ def test_lost_batch_is_requested_and_later_ones_are_imported_again():
 
 def test_batch_that_stays_missing_ends_sync_and_finally_causes_resync():
     one = synced()
-    assert bodies(one.receive(Hello(True, 1, KNOWN))) == [Missing(THEM, (1,))]
-    assert bodies(one.receive(Entries(2, b"m"), ASK_AGAIN_S)) == [Missing(THEM, (1,))]
+    assert bodies(one.receive(Hello(True, 1, KNOWN))) == [RetransmitRequest(THEM, (1,))]
+    assert bodies(one.receive(Entries(2, b"m"), REQUEST_RETRY_S)) == [RetransmitRequest(THEM, (1,))]
     assert one.receive(Hello(True, 2, KNOWN), 1.0)[-1] == InSync(False)
-    assert bodies(one.receive(Hello(True, 2, KNOWN), 2.0)) == [Missing(THEM, (1,))]
-    assert bodies(one.receive(Hello(True, 2, KNOWN), GIVE_UP_S)) == [ResyncRequest(THEM)]
+    assert bodies(one.receive(Hello(True, 2, KNOWN), 2.0)) == [RetransmitRequest(THEM, (1,))]
+    assert bodies(one.receive(Hello(True, 2, KNOWN), RESEND_TIMEOUT_S)) == [ResyncRequest(THEM)]
 
 
 def test_lost_batches_are_requested_in_chunks_unless_sender_discarded_them():
     one = synced()
-    assert bodies(one.receive(Hello(True, MAX_MISSING + 1, KNOWN))) == [Missing(THEM, tuple(range(1, MAX_MISSING + 1)))]
-    asked = [body for number in range(1, MAX_MISSING + 1) for body in bodies(one.receive(Entries(number, b"m")))]
-    assert asked == [Missing(THEM, (MAX_MISSING + 1,))]
+    assert bodies(one.receive(Hello(True, MAX_MISSING + 1, KNOWN))) == [RetransmitRequest(THEM, tuple(range(1, MAX_MISSING + 1)))]
+    requests = [body for number in range(1, MAX_MISSING + 1) for body in bodies(one.receive(Entries(number, b"m")))]
+    assert requests == [RetransmitRequest(THEM, (MAX_MISSING + 1,))]
     assert one.receive(Hello(True, 2**64 - 1, KNOWN))[-1] == InSync(False)
     assert bodies(one.receive(Hello(True, 2**64 - 1, KNOWN))) == [ResyncRequest(THEM)]
 
 
-@pytest.mark.parametrize("step", [2, KEPT - 1, 10 * KEPT])
+@pytest.mark.parametrize("step", [2, MAX_UNACKED - 1, 10 * MAX_UNACKED])
 def test_receiver_buffers_no_more_batches_than_sender_keeps(step):
-    batches = Batches()
-    for number in range(step, 40 * KEPT if step > 2 else KEPT + 200, step):
+    batches = BatchTracker()
+    for number in range(step, 40 * MAX_UNACKED if step > 2 else MAX_UNACKED + 200, step):
         assert batches.record(number, 0.0)
         batches.in_order(number, b"m")
-        assert len(batches._missing) + len(batches._ahead) <= KEPT
+        assert len(batches._missing) + len(batches._ahead) <= MAX_UNACKED
 
 
 def test_last_batch_of_planned_failover_is_requested_and_acknowledged_immediately():
     one = synced()
-    assert bodies(one.receive(ResyncEnd(1, 1, full=False))) == [Missing(THEM, (1,))]
+    assert bodies(one.receive(ResyncEnd(1, 1, full=False))) == [RetransmitRequest(THEM, (1,))]
     assert bodies(one.receive(Entries(1, b"m"))) == [Hello(False, 0, ((THEM, 1),), resends=True)]
 
 
 def test_master_resends_unacknowledged_batches():
     master = OnePeer(Symbol.HELLO_PEER, resends=True)
-    for number in range(1, KEPT + 2):
+    for number in range(1, MAX_UNACKED + 2):
         master.machine.receive(SendEntries(b"%d" % number), 0.0)
-    assert bodies(master.receive(Missing(US, (1, 2, 3, KEPT + 2)))) == [Entries(2, b"2"), Entries(3, b"3")]
-    assert master.receive(Missing(THEM, (2,))) == [], "the request is for another node"
+    assert bodies(master.receive(RetransmitRequest(US, (1, 2, 3, MAX_UNACKED + 2)))) == [Entries(2, b"2"), Entries(3, b"3")]
+    assert master.receive(RetransmitRequest(THEM, (2,))) == [], "the request is for another node"
     master.receive(Hello(False, 0, ((US, 2),)))
     master.machine.expire(0.0)
-    assert bodies(master.receive(Missing(US, (2, 3)))) == [Entries(3, b"3")], "batches that all peers acknowledged are discarded"
+    assert bodies(master.receive(RetransmitRequest(US, (2, 3)))) == [Entries(3, b"3")], (
+        "batches that all peers acknowledged are discarded"
+    )
 
 
 def test_peer_with_older_release_disables_retransmission():
     one = synced()
     one.machine.receive(SendEntries(b"m"), 0.0)
     one.machine.receive(MessageReceived(Message(b"old-peer", 51, 1, Hello(False, 0, KNOWN)), ""), 0.0)
-    assert bodies(one.receive(Entries(2, b"m"))) == one.receive(Missing(US, (1,))) == []
+    assert bodies(one.receive(Entries(2, b"m"))) == one.receive(RetransmitRequest(US, (1,))) == []
 
 
 # -- a network that loses, duplicates and delays -----------------------------------------------------------------------
@@ -411,7 +413,7 @@ def test_peer_with_older_release_disables_retransmission():
 class Network:
     """Nodes with connection tables (of numbers), on a network with seeded random faults. ``replay`` sends an old message."""
 
-    def __init__(self, seed, directors, loss):
+    def __init__(self, seed, names, loss):
         self.random = random.Random(seed)
         self.loss = loss
         self.now = 0.0
@@ -419,7 +421,7 @@ class Network:
         self.in_flight = []
         self.recorded = []
         self.nodes = {}
-        for name in directors:
+        for name in names:
             self.start(name)
 
     def start(self, name):
@@ -435,9 +437,9 @@ class Network:
             elif isinstance(effect, Import):
                 table.add(effect.ipvs_message)
             elif isinstance(effect, StartSync):
-                self.answer(name, machine, sorted(table), self.random.choice((0.0, 3.0, 8.0)))
+                self.send_sync(name, machine, sorted(table), self.random.choice((0.0, 3.0, 8.0)))
 
-    def answer(self, name, machine, messages, seconds):
+    def send_sync(self, name, machine, messages, seconds):
         """Send ``messages`` evenly over ``seconds``, unless the node restarts meanwhile."""
         for at, message in enumerate((*messages, None), 1):
             given = SyncComplete() if message is None else SendEntries(message)
@@ -468,8 +470,8 @@ class Network:
             due = [(machine.deadline(), name) for name, (machine, _) in self.nodes.items()]
             when, name = min(due)
             if self.in_flight and self.in_flight[0][0] <= min(when, until):
-                self.now, _, name, thing = heapq.heappop(self.in_flight)
-                machine, given = (self.nodes[name][0], MessageReceived(thing, "")) if isinstance(thing, Message) else thing
+                self.now, _, name, item = heapq.heappop(self.in_flight)
+                machine, given = (self.nodes[name][0], MessageReceived(item, "")) if isinstance(item, Message) else item
                 if machine is self.nodes[name][0]:
                     self.perform(name, machine.receive(given, self.now))
             elif when <= until:
@@ -486,11 +488,11 @@ def test_all_nodes_have_master_connections_once_network_recovers(seed, loss):
     """After any loss, duplication, delay or replay, a node that reports being in sync has every connection."""
     network = Network(seed, ("a", "b", "c"), loss)
     network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
-    for turn in range(60):
-        network.add("a", b"%d" % turn)
-        if turn % 7 == 3:
+    for step in range(60):
+        network.add("a", b"%d" % step)
+        if step % 7 == 3:
             network.replay(network.random.choice(("a", "b", "c")))
-        if turn == 30:
+        if step == 30:
             network.start("b")  # its table is empty
         network.run(network.random.random())
     network.loss = 0.0
@@ -509,8 +511,8 @@ def test_one_percent_loss_causes_little_extra_traffic(seed):
     network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
     network.run(20.0)
     network.recorded.clear()
-    for turn in range(1000):
-        network.add("a", b"%d" % turn)
+    for step in range(1000):
+        network.add("a", b"%d" % step)
         network.run(0.05)
         assert network.nodes["b"][0].in_sync
     assert len(network.recorded) < 1200, "including a hundred hellos"
@@ -523,8 +525,8 @@ def test_one_percent_loss_causes_little_extra_traffic(seed):
 def test_node_that_receives_only_replays_imports_nothing(seed):
     network = Network(seed, ("a", "b"), 0.0)
     network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
-    for turn in range(10):
-        network.add("a", b"%d" % turn)
+    for step in range(10):
+        network.add("a", b"%d" % step)
         network.run(0.3)
     recorded, machine = network.recorded, SyncPeers(b"restarts", 1, network.now)
     machine.receive(SetRoles(False, True), network.now)

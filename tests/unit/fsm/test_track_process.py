@@ -4,7 +4,7 @@ from relevo.fsm.track_process import ProcessMachine
 from relevo.model import TrackProcess
 
 
-def made(**changes):
+def new_machine(**changes):
     return ProcessMachine(TrackProcess(**{"name": "web", "process": "nginx"} | changes))
 
 
@@ -22,19 +22,19 @@ def made(**changes):
     ],
 )
 def test_up_if_count_is_between_quorum_and_quorum_max(limits, count, up):
-    machine = made(**limits)
+    machine = new_machine(**limits)
     assert machine.up is None
     assert machine.receive(count, 0.0)
     assert machine.up is up
 
 
 def test_only_changes_are_reported():
-    machine = made()
+    machine = new_machine()
     assert [machine.receive(count, 0.0) for count in (1, 2, 1, 0, 0, 1)] == [True, False, False, True, False, True]
 
 
 def test_change_applies_after_its_delay():
-    machine = made(fork_delay_s=2.0, terminate_delay_s=5.0)
+    machine = new_machine(fork_delay_s=2.0, terminate_delay_s=5.0)
     machine.receive(1, 0.0)  # the first count applies immediately
     assert not machine.receive(0, 10.0)
     assert (machine.up, machine.deadline()) == (True, 15.0)
@@ -48,7 +48,7 @@ def test_change_applies_after_its_delay():
 
 
 def test_change_reversed_within_delay_is_ignored():
-    machine = made(terminate_delay_s=5.0)
+    machine = new_machine(terminate_delay_s=5.0)
     machine.receive(1, 0.0)
     machine.receive(0, 10.0)
     assert not machine.receive(1, 12.0)
@@ -58,14 +58,14 @@ def test_change_reversed_within_delay_is_ignored():
 
 
 def test_exceeding_quorum_max_uses_fork_delay():
-    machine = made(quorum_max=1, fork_delay_s=2.0, terminate_delay_s=5.0)
+    machine = new_machine(quorum_max=1, fork_delay_s=2.0, terminate_delay_s=5.0)
     machine.receive(1, 0.0)
     machine.receive(2, 10.0)
     assert machine.deadline() == 12.0
 
 
 def test_reload_resets_status_only_if_process_changes():
-    machine = made()
+    machine = new_machine()
     machine.receive(2, 0.0)
     machine.reconfigure(TrackProcess(name="web", process="nginx", quorum=5))
     assert machine.up is True

@@ -3,14 +3,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.fsm.faults import Fault, FaultKind
-from relevo.fsm.tracker import Standing, evaluate, share_of
+from relevo.fsm.tracker import TrackingResult, evaluate, tracker_effect
 from relevo.model import Tracked, TrackerKind
 
 INTERFACE, SCRIPT, FILE, PROCESS, SERVICE, BFD = TrackerKind
 UP, DOWN = 1, 0
 
 
-def standing(*tracked, values=None, priority=100):
+def evaluate_scripts(*tracked, values=None, priority=100):
     """Evaluate tracked scripts, given as (name, weight, reverse); ``values`` maps their names to their values."""
     known = values or {}
     return evaluate(priority, [Tracked(SCRIPT, *item) for item in tracked], lambda each: known.get(each.name))
@@ -21,7 +21,7 @@ def failed(name):
 
 
 def test_without_trackers_priority_is_as_configured():
-    assert standing() == Standing((), 100)
+    assert evaluate_scripts() == TrackingResult((), 100)
 
 
 @pytest.mark.parametrize(
@@ -34,14 +34,14 @@ def test_without_trackers_priority_is_as_configured():
     ],
 )
 def test_unweighted_tracker_faults_when_down_or_when_up_if_reversed(kind, down, up):
-    assert share_of(Tracked(kind, "x"), DOWN).fault == Fault(down, "x")
-    assert share_of(Tracked(kind, "x"), UP).fault is None
-    assert share_of(Tracked(kind, "x", 0, True), UP).fault == Fault(up, "x")
-    assert share_of(Tracked(kind, "x", 0, True), DOWN).fault is None
+    assert tracker_effect(Tracked(kind, "x"), DOWN).fault == Fault(down, "x")
+    assert tracker_effect(Tracked(kind, "x"), UP).fault is None
+    assert tracker_effect(Tracked(kind, "x", 0, True), UP).fault == Fault(up, "x")
+    assert tracker_effect(Tracked(kind, "x", 0, True), DOWN).fault is None
 
 
 def test_each_tracker_adds_one_fault():
-    found = standing(("a",), ("b",), ("a",), values={"a": DOWN, "b": DOWN})
+    found = evaluate_scripts(("a",), ("b",), ("a",), values={"a": DOWN, "b": DOWN})
     assert (found.faults, found.priority) == ((failed("a"), failed("b")), 100)
 
 
@@ -60,13 +60,13 @@ def test_each_tracker_adds_one_fault():
     ],
 )
 def test_positive_weight_applies_while_up_and_negative_while_down(weight, reverse, value, priority):
-    assert standing(("x", weight, reverse), values={"x": value}) == Standing((), priority, (value == UP) is reverse)
+    assert evaluate_scripts(("x", weight, reverse), values={"x": value}) == TrackingResult((), priority, (value == UP) is reverse)
 
 
 @pytest.mark.parametrize("kind", TrackerKind)
 @pytest.mark.parametrize("weight", [0, 20, -20])
 def test_unknown_value_changes_nothing(kind, weight):
-    found = share_of(Tracked(kind, "x", weight), None)
+    found = tracker_effect(Tracked(kind, "x", weight), None)
     assert (found.weight, found.fault) == (0, None)
 
 
@@ -88,27 +88,27 @@ def test_unknown_value_changes_nothing(kind, weight):
     ],
 )
 def test_file_adds_its_number_times_the_weight(weight, reverse, number, contribution, fault):
-    found = share_of(Tracked(FILE, "mode", weight, reverse), number)
+    found = tracker_effect(Tracked(FILE, "mode", weight, reverse), number)
     assert (found.weight, found.fault) == (contribution, Fault(FaultKind.FILE, "mode") if fault else None)
 
 
 @pytest.mark.parametrize(("weight", "value", "priority"), [(-253, DOWN, 1), (253, UP, 254)])
 def test_the_effective_priority_stays_in_1_to_254(weight, value, priority):
-    assert standing(("x", weight), values={"x": value}).priority == priority
+    assert evaluate_scripts(("x", weight), values={"x": value}).priority == priority
 
 
 def test_an_owner_keeps_its_priority():
-    assert standing(("x", -50), values={"x": DOWN}, priority=255).priority == 255
+    assert evaluate_scripts(("x", -50), values={"x": DOWN}, priority=255).priority == 255
 
 
 def test_one_tracker_can_add_both_weight_and_fault():
-    assert standing(("x", 0), ("x", -10), values={"x": DOWN}) == Standing((failed("x"),), 90, failing=True)
+    assert evaluate_scripts(("x", 0), ("x", -10), values={"x": DOWN}) == TrackingResult((failed("x"),), 90, failing=True)
 
 
 @given(st.integers(1, 255), st.lists(st.tuples(st.integers(-253, 253), st.booleans(), st.sampled_from((UP, DOWN, None)))))
 def test_priority_is_sum_of_active_weights(base, sources):
     tracked = [(str(number), weight, reverse) for number, (weight, reverse, _) in enumerate(sources)]
-    found = standing(*tracked, values={str(n): value for n, (*_, value) in enumerate(sources)}, priority=base)
+    found = evaluate_scripts(*tracked, values={str(n): value for n, (*_, value) in enumerate(sources)}, priority=base)
     total = base
     for weight, reverse, value in sources:
         if value is not None and (weight > 0) == bool(value):

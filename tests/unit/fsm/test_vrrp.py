@@ -9,62 +9,62 @@ from relevo.errors import ImpossibleTransition
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident
 from relevo.fsm.vrrp import (
+    AllowPreemption,
     Announce,
-    AskGroup,
-    Away,
-    Claimed,
-    Contested,
-    Deferral,
-    HandOver,
+    BeginFailover,
+    ConfirmedMaster,
+    EarlyTakeover,
+    GroupCommand,
+    GroupRequest,
+    HeartbeatStatusChanged,
     LowerPriority,
-    Order,
-    Outranked,
+    PreferredMaster,
     Reconfigure,
-    Released,
     Restart,
-    Restore,
     SendAdvert,
+    SetConfirmedMaster,
     SetPlaneReady,
     SetPriority,
     SetSynced,
-    SetVouched,
+    StallDetected,
     Start,
     State,
     Stop,
     Symbol,
     Transition,
-    Vouched,
+    VipClaimed,
+    VipConflict,
     VrrpMachine,
 )
 from relevo.fsm.vrrp.throttle import MAX_SOURCES
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
-from relevo.model.problems import Mishap
+from relevo.model.problems import IncidentKind
 from relevo.severity import Severity
 from tests.unit.fsm.routers import (
+    BUILDERS,
     HIGH,
     LOW,
     OWN,
-    REACH,
     VIP,
-    acts,
+    actions,
+    advert_from,
     backup,
     failing,
     fault,
     handing_over,
-    heard,
     instance,
     leaving,
     logs,
     master,
     router,
 )
-from tests.unit.fsm.transition_coverage import assert_sound, force, walk
+from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions, fire_timer
 from tests.unit.reasons import because
 
 INIT, BACKUP, MASTER, FAULT, LEAVING = State.INIT, State.BACKUP, State.MASTER, State.FAULT, State.LEAVING
 HANDING_OVER = State.HANDING_OVER
 
-CLAIM = Claimed("10.0.0.240", bytes.fromhex("02005e000133"))
+CLAIM = VipClaimed("10.0.0.240", bytes.fromhex("02005e000133"))
 USE = msgspec.structs.replace(CLAIM, announced=False)
 
 INPUTS = {
@@ -72,21 +72,21 @@ INPUTS = {
     Symbol.STOP: Stop(),
     Symbol.FAIL: failing("eth0"),
     Symbol.RECOVER: failing(),
-    Symbol.ADVERT_ZERO: heard(0),
-    Symbol.ADVERT_HIGHER: heard(200),
-    Symbol.ADVERT_LOWER: heard(50),
+    Symbol.ADVERT_ZERO: advert_from(0),
+    Symbol.ADVERT_HIGHER: advert_from(200),
+    Symbol.ADVERT_LOWER: advert_from(50),
     Symbol.CLAIM: CLAIM,
-    Symbol.GROUP_MASTER: Order(MASTER),
-    Symbol.GROUP_BACKUP: Order(BACKUP),
-    Symbol.HAND_OVER: HandOver(),
-    Symbol.RESTORE: Restore(),
+    Symbol.GROUP_MASTER: GroupCommand(MASTER),
+    Symbol.GROUP_BACKUP: GroupCommand(BACKUP),
+    Symbol.PLANNED_FAILOVER: BeginFailover(),
+    Symbol.ALLOW_PREEMPTION: AllowPreemption(),
     Symbol.RECONFIGURE: Reconfigure(instance(), grouped=False),
     Symbol.RESTART: Restart("virtual_router_id changed"),
-    Symbol.PLANE: SetPlaneReady(True),
-    Symbol.AWAY: Away(5.0),
-    Symbol.VOUCHED: SetVouched(Vouched("10.0.0.9", 200)),
-    Symbol.RELEASED: Released(0.0, because("it is lost")),
-    Symbol.OUTRANKED: Outranked("10.0.0.9", 200, because("it reaches more")),
+    Symbol.PLANE_READY: SetPlaneReady(True),
+    Symbol.STALL: StallDetected(5.0),
+    Symbol.MASTER_CONFIRMED: SetConfirmedMaster(ConfirmedMaster("10.0.0.9", 200)),
+    Symbol.EARLY_TAKEOVER: EarlyTakeover(0.0, because("it is lost")),
+    Symbol.PREFERRED_MASTER: PreferredMaster("10.0.0.9", 200, because("it reaches more")),
 }
 
 
@@ -94,7 +94,7 @@ def feed(machine, symbol):
     if symbol is Symbol.DEFEND_TIMER:
         machine.receive(CLAIM, 0.9)
     if symbol.name.endswith("_TIMER"):
-        return force(machine, symbol)
+        return fire_timer(machine, symbol)
     machine.faults = failing("eth0").faults if symbol is Symbol.RECOVER else ()
     return machine.receive(INPUTS[symbol], 1.0)
 
@@ -103,32 +103,51 @@ def feed(machine, symbol):
 
 
 def test_transition_table_is_consistent():
-    assert_sound(VrrpMachine, {INIT}, State)
+    assert_table_consistent(VrrpMachine, {INIT}, State)
 
 
 def test_every_transition_is_exercised(monkeypatch):
-    walk(monkeypatch, VrrpMachine, REACH, feed)
+    exercise_transitions(monkeypatch, VrrpMachine, BUILDERS, feed)
 
 
 @pytest.mark.parametrize("state", [BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER])
 def test_second_start_raises(state):
     with pytest.raises(ImpossibleTransition, match="VI_1: no transition"):
-        REACH[state]().receive(Start(), 1.0)
+        BUILDERS[state]().receive(Start(), 1.0)
 
 
 IGNORED = {
-    INIT: (Stop(), failing("x"), SetPriority(9), heard(0), heard(200), heard(50), Order(MASTER), Order(BACKUP), HandOver()),
-    BACKUP: (SetPriority(120), HandOver(), Restore()),
-    MASTER: (SetPriority(120), Order(MASTER), Restore()),
-    FAULT: (SetPriority(9), heard(0), heard(200), heard(50), Order(MASTER), Order(BACKUP), HandOver(), Restore()),
-    LEAVING: (SetPriority(9), heard(0), Order(MASTER), Order(BACKUP), HandOver(), Restore()),
-    HANDING_OVER: (SetPriority(9), heard(0), Order(MASTER), HandOver()),
+    INIT: (
+        Stop(),
+        failing("x"),
+        SetPriority(9),
+        advert_from(0),
+        advert_from(200),
+        advert_from(50),
+        GroupCommand(MASTER),
+        GroupCommand(BACKUP),
+        BeginFailover(),
+    ),
+    BACKUP: (SetPriority(120), BeginFailover(), AllowPreemption()),
+    MASTER: (SetPriority(120), GroupCommand(MASTER), AllowPreemption()),
+    FAULT: (
+        SetPriority(9),
+        advert_from(0),
+        advert_from(200),
+        advert_from(50),
+        GroupCommand(MASTER),
+        GroupCommand(BACKUP),
+        BeginFailover(),
+        AllowPreemption(),
+    ),
+    LEAVING: (SetPriority(9), advert_from(0), GroupCommand(MASTER), GroupCommand(BACKUP), BeginFailover(), AllowPreemption()),
+    HANDING_OVER: (SetPriority(9), advert_from(0), GroupCommand(MASTER), BeginFailover()),
 }
 
 
 @pytest.mark.parametrize(("state", "given"), [(state, given) for state, items in IGNORED.items() for given in items])
 def test_ignored_input_changes_neither_state_nor_timers(state, given):
-    machine = REACH[state]()
+    machine = BUILDERS[state]()
     before = machine.deadline()
     assert machine.receive(given, 0.25) == []
     assert (machine.state, machine.deadline()) == (state, before)
@@ -173,7 +192,7 @@ def test_sync_group_member_with_state_master_waits_like_a_backup():
 
 def test_state_master_stays_backup_after_higher_priority_advert():
     machine = backup(starts_as_master=True)
-    machine.receive(heard(200), 0.5)
+    machine.receive(advert_from(200), 0.5)
     assert machine.deadline() == pytest.approx(0.5 + 3.609375)
 
 
@@ -196,7 +215,7 @@ def test_address_owner_becomes_master_immediately():
 
 def test_resumed_router_continues_as_master():
     machine = router()
-    effects = acts(machine.receive(Start(resume=True), 0.0))
+    effects = actions(machine.receive(Start(resume=True), 0.0))
     reason = "resumed after a restart of the VRRP process"
     assert effects == [SendAdvert(100), Announce(5), Transition(INIT, MASTER, because(reason))]
 
@@ -206,7 +225,7 @@ def test_resumed_router_continues_as_master():
 def test_a_router_with_a_fault_starts_in_fault(start, priority):
     machine = router(priority=priority)
     assert machine.receive(failing("interface eth0 is down"), 0.0) == []
-    assert acts(machine.receive(start, 0.0)) == [Transition(INIT, FAULT, because("interface eth0 is down"))]
+    assert actions(machine.receive(start, 0.0)) == [Transition(INIT, FAULT, because("interface eth0 is down"))]
     assert machine.deadline() is None
 
 
@@ -252,7 +271,7 @@ def test_the_skew_follows_the_effective_priority():
     machine = backup()
     machine.receive(SetPriority(200), 0.0)
     assert machine.skew_s() == 56 / 256
-    machine.receive(heard(250), 1.0)
+    machine.receive(advert_from(250), 1.0)
     assert machine.deadline() == 1.0 + 3.0 + 56 / 256
 
 
@@ -276,16 +295,16 @@ def test_missing_adverts_make_a_backup_master():
     assert (machine.master_address, machine.master_priority) == (OWN, 100)
 
 
-GAVE_UP = f"master {HIGH} stepped down: planned failover, FAULT state, or its daemon stopped or crashed"
+RELEASED_VIP = f"master {HIGH} stepped down: planned failover, FAULT state, or its daemon stopped or crashed"
 
 
 @pytest.mark.parametrize(
     ("adverts", "reason"),
     [
         ([(200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
-        ([(200, HIGH), (0, HIGH)], GAVE_UP),
-        ([(0, HIGH)], GAVE_UP),
-        ([(50, HIGH), (0, HIGH)], GAVE_UP),
+        ([(200, HIGH), (0, HIGH)], RELEASED_VIP),
+        ([(0, HIGH)], RELEASED_VIP),
+        ([(50, HIGH), (0, HIGH)], RELEASED_VIP),
         ([(0, HIGH), (200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
         ([(0, HIGH), (50, HIGH)], f"preempted {HIGH} (lower priority 50)"),
         ([(200, HIGH), (0, LOW)], f"master {HIGH} timed out after 9 s: crash or network partition"),
@@ -294,21 +313,21 @@ GAVE_UP = f"master {HIGH} stepped down: planned failover, FAULT state, or its da
 def test_takeover_reason_distinguishes_priority_0_from_timeout(adverts, reason):
     machine = backup()
     for priority, source in adverts:
-        machine.receive(heard(priority, source), 1.0)
+        machine.receive(advert_from(priority, source), 1.0)
     assert Transition(BACKUP, MASTER, because(reason)) in machine.expire(10.0)
 
 
 def test_priority_0_shortens_wait_to_skew_time():
     machine = backup()
-    machine.receive(heard(200), 10.0)
-    assert machine.receive(heard(0), 10.5) == [Log("(VI_1) Backup received priority 0 advertisement")]
+    machine.receive(advert_from(200), 10.0)
+    assert machine.receive(advert_from(0), 10.5) == [Log("(VI_1) Backup received priority 0 advertisement")]
     assert machine.deadline() == 10.5 + 156 / 256
 
 
 @pytest.mark.parametrize("priority", [100, 101, 255])
 def test_equal_or_higher_priority_advert_restarts_master_down_timer(priority):
     machine = backup()
-    machine.receive(heard(priority, LOW), 2.0)
+    machine.receive(advert_from(priority, LOW), 2.0)
     assert machine.deadline() == pytest.approx(2.0 + 3.609375)
     assert (machine.master_address, machine.master_priority) == (LOW, priority)
 
@@ -316,9 +335,9 @@ def test_equal_or_higher_priority_advert_restarts_master_down_timer(priority):
 def test_equal_priority_warning_is_logged_once_per_peer():
     machine = backup()
     warning = f"(VI_1) WARNING - equal priority 100 advert received from {LOW}: the higher address wins"
-    assert machine.receive(heard(100, LOW), 1.0) == [Incident(warning, kind=Mishap.ADVICE)]
-    assert machine.receive(heard(100, LOW), 2.0) == []
-    assert len(machine.receive(heard(100, HIGH), 3.0)) == 1
+    assert machine.receive(advert_from(100, LOW), 1.0) == [Incident(warning, kind=IncidentKind.ADVICE)]
+    assert machine.receive(advert_from(100, LOW), 2.0) == []
+    assert len(machine.receive(advert_from(100, HIGH), 3.0)) == 1
 
 
 # -- preemption -------------------------------------------------------------------------------------------------------
@@ -326,54 +345,56 @@ def test_equal_priority_warning_is_logged_once_per_peer():
 
 def test_a_backup_preempts_a_lower_master_by_ignoring_its_adverts():
     machine = backup()
-    assert machine.receive(heard(50), 1.0) == [
+    assert machine.receive(advert_from(50), 1.0) == [
         Log(f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"),
     ]
-    assert machine.receive(heard(50), 2.0) == []
+    assert machine.receive(advert_from(50), 2.0) == []
     assert machine.deadline() == pytest.approx(3.609375)
 
 
 def test_with_nopreempt_a_lower_master_stays():
     machine = backup(preempt=False)
     for second in range(1, 60):
-        assert machine.receive(heard(50), float(second)) == []
+        assert machine.receive(advert_from(50), float(second)) == []
     assert machine.deadline() == pytest.approx(59 + 3.609375)
     assert (machine.master_address, machine.master_priority) == (HIGH, 50)
 
 
 def test_with_nopreempt_missing_adverts_still_make_it_master():
     machine = backup(preempt=False)
-    machine.receive(heard(50), 1.0)
+    machine.receive(advert_from(50), 1.0)
     machine.expire(4.7)
     assert machine.state is MASTER
 
 
 def test_preempt_delay_tolerates_a_lower_master_for_that_long():
     machine = backup(preempt_delay_s=30.0)
-    assert machine.receive(heard(50), 1.0) == [Log("(VI_1) start preempt delay (30 secs)")]
+    assert machine.receive(advert_from(50), 1.0) == [Log("(VI_1) start preempt delay (30 secs)")]
     for second in range(2, 31):
-        assert machine.receive(heard(50), float(second)) == []
+        assert machine.receive(advert_from(50), float(second)) == []
         assert machine.expire(second) == []
     assert machine.deadline() == pytest.approx(30 + 3.609375)
-    assert logs(machine.receive(heard(50), 31.0)) == [f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"]
+    assert logs(machine.receive(advert_from(50), 31.0)) == [
+        f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"
+    ]
     machine.expire(33.61)
     assert machine.state is MASTER
 
 
 def test_a_higher_master_ends_the_preempt_delay():
     machine = backup(preempt_delay_s=30.0)
-    machine.receive(heard(50), 1.0)
-    machine.receive(heard(200), 20.0)
-    assert logs(machine.receive(heard(50), 25.0)) == ["(VI_1) start preempt delay (30 secs)"]
-    assert machine.receive(heard(50), 54.0) == []
+    machine.receive(advert_from(50), 1.0)
+    machine.receive(advert_from(200), 20.0)
+    assert logs(machine.receive(advert_from(50), 25.0)) == ["(VI_1) start preempt delay (30 secs)"]
+    assert machine.receive(advert_from(50), 54.0) == []
 
 
 def test_a_fault_ends_the_preempt_delay():
     machine = backup(preempt_delay_s=30.0)
-    machine.receive(heard(50), 1.0)
+    machine.receive(advert_from(50), 1.0)
     machine.receive(failing("eth0"), 2.0)
     machine.receive(failing(), 100.0)
-    assert logs(machine.receive(heard(50), 101.0)) == ["(VI_1) start preempt delay (30 secs)"]
+    assert logs(machine.receive(advert_from(50), 101.0)) == ["(VI_1) start preempt delay (30 secs)"]
     assert machine.deadline() == pytest.approx(101 + 3.609375)
 
 
@@ -382,12 +403,14 @@ WAITS = f"(VI_1) Waiting up to 30 secs for connection sync from {HIGH} before pr
 
 def test_a_lower_master_is_not_preempted_before_its_connections_are_synced():
     machine = backup(preempt_when_synced_s=30.0)
-    assert logs(machine.receive(heard(50), 1.0)) == [WAITS]
+    assert logs(machine.receive(advert_from(50), 1.0)) == [WAITS]
     for second in range(2, 20):
-        assert machine.receive(heard(50), float(second)) == []
+        assert machine.receive(advert_from(50), float(second)) == []
         assert machine.expire(second) == []
     assert machine.receive(SetSynced(True), 19.5) == []
-    assert logs(machine.receive(heard(50), 20.0)) == [f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"]
+    assert logs(machine.receive(advert_from(50), 20.0)) == [
+        f"(VI_1) received lower priority (50) advert from {HIGH} - discarding"
+    ]
     machine.expire(19.0 + 3.61)
     assert machine.state is MASTER
 
@@ -395,32 +418,32 @@ def test_a_lower_master_is_not_preempted_before_its_connections_are_synced():
 def test_a_router_that_is_in_sync_does_not_wait():
     machine = backup(preempt_when_synced_s=30.0)
     machine.receive(SetSynced(True), 0.5)
-    machine.receive(heard(50), 1.0)
+    machine.receive(advert_from(50), 1.0)
     machine.expire(3.61)
     assert machine.state is MASTER
 
 
 def test_sync_wait_times_out_and_restarts_with_new_master():
     machine = backup(preempt_when_synced_s=30.0)
-    machine.receive(heard(50), 1.0)
-    machine.receive(heard(200), 20.0)
-    assert logs(machine.receive(heard(50), 21.0)) == [WAITS]
-    assert machine.receive(heard(50), 50.9) == []
-    machine.receive(heard(50), 51.0)
+    machine.receive(advert_from(50), 1.0)
+    machine.receive(advert_from(200), 20.0)
+    assert logs(machine.receive(advert_from(50), 21.0)) == [WAITS]
+    assert machine.receive(advert_from(50), 50.9) == []
+    machine.receive(advert_from(50), 51.0)
     machine.expire(50.9 + 3.61)
     assert machine.state is MASTER
 
 
 def test_missing_adverts_make_it_master_whether_in_sync_or_not():
     machine = backup(preempt_when_synced_s=30.0)
-    machine.receive(heard(50), 1.0)
+    machine.receive(advert_from(50), 1.0)
     machine.expire(1.0 + 3.61)
     assert machine.state is MASTER
 
 
 def test_a_preempting_router_does_not_report_missing_adverts():
     machine = backup()
-    machine.receive(heard(50), 1.0)
+    machine.receive(advert_from(50), 1.0)
     machine.expire(3.61)
     assert machine.state is MASTER
     assert "without an advert" not in str(machine.reason)
@@ -429,7 +452,7 @@ def test_a_preempting_router_does_not_report_missing_adverts():
 @pytest.mark.parametrize(("priority", "followed"), [(1, False), (99, False), (100, True), (101, True), (255, True)])
 def test_only_lower_priority_adverts_are_discarded(priority, followed):
     machine = backup()
-    machine.receive(heard(priority, LOW), 1.0)
+    machine.receive(advert_from(priority, LOW), 1.0)
     assert (machine.master_priority == priority) is followed
 
 
@@ -474,12 +497,12 @@ def test_backup_after_stall_allows_for_adaptive_timeout_of_backups():
 def test_vips_on_other_interfaces_are_announced_periodically():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, elsewhere_s=20.0))
     for second in (20.0, 40.0):
-        assert machine.expire(second) == [Announce(1, elsewhere=True)]
+        assert machine.expire(second) == [Announce(1, other_interfaces=True)]
 
 
 def test_a_master_answers_priority_0_with_an_advert():
     machine = master()
-    assert machine.receive(heard(0), 0.7) == [SendAdvert(100)]
+    assert machine.receive(advert_from(0), 0.7) == [SendAdvert(100)]
     assert machine.deadline() == 1.7
 
 
@@ -504,14 +527,14 @@ def test_timers_due_together_fire_in_deadline_order():
 def test_lower_priority_advert_forces_new_election():
     machine = master(garp=GarpPolicy(delay_s=0.0, lower_prio_repeat=4))
     line = f"(VI_1) Received advert from {HIGH} with lower priority 50, ours 100, forcing new election"
-    assert machine.receive(heard(50), 0.5) == [Log(line), LowerPriority(HIGH), SendAdvert(100), Announce(4)]
+    assert machine.receive(advert_from(50), 0.5) == [Log(line), LowerPriority(HIGH), SendAdvert(100), Announce(4)]
     assert machine.deadline() == 1.5, "the reply replaces this interval's advert"
 
 
 def test_flood_of_lower_priority_adverts_is_rate_limited_and_counted_in_log():
     machine = master(garp=GarpPolicy(delay_s=0.0))
     given = [at / 1000 for at in range(500, 20_500)]
-    effects = [(at, effect) for at in given for effect in machine.receive(heard(50), at)]
+    effects = [(at, effect) for at in given for effect in machine.receive(advert_from(50), at)]
     sent = [at for at, effect in effects if isinstance(effect, SendAdvert)]
     assert len(sent) == 20
     assert all(later - earlier >= 1.0 for earlier, later in itertools.pairwise(sent))
@@ -524,25 +547,27 @@ def test_flood_of_lower_priority_adverts_is_rate_limited_and_counted_in_log():
 
 def test_flood_of_priority_0_is_answered_once_per_interval():
     machine = master()
-    effects = [effect for at in range(500, 3500) for effect in machine.receive(heard(0), at / 1000)]
+    effects = [effect for at in range(500, 3500) for effect in machine.receive(advert_from(0), at / 1000)]
     assert effects == [SendAdvert(100)] * 3
 
 
 def test_flood_of_priority_0_is_rate_limited_in_backup_log():
     machine = backup()
-    lines = [line for at in range(2000) for line in logs(machine.receive(heard(0), at / 1000))]
+    lines = [line for at in range(2000) for line in logs(machine.receive(advert_from(0), at / 1000))]
     assert lines == ["(VI_1) Backup received priority 0 advertisement"]
 
 
 def test_warnings_are_limited_to_max_sources():
     machine = backup()
-    lines = [line for n in range(2000) for line in logs(machine.receive(heard(50, f"10.0.{n // 250}.{n % 250 + 1}"), n / 1000))]
+    lines = [
+        line for n in range(2000) for line in logs(machine.receive(advert_from(50, f"10.0.{n // 250}.{n % 250 + 1}"), n / 1000))
+    ]
     assert len(lines) == MAX_SOURCES
 
 
 def test_a_second_burst_follows_a_lower_advert_after_its_own_delay():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, lower_prio_delay_s=2.0))
-    machine.receive(heard(50), 30.0)
+    machine.receive(advert_from(50), 30.0)
     assert machine.deadline() == 32.0
     assert machine.expire(32.0) == [Announce(5)]
     assert machine.deadline() == 90.0
@@ -557,18 +582,18 @@ def test_a_second_burst_follows_a_lower_advert_after_its_own_delay():
     ],
 )
 def test_reactions_to_lower_priority_advert_can_be_disabled(changes, expected):
-    assert acts(master(**changes).receive(heard(50), 0.5)) == [LowerPriority(HIGH), *expected]
+    assert actions(master(**changes).receive(advert_from(50), 0.5)) == [LowerPriority(HIGH), *expected]
 
 
 def test_lower_prio_no_advert_keeps_advert_schedule():
     machine = master(lower_prio_no_advert=True, garp=GarpPolicy(delay_s=0.0, lower_prio_delay_s=0.0))
-    machine.receive(heard(50), 0.5)
+    machine.receive(advert_from(50), 0.5)
     assert machine.deadline() == 1.0
 
 
 def test_the_second_burst_after_a_lower_advert_has_the_size_of_the_first():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, lower_prio_repeat=2, lower_prio_delay_s=3.0))
-    assert Announce(2) in machine.receive(heard(50), 30.0)
+    assert Announce(2) in machine.receive(advert_from(50), 30.0)
     assert machine.expire(33.0) == [Announce(2)]
 
 
@@ -577,7 +602,7 @@ def test_the_second_burst_after_a_lower_advert_has_the_size_of_the_first():
 
 def test_master_steps_down_for_higher_priority():
     machine = master()
-    assert machine.receive(heard(200), 0.5) == [
+    assert machine.receive(advert_from(200), 0.5) == [
         Log(f"(VI_1) Master received advert from {HIGH} with higher priority 200, ours 100"),
         Log("(VI_1) Entering BACKUP STATE"),
         Transition(MASTER, BACKUP, because(f"preempted by {HIGH} (priority 200)")),
@@ -589,14 +614,14 @@ def test_master_steps_down_for_higher_priority():
 
 def test_on_equal_priority_the_higher_address_wins():
     machine = master()
-    effects = machine.receive(heard(100, HIGH), 0.5)
+    effects = machine.receive(advert_from(100, HIGH), 0.5)
     assert effects[0] == Log(f"(VI_1) Master received advert from {HIGH} with same priority 100 but higher IP address than ours")
     assert machine.state is BACKUP
 
 
 def test_master_stays_on_equal_priority_from_lower_address():
     machine = master()
-    assert acts(machine.receive(heard(100, LOW), 0.5)) == [LowerPriority(LOW), SendAdvert(100), Announce(5)]
+    assert actions(machine.receive(advert_from(100, LOW), 0.5)) == [LowerPriority(LOW), SendAdvert(100), Announce(5)]
     assert machine.state is MASTER
 
 
@@ -604,13 +629,13 @@ def test_master_stays_on_equal_priority_from_lower_address():
 def test_addresses_compare_as_numbers_not_as_text(own, other, state):
     machine = master()
     machine.own_address = own
-    machine.receive(heard(100, other), 0.5)
+    machine.receive(advert_from(100, other), 0.5)
     assert machine.state is state
 
 
 def test_owner_with_lower_address_steps_down():
     machine = master(priority=255)
-    machine.receive(heard(255, HIGH), 0.5)
+    machine.receive(advert_from(255, HIGH), 0.5)
     assert machine.state is BACKUP
 
 
@@ -618,29 +643,29 @@ def test_owner_with_lower_address_steps_down():
 @pytest.mark.parametrize("source", [LOW, HIGH])
 def test_unequal_priorities_decide_regardless_of_address(priority, state, source):
     machine = master()
-    machine.receive(heard(priority, source), 0.5)
+    machine.receive(advert_from(priority, source), 0.5)
     assert machine.state is state
 
 
 def test_higher_prio_send_advert_sends_advert_when_stepping_down():
-    effects = acts(master(higher_prio_send_advert=True).receive(heard(200), 0.5))
+    effects = actions(master(higher_prio_send_advert=True).receive(advert_from(200), 0.5))
     assert effects[:1] == [SendAdvert(100)]
 
 
 def test_final_advert_is_sent_after_split_brain():
     machine = master()
-    assert SendAdvert(100) not in machine.receive(heard(200), 0.5)
-    assert machine.receive(heard(200), 1.2) == []
+    assert SendAdvert(100) not in machine.receive(advert_from(200), 0.5)
+    assert machine.receive(advert_from(200), 1.2) == []
     assert machine.expire(1.5) == [SendAdvert(100)]
     assert machine.state is BACKUP
-    assert machine.receive(heard(200), 1.6) == []
+    assert machine.receive(advert_from(200), 1.6) == []
 
 
 def test_no_final_advert_if_new_master_has_announced():
     machine = master()
-    machine.receive(heard(200), 0.5)
+    machine.receive(advert_from(200), 0.5)
     assert not any(isinstance(effect, SendAdvert) for effect in machine.receive(CLAIM, 0.501))
-    assert machine.receive(heard(200), 1.5) == []
+    assert machine.receive(advert_from(200), 1.5) == []
     assert machine.expire(1.6) == []
 
 
@@ -648,17 +673,17 @@ def test_final_advert_is_sent_after_recovery_from_fault():
     machine = master()
     machine.receive(failing("eth0"), 1.0)
     machine.receive(failing(), 2.0)
-    assert machine.receive(heard(200), 2.5) == []
-    assert machine.receive(heard(200), 3.4) == []
+    assert machine.receive(advert_from(200), 2.5) == []
+    assert machine.receive(advert_from(200), 3.4) == []
     assert machine.expire(3.5) == [SendAdvert(100)]
-    assert machine.receive(heard(200), 4.4) == []
+    assert machine.receive(advert_from(200), 4.4) == []
     assert machine.expire(6.0) == []
 
 
 @pytest.mark.parametrize("priority", [220, 200])
 def test_no_final_advert_if_it_would_make_master_step_down(priority):
     machine = master()
-    machine.receive(heard(200, LOW), 0.5)
+    machine.receive(advert_from(200, LOW), 0.5)
     machine.receive(SetPriority(priority), 0.6)
     assert machine.expire(2.0) == []
 
@@ -667,58 +692,58 @@ def test_no_final_advert_if_it_would_make_master_step_down(priority):
 def test_no_final_advert_after_fault_if_new_master_has_announced(at):
     machine = master()
     machine.receive(failing("eth0"), 1.0)
-    for now, given in sorted([(2.0, failing()), (2.5, heard(200)), (at, CLAIM)], key=lambda each: each[0]):
+    for now, given in sorted([(2.0, failing()), (2.5, advert_from(200)), (at, CLAIM)], key=lambda each: each[0]):
         machine.receive(given, now)
     assert machine.expire(4.0) == []
 
 
 def test_use_of_vip_without_announcement_does_not_cancel_final_advert():
     machine = master()
-    machine.receive(heard(200), 0.5)
-    machine.receive(Claimed("10.0.0.240", bytes(6), announced=False), 0.501)
+    machine.receive(advert_from(200), 0.5)
+    machine.receive(VipClaimed("10.0.0.240", bytes(6), announced=False), 0.501)
     assert machine.expire(1.5) == [SendAdvert(100)]
 
 
 def test_no_final_advert_while_master_is_stopping():
     machine = master()
-    machine.receive(heard(200), 0.5)
-    machine.receive(heard(0), 1.4)
+    machine.receive(advert_from(200), 0.5)
+    machine.receive(advert_from(0), 1.4)
     assert SendAdvert(100) not in machine.expire(1.5)
     assert machine.state is BACKUP
 
 
 def test_lower_prio_no_advert_disables_final_advert():
     machine = master(lower_prio_no_advert=True)
-    machine.receive(heard(200), 0.5)
+    machine.receive(advert_from(200), 0.5)
     assert machine.expire(2.0) == []
 
 
 def test_udp_transport_disables_final_advert():
     machine = master(transport=VrrpTransport(udp_port=1985))
-    machine.receive(heard(200), 0.5)
+    machine.receive(advert_from(200), 0.5)
     assert machine.expire(2.0) == []
 
 
 def claims(machine, since, until):
     """Use the VIP ten times a second; return the master's log lines and announcements, with their times."""
-    said, announced = [], []
+    logged, announced = [], []
     for tenth in range(round(since * 10), round(until * 10)):
         now = tenth / 10
         for effect in [*machine.receive(USE, now), *machine.expire(now)]:
             if isinstance(effect, Log):
                 assert effect.severity is Severity.WARNING
-                said.append((now, effect.text))
+                logged.append((now, effect.text))
             elif isinstance(effect, Announce):
                 announced.append(now)
-    return said, announced
+    return logged, announced
 
 
 def test_vip_conflict_is_logged_and_defended_with_backoff():
     machine = master()
     machine.expire(5.0)  # the second announcement of the takeover
-    said, announced = claims(machine, 6.0, 37.0)
+    logged, announced = claims(machine, 6.0, 37.0)
     line = "(VI_1) host 02:00:5e:00:01:33 also uses VIP 10.0.0.240"
-    assert said == [(6.0, line), *((at, f"{line} (99 similar messages suppressed)") for at in (16.0, 26.0, 36.0))]
+    assert logged == [(6.0, line), *((at, f"{line} (99 similar messages suppressed)") for at in (16.0, 26.0, 36.0))]
     assert announced == [7.0, 8.1, 10.1, 14.1, 22.1]
     machine.expire(38.5)
     assert claims(machine, 100.0, 103.0)[1] == [101.0, 102.1], "a new conflict"
@@ -756,23 +781,23 @@ def test_master_stops_announcing_after_two_counter_announcements_until_conflict_
 def test_master_announces_vips_after_long_stall(stall_s, announced):
     machine = master()
     machine.expire(100.0)
-    assert machine.receive(Away(stall_s), 104.0) == []
+    assert machine.receive(StallDetected(stall_s), 104.0) == []
     assert [effect for effect in machine.expire(105.0) if isinstance(effect, Announce)] == []
     assert [effect for effect in machine.expire(105.3) if isinstance(effect, Announce)] == announced
 
 
-def contests(effects):
-    return [effect.reason for effect in effects if isinstance(effect, Contested)]
+def conflicts(effects):
+    return [effect.reason for effect in effects if isinstance(effect, VipConflict)]
 
 
 def test_vip_conflict_alert_is_sent_once_an_hour():
     machine = master()
     machine.receive(CLAIM, 6.0)
-    assert contests(machine.expire(7.0)) == ["this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240"]
+    assert conflicts(machine.expire(7.0)) == ["this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240"]
     machine.receive(CLAIM, 70.0)
-    assert contests(machine.expire(71.0)) == []
+    assert conflicts(machine.expire(71.0)) == []
     machine.receive(CLAIM, 4000.0)
-    assert contests(machine.expire(4001.0)) == [
+    assert conflicts(machine.expire(4001.0)) == [
         "this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240 (1 similar messages suppressed)"
     ]
 
@@ -780,9 +805,9 @@ def test_vip_conflict_alert_is_sent_once_an_hour():
 def test_changed_master_mac_is_logged_with_previous_one():
     """Otherwise, after an announcement by another node, the log would show that node's MAC address as the master's."""
     machine = master()
-    machine.receive(heard(150), 0.5)
+    machine.receive(advert_from(150), 0.5)
     machine.receive(CLAIM, 0.501)
-    lines = [effect.text for effect in machine.receive(msgspec.structs.replace(CLAIM, hardware_address=bytes(6)), 60.0)]
+    lines = [effect.text for effect in machine.receive(msgspec.structs.replace(CLAIM, mac=bytes(6)), 60.0)]
     addresses = "00:00:00:00:00:00, previously 02:00:5e:00:01:33"
     assert lines == [f"(VI_1) Master {machine.master_address} has MAC address {addresses}"]
 
@@ -790,58 +815,58 @@ def test_changed_master_mac_is_logged_with_previous_one():
 @pytest.mark.parametrize(("priority", "forged"), [(255, True), (254, False)])
 def test_master_mac_is_logged_and_false_owner_is_reported(priority, forged):
     machine = master()
-    machine.receive(heard(priority), 0.5)
+    machine.receive(advert_from(priority), 0.5)
     effects = machine.receive(CLAIM, 0.501)
     assert machine.master_hardware_address == "02:00:5e:00:01:33"
     (line,) = [effect.text for effect in effects if isinstance(effect, Log)]
     assert line == f"(VI_1) Master {machine.master_address} has MAC address 02:00:5e:00:01:33"
-    doubt = f"{machine.master_address} (02:00:5e:00:01:33) is master with priority 255, but is not the address owner"
-    assert contests(effects) == ([doubt] if forged else [])
+    conflict = f"{machine.master_address} (02:00:5e:00:01:33) is master with priority 255, but is not the address owner"
+    assert conflicts(effects) == ([conflict] if forged else [])
     assert machine.receive(CLAIM, 0.6) == [], "logged only once"
 
 
 @pytest.mark.parametrize("priority", [200, 50])
 def test_claim_by_previous_master_in_grace_period_is_defended_but_not_reported(priority):
     machine = backup()
-    machine.receive(heard(priority), 0.5)
+    machine.receive(advert_from(priority), 0.5)
     machine.expire(5.0)
     assert machine.state is MASTER
     assert machine.receive(USE, 5.003) == []
     effects = machine.expire(6.1)
     assert Announce(1) in effects
-    assert contests(effects) == []
+    assert conflicts(effects) == []
     machine.receive(CLAIM, 6.2)
-    assert len(contests(machine.expire(15.0))) == 1, "it has not released the VIP"
+    assert len(conflicts(machine.expire(15.0))) == 1, "it has not released the VIP"
 
 
 def test_claim_from_before_step_down_is_not_reported_after_next_takeover():
     machine = master()
     machine.receive(CLAIM, 3.0)
-    machine.receive(heard(200), 3.5)
+    machine.receive(advert_from(200), 3.5)
     machine.expire(8.0)
     assert machine.state is MASTER
     machine.receive(CLAIM, 8.1)
-    assert contests(machine.expire(9.2)) == []
+    assert conflicts(machine.expire(9.2)) == []
 
 
 def test_no_grace_period_without_previous_master():
     machine = backup()
     machine.expire(5.0)
     machine.receive(CLAIM, 5.003)
-    assert len(contests(machine.expire(6.1))) == 1
+    assert len(conflicts(machine.expire(6.1))) == 1
 
 
 def test_announcement_followed_by_higher_priority_advert_is_not_defended():
     machine = master()
     machine.receive(CLAIM, 0.5)
-    machine.receive(heard(200), 0.501)
+    machine.receive(advert_from(200), 0.501)
     assert not [effect for effect in machine.expire(3.0) if isinstance(effect, Announce)]
 
 
 def test_router_that_stepped_down_takes_over_when_master_stops():
     machine = master()
-    machine.receive(heard(200), 0.5)
-    machine.receive(heard(0), 0.6)
+    machine.receive(advert_from(200), 0.5)
+    machine.receive(advert_from(0), 0.6)
     machine.expire(0.6 + 156 / 256)
     assert machine.state is MASTER
     assert machine.counters.became_master == 2
@@ -861,7 +886,7 @@ def test_a_backup_with_a_fault_sends_nothing():
 
 def test_fault_of_master_sends_priority_0_and_releases_vips():
     machine = master()
-    assert acts(machine.receive(failing("script failed"), 1.0)) == [
+    assert actions(machine.receive(failing("script failed"), 1.0)) == [
         SendAdvert(0),
         Transition(MASTER, FAULT, because("script failed")),
     ]
@@ -879,13 +904,13 @@ def test_leaving_a_fault_leads_to_backup_and_a_full_wait():
 
 def test_fault_ends_when_last_cause_clears():
     machine = backup()
-    assert acts(machine.receive(failing("a"), 1.0)) == [Transition(BACKUP, FAULT, because("a"))]
+    assert actions(machine.receive(failing("a"), 1.0)) == [Transition(BACKUP, FAULT, because("a"))]
     assert machine.receive(failing("a", "b"), 2.0) == []
     assert machine.receive(failing("a", "b"), 2.0) == []
     assert str(machine.reason) == "a; b"
     assert machine.receive(failing("b"), 3.0) == []
     assert (machine.state, str(machine.reason), machine.since) == (FAULT, "b", 1.0)
-    assert acts(machine.receive(failing(), 4.0)) == [Transition(FAULT, BACKUP, because("recovered"))]
+    assert actions(machine.receive(failing(), 4.0)) == [Transition(FAULT, BACKUP, because("recovered"))]
 
 
 def test_causes_from_before_the_start_are_all_named():
@@ -909,7 +934,7 @@ def test_previous_master_in_fault_does_not_report_itself_as_master():
 
 def test_wait_after_fault_uses_own_interval():
     machine = backup(version=3)
-    machine.receive(heard(200, version=3, interval=40.0), 1.0)
+    machine.receive(advert_from(200, version=3, interval=40.0), 1.0)
     machine.receive(failing("eth0"), 2.0)
     machine.receive(failing(), 3.0)
     assert machine.deadline() == pytest.approx(3 + 3.609375)
@@ -936,23 +961,25 @@ def test_stopping_master_sends_priority_0_and_keeps_vips():
 def test_stopping_master_waits_one_interval_and_at_most_a_second(interval, wait):
     machine = leaving(advert_interval_s=interval)
     assert machine.deadline() == wait
-    assert acts(machine.expire(wait)) == [Transition(MASTER, INIT, because("stopped"))]
+    assert actions(machine.expire(wait)) == [Transition(MASTER, INIT, because("stopped"))]
 
 
-@pytest.mark.parametrize("given", [heard(50), heard(100, LOW), heard(100, HIGH), heard(200), Stop(), failing("eth0")])
+@pytest.mark.parametrize(
+    "given", [advert_from(50), advert_from(100, LOW), advert_from(100, HIGH), advert_from(200), Stop(), failing("eth0")]
+)
 def test_new_master_second_stop_or_fault_ends_leaving(given):
     machine = leaving()
     assert machine.receive(given, 0.2) == [Transition(MASTER, INIT, because("stopped"))]
     assert (machine.state, machine.deadline()) == (INIT, None)
 
 
-@pytest.mark.parametrize("event", [Stop(), HandOver()])
+@pytest.mark.parametrize("event", [Stop(), BeginFailover()])
 def test_advert_in_flight_is_not_treated_as_takeover(event):
     machine = master()
     machine.receive(event, 0.5)
-    assert machine.receive(heard(100), 0.502) == []
+    assert machine.receive(advert_from(100), 0.502) == []
     assert machine.has_addresses
-    assert machine.receive(heard(100), 0.51) != []
+    assert machine.receive(advert_from(100), 0.51) != []
     assert not machine.has_addresses
 
 
@@ -963,52 +990,54 @@ def test_a_stopped_router_may_start_again():
     assert machine.state is BACKUP
 
 
-# -- planned failover - ------------------------------------------------------------------------------------------------
+# -- planned failover --------------------------------------------------------------------------------------------------
 
 
 def test_planned_failover_keeps_vips_until_new_master_advertises():
     machine = master()
-    assert acts(machine.receive(HandOver(), 0.5)) == [SendAdvert(0)]
+    assert actions(machine.receive(BeginFailover(), 0.5)) == [SendAdvert(0)]
     assert machine.state is HANDING_OVER
-    assert acts(machine.receive(heard(50), 0.6)) == [Transition(MASTER, BACKUP, because("planned failover to 192.168.6.9"))]
+    assert actions(machine.receive(advert_from(50), 0.6)) == [
+        Transition(MASTER, BACKUP, because("planned failover to 192.168.6.9"))
+    ]
     assert (machine.master_address, machine.master_priority) == ("192.168.6.9", 50)
 
 
 def test_no_preemption_after_planned_failover():
     machine = handing_over()
-    machine.receive(heard(50), 0.2)
+    machine.receive(advert_from(50), 0.2)
     assert machine.waiting == "handed_over"
     for second in range(1, 20):
-        assert machine.receive(heard(50), float(second)) == []
+        assert machine.receive(advert_from(50), float(second)) == []
         assert machine.deadline() > second + 3
     assert machine.state is BACKUP
 
 
 def test_preemption_resumes_after_failover_target_times_out():
     machine = handing_over()
-    machine.receive(heard(50), 0.2)
+    machine.receive(advert_from(50), 0.2)
     silent = because("master 192.168.6.9 timed out after 3.61 s: crash or network partition")
     assert Transition(BACKUP, MASTER, silent) in machine.expire(machine.deadline())
-    machine.receive(heard(200), 9.0)
+    machine.receive(advert_from(200), 9.0)
     before = machine.deadline()
-    machine.receive(heard(50), 9.5)
+    machine.receive(advert_from(50), 9.5)
     assert machine.deadline() == before
 
 
 def test_restore_allows_preemption_again():
     machine = handing_over()
-    machine.receive(heard(50), 0.2)
+    machine.receive(advert_from(50), 0.2)
     before = machine.deadline()
-    machine.receive(Restore(), 0.3)
-    machine.receive(heard(50), 1.2)
+    machine.receive(AllowPreemption(), 0.3)
+    machine.receive(advert_from(50), 1.2)
     assert machine.deadline() == before
 
 
 @pytest.mark.parametrize("end", ["timer", "restore"])
 def test_planned_failover_without_takeover_is_aborted_with_warning(end):
     machine = handing_over()
-    effects = machine.expire(1.2) if end == "timer" else machine.receive(Restore(), 0.5)
-    assert acts(effects) == [SendAdvert(100), Deferral()]
+    effects = machine.expire(1.2) if end == "timer" else machine.receive(AllowPreemption(), 0.5)
+    assert actions(effects) == [SendAdvert(100), HeartbeatStatusChanged()]
     assert "no other router took over" in str(logs(effects))
     assert machine.state is MASTER
     assert machine.deadline() is not None
@@ -1016,7 +1045,7 @@ def test_planned_failover_without_takeover_is_aborted_with_warning(end):
 
 def test_fault_during_planned_failover_releases_vips():
     machine = handing_over()
-    assert acts(machine.receive(failing("eth0"), 0.2)) == [Transition(MASTER, FAULT, because("eth0"))]
+    assert actions(machine.receive(failing("eth0"), 0.2)) == [Transition(MASTER, FAULT, because("eth0"))]
 
 
 # -- version 3 --------------------------------------------------------------------------------------------------------
@@ -1024,35 +1053,35 @@ def test_fault_during_planned_failover_releases_vips():
 
 def test_a_version_3_backup_adopts_the_interval_of_its_master():
     machine = backup(version=3)
-    machine.receive(heard(200, version=3, interval=0.1), 1.0)
+    machine.receive(advert_from(200, version=3, interval=0.1), 1.0)
     assert machine.master_interval_s == 0.1
     assert machine.deadline() == pytest.approx(1.0 + 0.3609375)
-    machine.receive(heard(200, version=3, interval=2.0), 1.1)
+    machine.receive(advert_from(200, version=3, interval=2.0), 1.1)
     assert machine.deadline() == pytest.approx(1.1 + 2 * 3.609375)
 
 
 def test_advertised_interval_of_0_still_gives_positive_timeout():
     machine = backup(version=3)
-    machine.receive(heard(200, version=3, interval=0.0), 1.0)
+    machine.receive(advert_from(200, version=3, interval=0.0), 1.0)
     assert machine.deadline() > 1.0
 
 
 def test_a_version_2_backup_keeps_its_own_interval():
     machine = backup()
-    machine.receive(heard(200, interval=7.0), 1.0)
+    machine.receive(advert_from(200, interval=7.0), 1.0)
     assert machine.master_interval_s == 1.0
 
 
 def test_a_new_master_advertises_with_its_own_interval():
     machine = backup(version=3)
-    machine.receive(heard(200, version=3, interval=0.1), 1.0)
+    machine.receive(advert_from(200, version=3, interval=0.1), 1.0)
     machine.expire(2.0)
     assert (machine.state, machine.deadline(), machine.master_interval_s) == (MASTER, 3.0, 1.0)
 
 
 def test_interval_of_discarded_advert_is_not_adopted():
     machine = backup(version=3)
-    machine.receive(heard(50, version=3, interval=0.1), 1.0)
+    machine.receive(advert_from(50, version=3, interval=0.1), 1.0)
     assert (machine.master_interval_s, machine.master_address) == (1.0, "")
 
 
@@ -1061,34 +1090,34 @@ def test_interval_of_discarded_advert_is_not_adopted():
 
 def test_member_requests_master_from_group_and_waits_again():
     machine = backup(grouped=True)
-    assert machine.expire(3.61) == [AskGroup()]
+    assert machine.expire(3.61) == [GroupRequest()]
     assert (machine.state, machine.deadline()) == (BACKUP, pytest.approx(3.61 + 3.609375))
 
 
 def test_member_takes_over_on_group_command():
     machine = backup(grouped=True)
-    effects = acts(machine.receive(Order(MASTER), 1.0))
+    effects = actions(machine.receive(GroupCommand(MASTER), 1.0))
     assert effects == [SendAdvert(100), Announce(5), Transition(BACKUP, MASTER, because("followed its sync group"))]
 
 
 def test_member_steps_down_on_group_command():
     machine = master(grouped=True)
-    effects = acts(machine.receive(Order(BACKUP), 1.0))
+    effects = actions(machine.receive(GroupCommand(BACKUP), 1.0))
     assert effects == [Transition(MASTER, BACKUP, because("followed its sync group"))]
     assert machine.deadline() == pytest.approx(1.0 + 3.609375)
 
 
 def test_backup_command_restarts_master_down_timer():
     machine = backup(grouped=True)
-    assert machine.receive(Order(BACKUP), 2.0) == []
+    assert machine.receive(GroupCommand(BACKUP), 2.0) == []
     assert machine.deadline() == pytest.approx(2.0 + 3.609375)
 
 
 @pytest.mark.parametrize("priority", [0, 50])
 def test_member_stepping_down_with_group_does_not_adopt_lower_priority_sender(priority):
     machine = master(grouped=True, version=3)
-    machine.receive(heard(priority, LOW, version=3, interval=40.0), 0.5)
-    machine.receive(Order(BACKUP), 1.0)
+    machine.receive(advert_from(priority, LOW, version=3, interval=40.0), 0.5)
+    machine.receive(GroupCommand(BACKUP), 1.0)
     assert (machine.master_address, machine.master_interval_s) == ("", 1.0)
 
 
@@ -1097,11 +1126,11 @@ def test_member_stepping_down_with_group_does_not_adopt_lower_priority_sender(pr
 
 def test_sent_and_received_adverts_are_counted():
     machine = backup()
-    machine.receive(heard(200), 1.0)
-    machine.receive(heard(0), 2.0)
+    machine.receive(advert_from(200), 1.0)
+    machine.receive(advert_from(0), 2.0)
     machine.expire(3.0)
     machine.expire(4.0)
-    machine.receive(heard(200), 4.5)
+    machine.receive(advert_from(200), 4.5)
     machine.receive(Stop(), 5.0)
     counted = machine.counters
     assert (counted.adverts_received, counted.priority_zero_received) == (3, 1)
@@ -1125,23 +1154,23 @@ def test_fault_of_master_increments_released_counter():
 )
 def test_an_address_list_that_differs_is_counted_and_the_advert_followed(addresses, mismatches):
     machine = backup()
-    machine.receive(heard(200, addresses=addresses), 1.0)
+    machine.receive(advert_from(200, addresses=addresses), 1.0)
     assert machine.counters.address_list_mismatches == mismatches
     assert machine.deadline() == pytest.approx(1.0 + 3.609375)
 
 
 def test_excluded_addresses_are_not_expected_in_adverts():
     machine = backup(excluded_addresses=(VirtualAddress(address="10.9.9.9"),))
-    machine.receive(heard(200), 1.0)
+    machine.receive(advert_from(200), 1.0)
     assert machine.counters.address_list_mismatches == 0
 
 
 def test_with_skip_check_adv_addr_only_the_first_advert_of_a_master_is_compared():
     machine = backup(skip_check_adv_addr=True)
     for second in (1.0, 2.0, 3.0):
-        machine.receive(heard(200, LOW, addresses=()), second)
+        machine.receive(advert_from(200, LOW, addresses=()), second)
     assert machine.counters.address_list_mismatches == 1
-    machine.receive(heard(200, HIGH, addresses=()), 4.0)
+    machine.receive(advert_from(200, HIGH, addresses=()), 4.0)
     assert machine.counters.address_list_mismatches == 2
 
 
@@ -1158,11 +1187,11 @@ def without_plane(**changes):
 @pytest.mark.parametrize("changes", [{}, {"priority": 255, "starts_as_master": True}, {"starts_as_master": True}])
 def test_no_preemption_while_data_plane_is_not_ready(changes):
     machine = without_plane(**changes)
-    lines = [line for second in range(1, 100) for line in logs(machine.receive(heard(50), float(second)))]
+    lines = [line for second in range(1, 100) for line in logs(machine.receive(advert_from(50), float(second)))]
     assert lines == [f"(VI_1) Waiting for the data plane before preempting {HIGH}"]
     assert (machine.state, machine.waiting) == (BACKUP, "data_plane")
     machine.receive(SetPlaneReady(True), 99.5)
-    machine.receive(heard(50), 100.0)
+    machine.receive(advert_from(50), 100.0)
     machine.expire(103.0)
     assert (machine.state, machine.waiting) == (MASTER, None)
 
@@ -1173,10 +1202,10 @@ def test_no_preemption_while_data_plane_is_not_ready(changes):
 )
 def test_state_master_gets_short_first_wait_when_data_plane_becomes_ready(changes, wait_s):
     machine = without_plane(**changes)
-    machine.receive(heard(50), 1.0)
+    machine.receive(advert_from(50), 1.0)
     machine.receive(SetPlaneReady(True), 1.0)
     assert machine.deadline() == pytest.approx(1.0 + wait_s)
-    machine.receive(heard(200), 1.1)
+    machine.receive(advert_from(200), 1.1)
     machine.receive(SetPlaneReady(True), 1.1)
     assert machine.deadline() == pytest.approx(1.1 + 3.609375), "a higher-priority master is followed as usual"
 
@@ -1193,9 +1222,9 @@ def test_takeover_without_master_does_not_wait_for_data_plane(changes):
 # -- reloads ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("state", list(REACH))
+@pytest.mark.parametrize("state", list(BUILDERS))
 def test_reload_changes_no_state(state):
-    machine = REACH[state]()
+    machine = BUILDERS[state]()
     changed = instance(advert_interval_s=2.0, garp=GarpPolicy(refresh_s=3.0), addresses=())
     effects = machine.receive(Reconfigure(changed, grouped=True), 0.25)
     assert (machine.state, machine.instance, machine.grouped) == (state, changed, True)
@@ -1212,7 +1241,7 @@ def test_master_applies_new_priority_and_intervals_immediately():
 
 def test_repeated_reloads_do_not_delay_takeover():
     machine = backup()
-    machine.receive(heard(200), 1.0)
+    machine.receive(advert_from(200), 1.0)
     for tenth in range(11, 46):
         machine.receive(Reconfigure(instance(advert_interval_s=1.0 + tenth % 2), grouped=False), tenth / 10)
     machine.expire(4.61)
@@ -1221,7 +1250,7 @@ def test_repeated_reloads_do_not_delay_takeover():
 
 def test_identity_change_sends_priority_0_and_restarts_as_backup():
     machine = master()
-    assert acts(machine.receive(Restart("interface changed"), 2.0)) == [
+    assert actions(machine.receive(Restart("interface changed"), 2.0)) == [
         SendAdvert(0),
         Transition(MASTER, BACKUP, because("interface changed")),
     ]
@@ -1239,19 +1268,19 @@ def test_identity_change_keeps_state_unless_master(make):
 HAS_ADDRESSES = {INIT: False, BACKUP: False, MASTER: True, FAULT: False, LEAVING: True, HANDING_OVER: True}
 
 
-@pytest.mark.parametrize("state", list(REACH))
+@pytest.mark.parametrize("state", list(BUILDERS))
 def test_vips_are_held_from_master_state_until_new_master_advertises(state):
-    assert REACH[state]().has_addresses is HAS_ADDRESSES[state]
+    assert BUILDERS[state]().has_addresses is HAS_ADDRESSES[state]
 
 
-# -- adaptive timeout ---- --------------------------------------------------------------------------------------------
+# -- adaptive timeout -------------------------------------------------------------------------------------------------
 
 
 FAST = {"version": 3, "advert_interval_s": 0.01}
 
 
 def fast(source=HIGH):
-    return heard(200, source, interval=0.01, version=3)
+    return advert_from(200, source, interval=0.01, version=3)
 
 
 def follow(machine, until, at=0.0):
@@ -1268,8 +1297,8 @@ def test_late_advert_extends_master_down_timeout():
     usual = machine.master_down_s()
     machine.expire(at + usual)  # the master's host has paused it …
     assert machine.state is MASTER
-    (said,) = [text for text in logs(machine.receive(fast(), at + 0.09)) if "after a gap" in text]  # … for 90 ms
-    assert said == f"(VI_1) Advert from {HIGH} arrived after a gap of 90 ms: master-down timeout raised to 276 ms"
+    (logged,) = [text for text in logs(machine.receive(fast(), at + 0.09)) if "after a gap" in text]  # … for 90 ms
+    assert logged == f"(VI_1) Advert from {HIGH} arrived after a gap of 90 ms: master-down timeout raised to 276 ms"
     assert machine.state is BACKUP
     at = follow(machine, 2.0, at + 0.09)
     machine.expire(at + 0.08)
@@ -1315,7 +1344,7 @@ def test_punctual_adverts_are_not_late_with_down_timer_adverts_1():
 def test_shortened_interval_does_not_extend_timeout():
     machine = backup(**FAST)
     for at in (0.1, 0.2):
-        machine.receive(heard(200, interval=0.1, version=3), at)
+        machine.receive(advert_from(200, interval=0.1, version=3), at)
     machine.receive(fast(), 0.3)
     assert machine.master_down_s() < 0.04
 
@@ -1340,5 +1369,5 @@ def test_gap_does_not_extend_timeout_with_longer_intervals():
     machine = backup(version=3, advert_interval_s=0.1)
     usual = machine.master_down_s()
     for at in (0.1, 0.2, 0.449):
-        machine.receive(heard(200, interval=0.1, version=3), at)
+        machine.receive(advert_from(200, interval=0.1, version=3), at)
     assert machine.master_down_s() == pytest.approx(usual)

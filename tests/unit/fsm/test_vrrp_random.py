@@ -4,8 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from relevo.fsm.vrrp import (
-    Claimed,
-    Order,
+    GroupCommand,
     Reconfigure,
     Restart,
     SendAdvert,
@@ -16,13 +15,14 @@ from relevo.fsm.vrrp import (
     Stop,
     Symbol,
     Transition,
+    VipClaimed,
 )
 from relevo.model import GarpPolicy
-from tests.unit.fsm.routers import HIGH, LOW, failing, heard, instance, router
+from tests.unit.fsm.routers import HIGH, LOW, advert_from, failing, instance, router
 
 SOURCES = st.sampled_from((LOW, HIGH))
 ADVERTS = st.builds(
-    lambda p, s, i: heard(p, s, interval=i, version=3), st.integers(0, 255), SOURCES, st.sampled_from((0, 0.01, 1, 40.95))
+    lambda p, s, i: advert_from(p, s, interval=i, version=3), st.integers(0, 255), SOURCES, st.sampled_from((0, 0.01, 1, 40.95))
 )
 FAULTS = st.builds(lambda causes: failing(*sorted(causes)), st.sets(st.sampled_from(("eth0", "eth1"))))
 INPUTS = st.one_of(
@@ -30,9 +30,9 @@ INPUTS = st.one_of(
     ADVERTS,
     FAULTS,
     FAULTS,
-    st.builds(Claimed, st.just("10.0.0.240"), st.just(bytes(6)), st.booleans()),
+    st.builds(VipClaimed, st.just("10.0.0.240"), st.just(bytes(6)), st.booleans()),
     st.builds(SetPriority, st.integers(1, 254)),
-    st.builds(Order, st.sampled_from((State.MASTER, State.BACKUP))),
+    st.builds(GroupCommand, st.sampled_from((State.MASTER, State.BACKUP))),
     st.builds(Stop),
     st.builds(Start, st.booleans()),
     st.builds(SetPlaneReady, st.booleans()),
@@ -59,8 +59,8 @@ def assert_consistent(before, machine, effects):
     """Assert the invariants that must hold after every step."""
     for effect in effects:
         if isinstance(effect, SendAdvert):
-            last_word = before is machine.state is State.BACKUP and effect.priority == machine.priority
-            assert State.MASTER in (before, machine.state) or last_word
+            final_advert = before is machine.state is State.BACKUP and effect.priority == machine.priority
+            assert State.MASTER in (before, machine.state) or final_advert
             assert effect.priority or before is State.MASTER
     moved = [effect for effect in effects if isinstance(effect, Transition)]
     assert not moved or moved[-1].after is machine.state
@@ -75,9 +75,9 @@ def assert_consistent(before, machine, effects):
 def test_invariants_hold_for_random_inputs_and_times(machine, steps):
     now = 0.0
     assert_consistent(machine.state, machine, machine.receive(Start(), now))
-    for item, pause, looks_at_the_clock in steps:
+    for item, pause, runs_timers in steps:
         now += pause
-        if looks_at_the_clock:
+        if runs_timers:
             before = machine.state
             assert_consistent(before, machine, machine.expire(now))
             assert machine.deadline() is None or machine.deadline() > now

@@ -20,30 +20,30 @@ class Recording(dict):
         return super().get(pair, default)
 
 
-def walk(monkeypatch, kind, reach, feed):
+def exercise_transitions(monkeypatch, kind, builders, feed):
     """Bring a state machine of this ``kind`` into each state, feed it each symbol, and compare the result with the table.
 
-    ``reach`` maps a state to a function that builds a state machine in it; ``feed`` delivers a symbol. Every pair in the table
+    ``builders`` maps a state to a function that builds a state machine in it; ``feed`` delivers a symbol. Every pair in the table
     must be exercised, and every other pair must raise.
     """
     table = Recording(kind.TRANSITIONS)
     monkeypatch.setattr(kind, "TRANSITIONS", table)
-    met = set()
-    for state, symbol in product(reach, symbols_of(table)):
-        machine = reach[state]()
+    exercised = set()
+    for state, symbol in product(builders, symbols_of(table)):
+        machine = builders[state]()
         assert machine.state is state
         if (state, symbol) in table:
             feed(machine, symbol)
             assert table.seen[-1] == (state, symbol)
             assert machine.state in table[state, symbol].targets, f"{state} on {symbol}"
-            met.add((state, symbol))
+            exercised.add((state, symbol))
         else:
             with pytest.raises(ImpossibleTransition, match=f"no transition from {state} on {symbol}"):
                 feed(machine, symbol)
-    assert met == set(table)
+    assert exercised == set(table)
 
 
-def force(machine, timer, now=1000.0):
+def fire_timer(machine, timer, now=1000.0):
     """Fire ``timer``, whether or not the state machine would have set it."""
     machine._timers.clear()
     machine._timers.set(timer, now)
@@ -55,7 +55,7 @@ def symbols_of(table):
     return type(next(iter(table))[1])
 
 
-def assert_sound(kind, start, states):
+def assert_table_consistent(kind, start, states):
     """Assert that ``states`` are all reachable, that absent pairs raise and that the diagram shows each change."""
     table = kind.TRANSITIONS
     assert reachable(table, start) == set(states)

@@ -11,7 +11,7 @@ from termios import TIOCOUTQ
 
 import pytest
 
-from relevo.lab.client import greet
+from relevo.lab.client import read_server_name
 from relevo.model import Endpoint
 
 
@@ -37,5 +37,5 @@ def test_server_name_is_read_from_segmented_response(port: int, pieces: list[byt
     with ours, theirs:
         server = threading.Thread(target=send_in_pieces, args=(theirs, pieces))
         server.start()
-        assert greet(ours, Endpoint("192.0.2.1", port)) == "web-4"
+        assert read_server_name(ours, Endpoint("192.0.2.1", port)) == "web-4"
         server.join()

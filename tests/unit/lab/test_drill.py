@@ -15,16 +15,16 @@ from types import SimpleNamespace
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.daemon.config.configuration import compile_file
 from relevo.lab import client, servers
-from relevo.lab.backends import Loopback
+from relevo.lab.backends import LoopbackBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.drill import Drill
 from relevo.lab.steps import balance, context, failover, server_failures, verify_mail_and_logs
 from relevo.lab.steps.context import StepFailed
 from relevo.lab.steps.expectations import SLACK_S
-from relevo.lab.topology import plan
+from relevo.lab.topology import plan_topology
 from relevo.model import ServerMode
 from tests.unit.in_process_daemon import main
 
@@ -69,11 +69,13 @@ FILE = """
 
 
 @contextlib.contextmanager
-def drilled(folder: Path, *texts: str) -> Iterator[Drill]:
-    files = [folder / f"{number}.conf" for number, _ in enumerate(texts)]
+def drill_for(directory: Path, *texts: str) -> Iterator[Drill]:
+    files = [directory / f"{number}.conf" for number, _ in enumerate(texts)]
     for file, text in zip(files, texts, strict=True):
         file.write_text(text)
-    with Cluster(plan([(str(file), compile_file(str(file)).configuration) for file in files]), Loopback("")) as cluster:
+    with Cluster(
+        plan_topology([(str(file), compile_file(str(file)).configuration) for file in files]), LoopbackBackend("")
+    ) as cluster:
         yield Drill(cluster, lambda _: None)
 
 
@@ -93,26 +95,26 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_server_steps_pass_and_detect_injected_failures(tmp_path: Path) -> None:
-    with drilled(tmp_path, FILE % 100) as steps:
+    with drill_for(tmp_path, FILE % 100) as steps:
         outcomes = {outcome.name: outcome for outcome in steps.run()}
         assert [outcome for outcome in outcomes.values() if not outcome.passed] == []
         measured = outcomes["web: balance 30 requests by weight"].measured
         assert (len(outcomes), measured) == (10, "requests per server: web-4 20, web-5 10 (wrr)")
         assert "Entering MASTER state" in outcomes["check the email alerts"].detail
 
-        (director,), (service,) = steps.context.files.directors, steps.context.files.services
-        ask(steps.cluster.run_dir(director), schema.Server("127.0.43.100:8080", "127.0.43.5:8080", ServerMode.WEIGHT, 2))
+        (director,), (service,) = steps.context.expectations.directors, steps.context.expectations.services
+        send_request(steps.cluster.run_dir(director), schema.Server("127.0.43.100:8080", "127.0.43.5:8080", ServerMode.WEIGHT, 2))
         steps.context.wait(
-            "the weight is applied", lambda: steps.context.everywhere(service, lambda pool: pool.live_weight == 4), 5
+            "the weight is applied", lambda: steps.context.on_all_directors(service, lambda pool: pool.live_weight == 4), 5
         )
-        steps.context.expected.mails[director.name].insert(0, Counter(["one"]))
-        steps.context.expected.mails[director.name].pop()
+        steps.context.expected_mail.mails[director.name].insert(0, Counter(["one"]))
+        steps.context.expected_mail.mails[director.name].pop()
         steps.cluster.log_file(director).write_text("")
-        of_service = (partial(step, service) for step in (steps.balance.weights, steps.balance.persistence_holds))
-        for step in (*of_service, steps.records.mails, steps.records.logs):
+        of_service = (partial(step, service) for step in (steps.balance.check_distribution, steps.balance.check_persistence))
+        for step in (*of_service, steps.mail_and_logs.check_emails, steps.mail_and_logs.check_logs):
             with pytest.raises(StepFailed):
                 step()
-    assert not steps.cluster.folder.exists()
+    assert not steps.cluster.directory.exists()
 
 
 def failures(steps: Drill) -> list[tuple[str, str]]:
@@ -140,7 +142,7 @@ WEB = "virtual_server 127.0.43.100 80"
 )
 def test_healthy_service_passes(tmp_path: Path, head: str, real_servers: str) -> None:
     mail = FILE.partition("vrrp_instance")[0]
-    with drilled(tmp_path, f"{mail}{head} {{\nprotocol TCP\nlb_algo wrr\ndelay_loop 0.1\n{real_servers}}}\n") as steps:
+    with drill_for(tmp_path, f"{mail}{head} {{\nprotocol TCP\nlb_algo wrr\ndelay_loop 0.1\n{real_servers}}}\n") as steps:
         assert failures(steps) == []
 
 
@@ -148,20 +150,20 @@ def test_active_active_pair_fails_over_and_back(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
     second = "vrrp_instance W {\ninterface eth0\nversion 3\nvirtual_router_id 2\npriority %d\nadvert_int 0.1\nsmtp_alert\n"
     text = FILE + second + "virtual_ipaddress { 127.0.43.101 }\n}\n"
-    with drilled(tmp_path, text % (150, 100), text % (100, 150)) as steps:
-        assert steps.start.everything().endswith("not tested because another director is preferred: W")
-        assert steps.start.address_on_master().startswith("127.0.43.100 on director-1")
-        assert steps.failover.master_stops().startswith("director-2 is master; outage ")
-        assert steps.failover.master_returns().startswith("director-1 is master")
-        steps.records.mails()
+    with drill_for(tmp_path, text % (150, 100), text % (100, 150)) as steps:
+        assert steps.start.start_cluster().endswith("not tested because another director is preferred: W")
+        assert steps.start.check_vips().startswith("127.0.43.100 on director-1")
+        assert steps.failover.stop_master().startswith("director-2 is master; outage ")
+        assert steps.failover.restart_preferred_master().startswith("director-1 is master")
+        steps.mail_and_logs.check_emails()
 
 
 def test_expectations_are_derived_from_configuration(tmp_path: Path) -> None:
     text = FILE.replace("retry 0", "retry 2\ndelay_before_retry 3").replace(
         "wrr", "wrr\nquorum 2\nsmtp_alert\npersistence_timeout 9"
     )
-    with drilled(tmp_path, text % 100, text % 150) as steps:
-        files, expected, running = steps.context.files, steps.context.expected, steps.context
+    with drill_for(tmp_path, text % 100, text % 150) as steps:
+        files, expected, running = steps.context.expectations, steps.context.expected_mail, steps.context
         (service,) = files.services
         heavy, light = (server.endpoint for server in service.real_servers)
         assert files.preferred_master.name == "director-2"
@@ -170,7 +172,7 @@ def test_expectations_are_derived_from_configuration(tmp_path: Path) -> None:
         assert [subject.split()[0] for subject in expected.server_subjects({light}, up=False)] == ["Realserver"]
         assert expected.server_subjects({heavy}, up=True)[1:] == ["Virtualserver [127.0.43.100]:tcp:8080 - UP"]
         assert not {*running.fresh_clients(3)} & {*running.fresh_clients(3)}
-        assert (running.master(), running.snapshots(), running.everywhere(service, bool)) == (None, {}, False)
+        assert (running.master(), running.snapshots(), running.on_all_directors(service, bool)) == (None, {}, False)
         names = [name for name, _ in steps.steps()]
         assert (
             names.index("web: check persistence")
@@ -181,41 +183,41 @@ def test_expectations_are_derived_from_configuration(tmp_path: Path) -> None:
 
 def test_takeover_reports_outage_and_lost_connections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
-    with drilled(tmp_path, FILE % 100, FILE % 150) as steps:
-        steps.start.everything()
-        assert steps.start.address_on_master().startswith("127.0.43.100 on director-2")
-        measured = steps.failover.master_crashes()
+    with drill_for(tmp_path, FILE % 100, FILE % 150) as steps:
+        steps.start.start_cluster()
+        assert steps.start.check_vips().startswith("127.0.43.100 on director-2")
+        measured = steps.failover.crash_master()
         assert measured.startswith("director-1 is master; outage ")
         assert measured.endswith("20 of 20 open connections lost")
         with pytest.raises(StepFailed):
-            steps.start.address_on_master()
+            steps.start.check_vips()
 
 
 @pytest.mark.parametrize("line", ["nopreempt", pytest.param("preempt_delay 5", marks=pytest.mark.full)])
 def test_master_with_nopreempt_or_preempt_delay_passes(tmp_path: Path, line: str) -> None:
     text = FILE.replace("smtp_alert", f"smtp_alert\n{line}")
-    with drilled(tmp_path, text % 100, text % 150) as steps:
-        steps.start.everything()
-        steps.failover.master_stops()
-        assert steps.failover.master_returns().startswith("director-2 is master")
-        steps.records.mails()
+    with drill_for(tmp_path, text % 100, text % 150) as steps:
+        steps.start.start_cluster()
+        steps.failover.stop_master()
+        assert steps.failover.restart_preferred_master().startswith("director-2 is master")
+        steps.mail_and_logs.check_emails()
 
 
 @pytest.mark.parametrize(("answers", "gap_s"), [([], 10.0), ([4.0, 5.0, 9.0], 4.0), ([1.0, 2.0], 8.0), ([7.0, 9.0], 7.0)])
 def test_longest_gap_includes_start_and_end(answers: list[float], gap_s: float) -> None:
-    assert client.Probes(0.1, begun_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s
+    assert client.ProbeResults(0.1, started_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s
 
 
 def test_pair_without_virtual_servers_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
     text = FILE.partition("virtual_server")[0]
-    with drilled(tmp_path, text % 150, text % 100) as steps:
+    with drill_for(tmp_path, text % 150, text % 100) as steps:
         assert failures(steps) == []
 
 
 def test_steps_of_two_web_services_have_different_names(tmp_path: Path) -> None:
     text = FILE % 100 + f"virtual_server 127.0.43.100 81 {{\nprotocol TCP\n{PAIR}}}\n"
-    with drilled(tmp_path, text) as steps:
+    with drill_for(tmp_path, text) as steps:
         names = [name for name, _ in steps.steps() if name.endswith("stop one real server")]
     assert names == ["web 127.0.43.100:80: stop one real server", "web 127.0.43.100:81: stop one real server"]
 
@@ -224,7 +226,7 @@ def test_unsupported_service_is_reported_and_fails_no_step(tmp_path: Path) -> No
     secure = real_server("127.0.43.6 443", 1).replace("TCP_CHECK { retry 0 }", "SSL_GET {\nretry 0\nurl {\npath /\n}\n}")
     others = {"127.0.43.100 443": secure, "fwmark 7": PAIR + real_server("127.0.43.7", 1)}
     text = "".join(f"virtual_server {head} {{\nprotocol TCP\ndelay_loop 0.1\n{body}}}\n" for head, body in others.items())
-    with drilled(tmp_path, FILE % 100 + text) as steps:
+    with drill_for(tmp_path, FILE % 100 + text) as steps:
         outcomes = list(steps.run())
     assert [outcome for outcome in outcomes if not outcome.passed] == []
     assert outcomes[0].measured.split("; not tested because ")[1:] == [

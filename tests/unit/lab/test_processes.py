@@ -10,25 +10,25 @@ from functools import partial
 import pytest
 
 from relevo.errors import LabError
-from relevo.lab.backends import Loopback
+from relevo.lab.backends import LoopbackBackend
 from relevo.lab.processes import Processes
 from relevo.lab.topology import Host
 
 
 def test_starting_process_with_duplicate_key_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    processes = Processes(Loopback("a test"))
+    processes = Processes(LoopbackBackend("a test"))
     monkeypatch.setattr(processes, "running", lambda key: key == "web")
     with pytest.raises(LabError, match="cannot start web: it is already running"):
         processes._start("web", Host("client", "127.0.6.250"), partial(os._exit, 0))
 
 
 def test_process_without_session_yet_is_killed() -> None:
-    processes = Processes(Loopback("a test"))
+    processes = Processes(LoopbackBackend("a test"))
     pid = os.fork()
     if not pid:
         signal.alarm(20)
         signal.pause()
     processes._processes["late"] = pid
     begun = time.monotonic()
-    processes.end("late", signal.SIGKILL)
+    processes.terminate("late", signal.SIGKILL)
     assert time.monotonic() - begun < 10, "the process exited on its alarm instead of being killed"

@@ -1,4 +1,4 @@
-"""``rewrite`` changes only what a backend requires, and ``plan`` derives the hosts."""
+"""``adapt_config`` changes only what a backend requires, and ``plan_topology`` derives the hosts."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.errors import LabError
-from relevo.lab.adapt_config import Changes, rewrite
-from relevo.lab.backends import Loopback
-from relevo.lab.topology import plan
+from relevo.lab.adapt_config import Changes, adapt_config
+from relevo.lab.backends import LoopbackBackend
+from relevo.lab.topology import plan_topology
 from relevo.model import Configuration
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -23,14 +23,14 @@ def model(text: str) -> Configuration:
 
 
 def test_empty_changes_keep_text() -> None:
-    assert rewrite(MASTER.read_text(), Changes()) == MASTER.read_text()
+    assert adapt_config(MASTER.read_text(), Changes()) == MASTER.read_text()
 
 
 def test_loopback_backend_remaps_only_addresses_and_ports() -> None:
     text = MASTER.read_text()
-    stage = Loopback("a test")
-    topology = stage.build(plan([(str(MASTER), model(text))]))
-    changed = rewrite(text, stage.changes(topology, topology.directors[0]))
+    backend = LoopbackBackend("a test")
+    topology = backend.build(plan_topology([(str(MASTER), model(text))]))
+    changed = adapt_config(text, backend.changes(topology, topology.directors[0]))
     before, after = model(text), model(changed)
     assert [s.endpoint.address for s in after.virtual_servers] == ["127.0.6.240"] * 2
     assert [s.endpoint.port for s in after.virtual_servers] == [8080, 8025]
@@ -48,20 +48,20 @@ def test_loopback_backend_remaps_only_addresses_and_ports() -> None:
 def test_loopback_backend_replaces_all_interface_names() -> None:
     text = "vrrp_instance V {\ninterface nowhere0\nvirtual_router_id 1\n"
     text += "track_interface { nowhere1 }\nvirtual_ipaddress { 10.0.0.1 }\n}\n"
-    changed = rewrite(text, Changes(interface="lo"))
+    changed = adapt_config(text, Changes(interface="lo"))
     assert "nowhere" not in changed
     assert model(changed).vrrp_instances[0].interface == "lo"
 
 
 def test_speed_up_divides_check_intervals_and_persistence() -> None:
-    after = model(rewrite(MASTER.read_text(), Changes(speed_up=10)))
+    after = model(adapt_config(MASTER.read_text(), Changes(speed_up=10)))
     assert [s.delay_loop_s for s in after.virtual_servers] == [3.0, 1.5]
     assert [s.persistence_timeout_s for s in after.virtual_servers] == [5, 5]
 
 
 def test_one_line_blocks_are_changed_and_comments_are_not() -> None:
     text = "vrrp_instance V { interface eth0\nvirtual_router_id 1\nvirtual_ipaddress { 10.0.0.1/24 dev eth0 } # 10.0.0.1\n}\n"
-    changed = rewrite(text, Changes(address=lambda a: "10.9.9.9", instance=("priority 77",)))
+    changed = adapt_config(text, Changes(address=lambda a: "10.9.9.9", instance=("priority 77",)))
     assert "# 10.0.0.1" in changed
     instance = model(changed).vrrp_instances[0]
     assert (instance.addresses[0].address, instance.addresses[0].prefix_length, instance.priority) == ("10.9.9.9", 24, 77)
@@ -69,7 +69,7 @@ def test_one_line_blocks_are_changed_and_comments_are_not() -> None:
 
 def test_two_node_nat_example_has_five_servers_and_a_client() -> None:
     files = [(str(MASTER), model(MASTER.read_text())), ("backup", model((EXAMPLES / "two-node-nat" / "backup.conf").read_text()))]
-    topology = plan(files)
+    topology = plan_topology(files)
     assert sorted(h.name for h in topology.servers) == ["mail-6", "mail-7", "sorry-2", "web-4", "web-5"]
     assert str(topology.lan) == "192.168.6.0/24"
     assert len({h.address for h in topology.hosts()}) == 8
@@ -86,7 +86,7 @@ def test_two_node_nat_example_has_five_servers_and_a_client() -> None:
 )
 def test_unsupported_cluster_is_rejected_with_reason(text: str, why: str) -> None:
     with pytest.raises(LabError, match=why):
-        plan([("x.conf", model(text))])
+        plan_topology([("x.conf", model(text))])
 
 
 def test_model_round_trips_through_json() -> None:
@@ -101,9 +101,9 @@ def test_loopback_backend_forces_proxy_data_plane(kind: str) -> None:
         "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\npreempt_when_synced 60\nvirtual_ipaddress { 10.0.0.1/24 }\n}\n"
     )
     text += f"virtual_server 10.0.0.1 80 {{\nprotocol TCP\nlb_kind {kind}\nreal_server 10.0.0.2 80 {{\n}}\n}}\n"
-    stage = Loopback("a test")
-    topology = stage.build(plan([("x.conf", model(text))]))
-    after = model(rewrite(text, stage.changes(topology, topology.directors[0])))
+    backend = LoopbackBackend("a test")
+    topology = backend.build(plan_topology([("x.conf", model(text))]))
+    after = model(adapt_config(text, backend.changes(topology, topology.directors[0])))
     assert (after.global_defs.plane, after.virtual_servers[0].real_servers[0].forwarding) == ("proxy", "NAT")
     assert not after.vrrp_instances[0].preempt_when_synced_s
 
@@ -120,7 +120,7 @@ def test_loopback_backend_forces_proxy_data_plane(kind: str) -> None:
 )
 def test_speed_up_divides_explicit_and_default_times(lines: str, times_s: tuple[float, ...]) -> None:
     text = f"virtual_server 10.0.0.1 80 {{\nprotocol TCP\n{lines}\nreal_server 10.0.0.2 80 {{ TCP_CHECK {{ }} }}\n}}\n"
-    (service,) = model(rewrite(text, Changes(speed_up=10))).virtual_servers
+    (service,) = model(adapt_config(text, Changes(speed_up=10))).virtual_servers
     timing = service.real_servers[0].checks[0].timing
     assert (timing.delay_loop_s, timing.warmup_s, service.persistence_timeout_s) == times_s
 
@@ -128,7 +128,7 @@ def test_speed_up_divides_explicit_and_default_times(lines: str, times_s: tuple[
 @pytest.mark.parametrize("head", ["virtual_server fwmark 7", "virtual_server_group g {\nfwmark 7\n}\nvirtual_server group g"])
 def test_firewall_mark_is_kept_and_uses_proxy_data_plane(head: str) -> None:
     text = f"{head} {{\nprotocol TCP\nreal_server 10.0.0.2 80 {{\n}}\n}}\n"
-    stage = Loopback("a test")
-    topology = stage.build(plan([("x.conf", model(text))]))
-    after = model(rewrite(text, stage.changes(topology, topology.directors[0])))
+    backend = LoopbackBackend("a test")
+    topology = backend.build(plan_topology([("x.conf", model(text))]))
+    after = model(adapt_config(text, backend.changes(topology, topology.directors[0])))
     assert (after.global_defs.plane, after.virtual_servers[0].keys[0].mark) == ("proxy", 7)

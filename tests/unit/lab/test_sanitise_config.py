@@ -10,17 +10,17 @@ import msgspec
 import pytest
 
 from relevo.config import compile_text
-from relevo.config.language.registry import BLOCKS, Standing
+from relevo.config.language.registry import BLOCKS, SupportLevel
 from relevo.errors import LabError
-from relevo.lab.adapt_config import rewrite
-from relevo.lab.backends import Loopback
-from relevo.lab.sanitise_config import OUTWARD, seal
-from relevo.lab.topology import Service, plan
+from relevo.lab.adapt_config import adapt_config
+from relevo.lab.backends import LoopbackBackend
+from relevo.lab.sanitise_config import EXTERNAL_KEYWORDS, sanitise
+from relevo.lab.topology import Service, plan_topology
 from relevo.model import Endpoint, Script
 from tests.unit.lab.test_rewrite import MASTER, model
 
 CORPUS = Path(__file__).parents[2] / "corpus"
-ONLY_READ = {
+READ_ONLY = {
     *("global_defs.directors_key", "global_defs.lvs_sync_key", "global_defs.deny_file", "global_defs.allow_file"),
     *("track_file.file", "auth_hmac.key", "bgp.key", "SSL.ca", "SSL.certificate", "SSL.key", "url.path"),
 }
@@ -37,25 +37,25 @@ def scripts_in(value: object) -> Iterator[Script]:
 
 
 def test_every_keyword_with_program_file_or_url_is_classified() -> None:
-    left_out = {f"{block}.{keyword}" for block, keywords in OUTWARD.items() for keyword in keywords.split()}
+    removed = {f"{block}.{keyword}" for block, keywords in EXTERNAL_KEYWORDS.items() for keyword in keywords.split()}
     naming = {
         f"{name}.{keyword.name}"
         for name, block in BLOCKS.items()
         for keyword in block.keywords
         if re.search(r"\b(COMMAND|PATH|URL|FILE|FOLDER)\b", keyword.argument.syntax)
-        and keyword.standing is Standing.WORKS
-        and f".{name}" not in left_out
+        and keyword.support is SupportLevel.SUPPORTED
+        and f".{name}" not in removed
     }
-    assert naming - left_out == ONLY_READ | REPLACED
+    assert naming - removed == READ_ONLY | REPLACED
 
 
 @pytest.mark.parametrize("name", ["every-vrrp", "every-service", "every-process", "discovery"])
 def test_sanitising_removes_all_programs_and_adds_no_errors(name: str) -> None:
     text = (CORPUS / f"{name}.conf").read_text()
-    before, after = compile_text(text, ""), compile_text(seal(text, own_network=True).text, "")
+    before, after = compile_text(text, ""), compile_text(sanitise(text, has_namespace=True).text, "")
     assert list(scripts_in(before.configuration))
     assert list(scripts_in(after.configuration)) == list(scripts_in(after.configuration.trackers.scripts))
-    assert not after.findings.torn
+    assert not after.diagnostics.truncation_reason
     assert [instance.name for instance in after.configuration.vrrp_instances] == [
         instance.name for instance in before.configuration.vrrp_instances
     ]
@@ -64,47 +64,47 @@ def test_sanitising_removes_all_programs_and_adds_no_errors(name: str) -> None:
 @pytest.mark.parametrize("webhook", ["https://chat.example/x", "file:/etc/relevo/chat"])
 def test_webhook_smtp_settings_and_web_block_are_removed_in_any_layout(webhook: str) -> None:
     text = f"global_defs {{ webhook {webhook} }}\nglobal_defs\n{{\nsmtp_security tls\nrouter_id a }}\n"
-    sealed = seal(text + "web\n{ socket /run/a.sock # }\n} vrrp_script web { script /bin/true }\n", own_network=True)
-    assert sealed.left_out == {"webhook", "smtp_security", "web"}
-    assert model(sealed.text) == model("global_defs { router_id a }\nvrrp_script web { script /bin/true }\n")
+    sanitised = sanitise(text + "web\n{ socket /run/a.sock # }\n} vrrp_script web { script /bin/true }\n", has_namespace=True)
+    assert sanitised.removed == {"webhook", "smtp_security", "web"}
+    assert model(sanitised.text) == model("global_defs { router_id a }\nvrrp_script web { script /bin/true }\n")
 
 
 def test_list_entry_is_not_treated_as_keyword() -> None:
     text = "vrrp_instance V {\ntrack_script {\nweb\nnotify\n}\n}\n" + MASTER.read_text()
-    assert seal(text, own_network=False).text == text
+    assert sanitise(text, has_namespace=False).text == text
 
 
 def test_misc_check_is_replaced_by_tcp_check() -> None:
-    sealed = seal(SERVICE % 'MISC_CHECK {\nmisc_path "/bin/ask"\nmisc_dynamic\nretry 4\n}', own_network=True)
-    assert model(sealed.text) == model(SERVICE % "TCP_CHECK { retry 4 }")
+    sanitised = sanitise(SERVICE % 'MISC_CHECK {\nmisc_path "/bin/ask"\nmisc_dynamic\nretry 4\n}', has_namespace=True)
+    assert model(sanitised.text) == model(SERVICE % "TCP_CHECK { retry 4 }")
 
 
 def test_network_settings_are_removed_without_namespace() -> None:
     text = "global_defs {\nlvs_flush\nlvs_sync_daemon eth7 V\n}\nstatic_routes {\n10.1.0.0/16 via 10.9.0.1\n}\n"
     text += "vrrp_instance V {\ninterface eth7\nvirtual_router_id 1\nuse_vmac\nvirtual_ipaddress { 10.9.0.125 dev eth7 }\n}\n"
-    assert not seal(text, own_network=True).left_out
-    sealed, stage = seal(text, own_network=False), Loopback("a test")
-    assert sealed.left_out == {"lvs_flush", "static_routes", "use_vmac"}
-    topology = stage.build(plan([("", model(sealed.text))]))
-    assert not re.search(r"eth7|10\.9\.", rewrite(sealed.text, stage.changes(topology, topology.directors[0])))
+    assert not sanitise(text, has_namespace=True).removed
+    sanitised, backend = sanitise(text, has_namespace=False), LoopbackBackend("a test")
+    assert sanitised.removed == {"lvs_flush", "static_routes", "use_vmac"}
+    topology = backend.build(plan_topology([("", model(sanitised.text))]))
+    assert not re.search(r"eth7|10\.9\.", adapt_config(sanitised.text, backend.changes(topology, topology.directors[0])))
 
 
 def test_ipv6_address_is_rejected_on_loopback_backend() -> None:
     with pytest.raises(LabError, match=r"cannot use 2001:db8::5 on the loopback backend: .* would reach the real host"):
-        seal(SERVICE % "TCP_CHECK { connect_ip 2001:db8::5 }", own_network=False)
+        sanitise(SERVICE % "TCP_CHECK { connect_ip 2001:db8::5 }", has_namespace=False)
 
 
 @pytest.mark.parametrize("server", ["localhost", "mail.corp.example.com 25", "10.9.0.25", "198.51.100.1", "2001:db8::25"])
 def test_emails_go_to_director_inbox_for_any_smtp_server(server: str) -> None:
-    text, stage = f"global_defs {{\nsmtp_server {server}\n}}\n" + SERVICE % "", Loopback("a test")
-    topology = stage.build(plan([("", model(text))]))
+    text, backend = f"global_defs {{\nsmtp_server {server}\n}}\n" + SERVICE % "", LoopbackBackend("a test")
+    topology = backend.build(plan_topology([("", model(text))]))
     (director,), (mail,) = topology.directors, topology.servers
     assert (director.services, mail.services) == ([Service("inbox", 8025)], [Service("smtp", 8025)])
-    changed = rewrite(seal(text, own_network=False).text, stage.changes(topology, director))
+    changed = adapt_config(sanitise(text, has_namespace=False).text, backend.changes(topology, director))
     assert model(changed).global_defs.mail.server == Endpoint(director.address, 8025)
 
 
 def test_inbox_uses_another_port_if_director_is_a_mail_server() -> None:
     text = "global_defs {\nsmtp_server 127.0.0.1\n}\nvrrp_instance V {\ninterface eth0\nvirtual_router_id 1\n"
     text += "mcast_src_ip 10.9.0.25\nvirtual_ipaddress { 10.9.0.125 }\n}\n" + SERVICE % ""
-    assert plan([("", model(text))]).directors[0].services == [Service("smtp", 25), Service("inbox", 2525)]
+    assert plan_topology([("", model(text))]).directors[0].services == [Service("smtp", 25), Service("inbox", 2525)]

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from relevo.lab import dashboards, servers
-from relevo.lab.backends import Loopback
+from relevo.lab.backends import LoopbackBackend
 from relevo.lab.client import Client, Prober, still_alive
 from relevo.lab.processes import Processes
 from relevo.lab.topology import Host
@@ -21,18 +21,18 @@ from relevo.model import Endpoint
 from tests.forked import in_child
 from tests.unit.in_process_daemon import until
 
-STAGE, HOST = Loopback(""), Host("server-4", "127.0.42.4")
-CLIENT = Client(STAGE, HOST)
+BACKEND, HOST = LoopbackBackend(""), Host("server-4", "127.0.42.4")
+CLIENT = Client(BACKEND, HOST)
 
 
 @contextlib.contextmanager
-def serving(kind: str, port: int, folder: Path) -> Iterator[None]:
-    processes = Processes(STAGE)
-    processes._start(kind, HOST, lambda: servers.serve(kind, HOST.name, HOST.address, port, folder))
+def serving(kind: str, port: int, directory: Path) -> Iterator[None]:
+    processes = Processes(BACKEND)
+    processes._start(kind, HOST, lambda: servers.serve(kind, HOST.name, HOST.address, port, directory))
     try:
         yield
     finally:
-        processes.end_all()
+        processes.kill_all()
 
 
 @pytest.mark.parametrize(("kind", "port", "with_nginx"), [("http", 8080, True), ("http", 8080, False), ("smtp", 8025, False)])
@@ -45,15 +45,15 @@ def test_server_responds_keeps_connections_and_its_stop_is_detected(
         pytest.skip("nginx is not installed")
     service = Endpoint(HOST.address, port)
     with serving(kind, port, tmp_path):
-        assert until(lambda: CLIENT.who(service)) == HOST.name
-        held = CLIENT.hold(service, 2)
+        assert until(lambda: CLIENT.identify_server(service)) == HOST.name
+        held = CLIENT.open_connections(service, 2)
         assert [still_alive(sock, service) for sock in held] == [True, True]
         assert held[0].getsockname()[0] != held[1].getsockname()[0]
         with Prober(CLIENT, service, 0.005).running() as answered:
             until(lambda: len(answered.answers) > 2)
     with Prober(CLIENT, service, 0.005).running() as refused:
         until(lambda: refused.failed > 2)
-    assert (answered.failed, refused.answers, CLIENT.who(service)) == (0, [], "")
+    assert (answered.failed, refused.answers, CLIENT.identify_server(service)) == (0, [], "")
     assert [still_alive(sock, service) for sock in held] == [False, False]
     for sock in held:
         sock.close()
@@ -62,7 +62,7 @@ def test_server_responds_keeps_connections_and_its_stop_is_detected(
 def test_inbox_stores_emails_with_envelopes(tmp_path: Path) -> None:
     assert servers.inbox_records(tmp_path) == []
     with serving("inbox", 8025, tmp_path):
-        until(lambda: CLIENT.who(Endpoint(HOST.address, 8025)))
+        until(lambda: CLIENT.identify_server(Endpoint(HOST.address, 8025)))
         with smtplib.SMTP(HOST.address, 8025, "lab") as smtp:
             for text in ("one", "two"):
                 smtp.sendmail("lb@lab", ["root@lab"], text)
@@ -84,7 +84,7 @@ def test_udp_echo_includes_server_name(tmp_path: Path) -> None:
 
 def test_dashboard_relay_waits_for_starting_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def browse() -> None:
-        relays = dashboards.Dashboards(STAGE, [Host("other", "127.0.42.5"), HOST]).addresses
+        relays = dashboards.Dashboards(BACKEND, [Host("other", "127.0.42.5"), HOST]).addresses
         assert relays["other"] != relays[HOST.name]
         browser = HTTPConnection(urlsplit(relays[HOST.name]).netloc, timeout=5)
         browser.request("GET", "/")
@@ -92,5 +92,5 @@ def test_dashboard_relay_waits_for_starting_server(tmp_path: Path, monkeypatch: 
             assert browser.getresponse().read() == b"server-4\n"
 
     monkeypatch.setattr(servers, "nginx", lambda: None)
-    assert f"listen {HOST.address}\n" in dashboards.block(STAGE, HOST)
+    assert f"listen {HOST.address}\n" in dashboards.web_block(BACKEND, HOST)
     in_child(browse)  # the relays stop only when their process exits

@@ -12,8 +12,8 @@ from relevo.config import compile_text
 from relevo.daemon.config.configuration import compile_file
 from relevo.errors import LabError
 from relevo.lab import cluster
-from relevo.lab.backends import Loopback, Namespaces
-from relevo.lab.topology import Topology, plan, prepare_for_packets
+from relevo.lab.backends import LoopbackBackend, NamespaceBackend
+from relevo.lab.topology import Topology, plan_topology, prepare_packet_forwarding
 from relevo.planes import registry
 from tests.conftest import shell
 from tests.forked import in_child
@@ -22,7 +22,9 @@ EXAMPLES = Path(__file__).parents[3] / "examples"
 
 
 def example(name: str) -> Topology:
-    return plan([(str(file), compile_file(str(file)).configuration) for file in sorted((EXAMPLES / name).glob("*.conf"))])
+    return plan_topology(
+        [(str(file), compile_file(str(file)).configuration) for file in sorted((EXAMPLES / name).glob("*.conf"))]
+    )
 
 
 def small() -> Topology:
@@ -46,13 +48,13 @@ def small() -> Topology:
             }
         }
     """
-    return plan([("file", compile_text(text, "file", lambda *_: []).configuration)])
+    return plan_topology([("file", compile_text(text, "file", lambda *_: []).configuration)])
 
 
 def test_servers_are_set_up_for_their_forwarding_method() -> None:
-    prepare_for_packets(topology := small())
+    prepare_packet_forwarding(topology := small())
     assert str(topology.lan) == "10.6.0.0/23"
-    assert [(host.name, host.address, host.return_gateway, host.virtual) for host in topology.hosts()] == [
+    assert [(host.name, host.address, host.return_gateway, host.vips) for host in topology.hosts()] == [
         ("director-1", "10.6.1.251", "", []),
         ("mail-4", "10.6.0.4", "10.6.0.100", []),
         ("web-4", "10.6.1.4", "", ["10.6.0.100"]),
@@ -62,14 +64,14 @@ def test_servers_are_set_up_for_their_forwarding_method() -> None:
 
 
 def test_loopback_hosts_keep_last_octet_if_free() -> None:
-    topology = Loopback("").build(small())
+    topology = LoopbackBackend("").build(small())
     assert [(host.address, host.services[0].port) for host in topology.servers] == [
         ("127.0.6.4", 8025),
         ("127.0.6.1", 8080),
         ("127.0.6.2", 8080),
     ]
     with pytest.raises(LabError, match="namespaces"):
-        Loopback("").build(example("bgp-ecmp"))
+        LoopbackBackend("").build(example("bgp-ecmp"))
 
 
 def test_bgp_cluster_has_router_and_valid_bird_configurations(tmp_path: Path) -> None:
@@ -77,7 +79,7 @@ def test_bgp_cluster_has_router_and_valid_bird_configurations(tmp_path: Path) ->
     assert topology.router is not None and topology.announced()
     assert [director.address for director in topology.directors] == list(topology.model.directors.addresses)
     director, routes = topology.directors[1], tmp_path / "routes/relevo.conf"
-    of_router, of_director = cluster.of_router(topology), cluster.of_director(topology, director, routes)
+    of_router, of_director = cluster.router_bird_config(topology), cluster.director_bird_config(topology, director, routes)
     assert f"local {topology.router.address} as 64501; neighbor {director.address} as 64500;" in of_router
     assert f"local {director.address} as 64500; neighbor {topology.router.address} as 64501;" in of_director
     for text in (of_router, of_director):  # before the daemon has written its routes
@@ -89,24 +91,24 @@ def test_bgp_cluster_has_router_and_valid_bird_configurations(tmp_path: Path) ->
 @pytest.mark.usefixtures("namespaces")
 def test_namespace_hosts_share_lan_until_link_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     def look() -> None:
-        with closing(Namespaces()) as stage:
-            topology = stage.build(small())
+        with closing(NamespaceBackend()) as backend:
+            topology = backend.build(small())
             director, nat, direct = topology.hosts()[:3]
-            with stage.inside(nat):
-                assert "via 10.6.0.100" in shell(f"ip route get {stage.client_address(0)}")
-            with stage.inside(direct):
+            with backend.inside(nat):
+                assert "via 10.6.0.100" in shell(f"ip route get {backend.client_address(0)}")
+            with backend.inside(direct):
                 assert ("10.6.0.100/32" in shell("ip addr show lo"), shell("sysctl -n net.ipv4.conf.all.arp_ignore")) == (
                     True,
                     "1\n",
                 )
                 server = socket.create_server((direct.address, 80))
-            with server, stage.inside(topology.client):
-                socket.create_connection((direct.address, 80), 5, (stage.client_address(300), 0)).close()
-            with stage.inside(director):
+            with server, backend.inside(topology.client):
+                socket.create_connection((direct.address, 80), 5, (backend.client_address(300), 0)).close()
+            with backend.inside(director):
                 shell("ip addr add 10.6.0.100/32 dev lan0")
-            stage.set_link(director, connected=False)
-            stage.drop_virtual_addresses(director)
-            with stage.inside(director):
+            backend.set_link(director, connected=False)
+            backend.drop_virtual_addresses(director)
+            with backend.inside(director):
                 shown = shell("ip addr show lan0")
                 assert (director.address in shown, "10.6.0.100" in shown, "LOWER_UP" in shown) == (True, False, False)
                 assert shell("sysctl -n net.ipv4.ip_forward") == "1\n"
@@ -116,13 +118,15 @@ def test_namespace_hosts_share_lan_until_link_is_disconnected(monkeypatch: pytes
 
 
 def planned(lines: str) -> Topology:
-    return plan([("file", compile_text(f"virtual_server 10.6.0.100 80 {{\nprotocol TCP\n{lines}\n}}\n", "file").configuration)])
+    return plan_topology(
+        [("file", compile_text(f"virtual_server 10.6.0.100 80 {{\nprotocol TCP\n{lines}\n}}\n", "file").configuration)]
+    )
 
 
 @pytest.mark.parametrize("lines", ["lb_kind DR", "lb_kind NAT\nsorry_server_lvs_method DR"])
 def test_dr_sorry_server_has_vip(lines: str) -> None:
-    prepare_for_packets(topology := planned(f"sorry_server 10.6.0.2 80\n{lines}"))
-    assert [(host.return_gateway, host.virtual) for host in topology.servers] == [("", ["10.6.0.100"])]
+    prepare_packet_forwarding(topology := planned(f"sorry_server 10.6.0.2 80\n{lines}"))
+    assert [(host.return_gateway, host.vips) for host in topology.servers] == [("", ["10.6.0.100"])]
 
 
 def test_host_names_are_unique() -> None:

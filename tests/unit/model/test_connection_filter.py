@@ -50,11 +50,11 @@ TEMPLATE = Connection(
     ],
 )
 def test_all_given_fields_must_match(fields: dict[str, object], connection: bool, template: bool) -> None:
-    matches = ConnectionFilter(**fields).test()  # type: ignore[arg-type]
+    matches = ConnectionFilter(**fields).predicate()  # type: ignore[arg-type]
     assert (matches(CONNECTION), matches(TEMPLATE)) == (connection, template)
 
 
 @pytest.mark.parametrize("text", ["host", "10.0.0.0/33", "10.0.0", "10.0.0.1:80"])
 def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="does not appear to be"):
-        ConnectionFilter(server=text).test()
+        ConnectionFilter(server=text).predicate()

@@ -36,5 +36,5 @@ def test_example_compiles_without_errors_or_warnings(name: str) -> None:
     if "vrrp_instance" not in text and "virtual_server" not in text:  # a file with nothing to run is rejected
         text += INSTANCE
     result = compile_text(text, f"{name}.conf")
-    findings = [finding for finding in result.findings.in_order() if finding.severity is not Severity.NOTE]
+    findings = [finding for finding in result.diagnostics.in_order() if finding.severity is not Severity.NOTE]
     assert not findings, "\n".join(render(finding, result.sources) for finding in findings)

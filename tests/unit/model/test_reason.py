@@ -7,7 +7,7 @@ import msgspec
 from relevo.fsm.check import Failure
 from relevo.fsm.faults import FaultKind
 from relevo.model.problems import Kind
-from relevo.model.reason import SENTENCES, Reason, Why, in_words, several
+from relevo.model.reason import SENTENCES, Reason, Why, join_reasons, text_reason
 
 REFUSED = Reason(Why.OF, ("TCP_CHECK", Reason(Failure.REFUSED)))
 
@@ -21,9 +21,9 @@ def test_reason_names_are_unique_and_have_templates() -> None:
 
 def test_templates_are_translated_and_free_text_is_not() -> None:
     spanish = {"preempted by {} (priority {})": "relevado por {} (prioridad {})", "connection refused": "conexión rechazada"}
-    both = several([Reason(Why.MASTER_HIGHER, ("lb2", "150")), REFUSED, in_words("connection refused")])
+    both = join_reasons([Reason(Why.MASTER_HIGHER, ("lb2", "150")), REFUSED, text_reason("connection refused")])
     assert str(both) == "preempted by lb2 (priority 150); TCP_CHECK: connection refused; connection refused"
-    assert both.said(lambda text: spanish.get(text, text)) == (
+    assert both.render(lambda text: spanish.get(text, text)) == (
         "relevado por lb2 (prioridad 150); TCP_CHECK: conexión rechazada; connection refused"
     )
 

@@ -6,9 +6,9 @@ import pytest
 from relevo.config import compile_text
 from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, PartialAnswer
-from relevo.node.discovery.discovered import Discovered
-from relevo.node.discovery.found_servers import MAX_FOUND
-from relevo.node.discovery.service import LEAVING_S, PEAK_S
+from relevo.node.discovery.discovered import DiscoveredServers
+from relevo.node.discovery.found_servers import MAX_DISCOVERED
+from relevo.node.discovery.service import DRAIN_S, GUARD_WINDOW_S
 
 CONF = """
 virtual_server 192.0.2.1 80 {
@@ -41,10 +41,10 @@ def found(*numbers, port=0):
     return tuple(FoundServer(f"10.0.0.{number}", port) for number in numbers)
 
 
-class Story:
+class Scenario:
     def __init__(self, kind="NAT", port="", known=None):
         self.text = CONF % (kind, port)
-        self.discovered = Discovered(known)
+        self.discovered = DiscoveredServers(known)
         self.now = 0.0
         self.reload()
 
@@ -54,10 +54,10 @@ class Story:
         self.configuration = compile_text(self.text, "a.conf").configuration
         return [line.text for line in self.discovered.configure(self.configuration, self.now)]
 
-    def say(self, answer, source=DNS):
+    def deliver(self, answer, source=DNS):
         (service,) = self.configuration.virtual_servers
-        (asked,) = (each for each in service.discovery.sources if str(each) == source)
-        return [line.text for line in self.discovered.take(asked, answer, self.now)]
+        (matching,) = (each for each in service.discovery.sources if str(each) == source)
+        return [line.text for line in self.discovered.receive(matching, answer, self.now)]
 
     def expire(self, now):
         self.now = now
@@ -72,11 +72,11 @@ class Story:
 
 
 def test_discovered_servers_use_the_template_and_join_the_static_ones():
-    story = Story()
-    assert story.weights() == {"10.0.0.9": 1}
-    assert story.say(found(1, 2)) == [f"VS {NAME}: {DNS} lists 2 servers, 2 of them new"]
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
-    checks = story.servers()["10.0.0.1:80"].checks
+    scenario = Scenario()
+    assert scenario.weights() == {"10.0.0.9": 1}
+    assert scenario.deliver(found(1, 2)) == [f"VS {NAME}: {DNS} lists 2 servers, 2 of them new"]
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
+    checks = scenario.servers()["10.0.0.1:80"].checks
     assert [each.connect for each in checks] == [Endpoint("10.0.0.1", 80), Endpoint("10.0.0.1", 8080)]
 
 
@@ -85,235 +85,241 @@ def test_discovered_servers_use_the_template_and_join_the_static_ones():
     [("NAT", "", "10.0.0.1:81", 81), ("NAT", "90", "10.0.0.1:81", 81), ("DR", "", "10.0.0.1:80", 81)],
 )
 def test_discovered_port_is_used_for_nat_and_for_checks(kind, port, expected, checked):
-    story = Story(kind, port)
-    story.say(found(1, port=81))
-    assert story.servers()[expected].checks[0].connect.port == checked
+    scenario = Scenario(kind, port)
+    scenario.deliver(found(1, port=81))
+    assert scenario.servers()[expected].checks[0].connect.port == checked
 
 
 def test_template_port_is_the_default():
-    story = Story(port="90")
-    story.say(found(1))
-    assert story.servers()["10.0.0.1:90"].checks[0].connect == Endpoint("10.0.0.1", 90)
+    scenario = Scenario(port="90")
+    scenario.deliver(found(1))
+    assert scenario.servers()["10.0.0.1:90"].checks[0].connect == Endpoint("10.0.0.1", 90)
 
 
 def test_discovered_weight_overrides_the_template():
-    story = Story()
-    story.say((FoundServer("10.0.0.1", 0, 3), FoundServer("10.0.0.9", 0, 3)))
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 3}, "a static server keeps its configured weight"
+    scenario = Scenario()
+    scenario.deliver((FoundServer("10.0.0.1", 0, 3), FoundServer("10.0.0.9", 0, 3)))
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 3}, "a static server keeps its configured weight"
 
 
 @pytest.mark.parametrize("answer", ["no answer", (), found(1), tuple(FoundServer(f"10.0.0.{n}", 0, 0) for n in (1, 2, 3, 4))])
 def test_failing_or_shrinking_source_changes_nothing_and_warns_once(answer):
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    (line,) = story.say(answer)
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    (line,) = scenario.deliver(answer)
     assert "keeping 4 servers" in line
-    assert story.say(answer) == []
-    assert len(story.servers()) == 5
-    assert story.say(found(1, 2, 3, 4)) == [f"VS {NAME}: {DNS} has recovered"]
+    assert scenario.deliver(answer) == []
+    assert len(scenario.servers()) == 5
+    assert scenario.deliver(found(1, 2, 3, 4)) == [f"VS {NAME}: {DNS} has recovered"]
 
 
 def test_reload_accepts_a_deferred_answer():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.say(())
-    story.reload()
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 0, "10.0.0.3": 0, "10.0.0.4": 0}
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.deliver(())
+    scenario.reload()
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 0, "10.0.0.3": 0, "10.0.0.4": 0}
 
 
 def test_a_reload_long_after_the_warning_accepts_nothing_and_warns_again():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    warning = story.say(())
-    story.now = PEAK_S
-    assert story.reload() == warning, "this reload is unrelated to the warning"
-    assert [weight for weight in story.weights().values() if weight] == [1, 7, 7, 7, 7]
-    story.now += PEAK_S - 1
-    story.reload()
-    assert [weight for weight in story.weights().values() if weight] == [1], "this reload follows a recent warning"
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    warning = scenario.deliver(())
+    scenario.now = GUARD_WINDOW_S
+    assert scenario.reload() == warning, "this reload is unrelated to the warning"
+    assert [weight for weight in scenario.weights().values() if weight] == [1, 7, 7, 7, 7]
+    scenario.now += GUARD_WINDOW_S - 1
+    scenario.reload()
+    assert [weight for weight in scenario.weights().values() if weight] == [1], "this reload follows a recent warning"
 
 
 def test_reload_does_not_accept_a_superseded_answer():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.say(())
-    story.say("Connection refused")
-    assert story.reload() == []
-    assert [weight for weight in story.weights().values() if weight] == [1, 7, 7, 7, 7]
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.deliver(())
+    scenario.deliver("Connection refused")
+    assert scenario.reload() == []
+    assert [weight for weight in scenario.weights().values() if weight] == [1, 7, 7, 7, 7]
 
 
 def test_timer_does_not_accept_a_superseded_answer():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.say(found(5, 6, 7, 8))
-    story.say("Connection refused")
-    assert story.discovered.deadline() is None
-    assert story.expire(PEAK_S) == []
-    assert all(story.weights().values())
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.deliver(found(5, 6, 7, 8))
+    scenario.deliver("Connection refused")
+    assert scenario.discovered.deadline() is None
+    assert scenario.expire(GUARD_WINDOW_S) == []
+    assert all(scenario.weights().values())
 
 
 def test_replacement_of_all_servers_is_accepted_after_a_delay():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    new, warning = story.say(found(5, 6))
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    new, warning = scenario.deliver(found(5, 6))
     assert new == f"VS {NAME}: discovered 2 new servers"
     assert "the source replaces 4 of 4 servers" in warning
-    story.now = 100.0
-    story.say(found(5, 6, 7))
-    story.say(found(5, 6, 7))
-    assert all(story.weights().values()), "repeating the answer does not shorten the delay"
-    assert story.discovered.deadline() == PEAK_S
-    story.expire(PEAK_S)
-    assert [name for name, weight in story.weights().items() if weight] == ["10.0.0.9", "10.0.0.5", "10.0.0.6", "10.0.0.7"]
+    scenario.now = 100.0
+    scenario.deliver(found(5, 6, 7))
+    scenario.deliver(found(5, 6, 7))
+    assert all(scenario.weights().values()), "repeating the answer does not shorten the delay"
+    assert scenario.discovered.deadline() == GUARD_WINDOW_S
+    scenario.expire(GUARD_WINDOW_S)
+    assert [name for name, weight in scenario.weights().items() if weight] == ["10.0.0.9", "10.0.0.5", "10.0.0.6", "10.0.0.7"]
 
 
 def test_earlier_empty_answer_does_not_shorten_the_delay():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.say(())
-    story.now = 10 * PEAK_S
-    story.say(found(5, 6, 7, 8))
-    assert all(story.weights().values())
-    assert story.discovered.deadline() == 11 * PEAK_S
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.deliver(())
+    scenario.now = 10 * GUARD_WINDOW_S
+    scenario.deliver(found(5, 6, 7, 8))
+    assert all(scenario.weights().values())
+    assert scenario.discovered.deadline() == 11 * GUARD_WINDOW_S
 
 
 def test_the_only_server_can_move():
-    story = Story()
-    story.say(found(1))
-    story.say(found(2))
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
-    story.expire(PEAK_S)
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.2": 7, "10.0.0.1": 0}
+    scenario = Scenario()
+    scenario.deliver(found(1))
+    scenario.deliver(found(2))
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
+    scenario.expire(GUARD_WINDOW_S)
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.2": 7, "10.0.0.1": 0}
 
 
 def test_deferred_additions_are_limited_to_the_maximum(monkeypatch):
-    monkeypatch.setattr("relevo.node.discovery.service.MAX_FOUND", 6)
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.say(found(5, 6, 7, 8))
-    assert story.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in range(1, 7)}}
+    monkeypatch.setattr("relevo.node.discovery.service.MAX_DISCOVERED", 6)
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.deliver(found(5, 6, 7, 8))
+    assert scenario.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in range(1, 7)}}
 
 
 def test_provisional_server_counts_once_an_answer_is_accepted():
-    story = Story()
+    scenario = Scenario()
     for numbers in ((1, 2), (3,), (1, 2, 3)):
-        story.say(found(*numbers))
-    assert "the source lists 1 servers instead of 3" in story.say(found(1))[0]
-    assert 0 not in story.weights().values()
+        scenario.deliver(found(*numbers))
+    assert "the source lists 1 servers instead of 3" in scenario.deliver(found(1))[0]
+    assert 0 not in scenario.weights().values()
 
 
 def test_servers_replaced_one_by_one_are_drained_immediately():
-    story = Story()
+    scenario = Scenario()
     for first in range(1, 5):
-        story.say(found(*range(first, first + 4)))
-    assert [name for name, weight in story.weights().items() if not weight] == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+        scenario.deliver(found(*range(first, first + 4)))
+    assert [name for name, weight in scenario.weights().items() if not weight] == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
 
 def test_new_source_may_list_different_servers():
-    story = Story()
-    story.say(found(1, 2))
-    story.say((), FILE)
-    story.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
-    story.say(found(3, 4), "consul http://127.0.0.1:8500 web")
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.3": 7, "10.0.0.4": 7, "10.0.0.1": 0, "10.0.0.2": 0}
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    scenario.deliver((), FILE)
+    scenario.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
+    scenario.deliver(found(3, 4), "consul http://127.0.0.1:8500 web")
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.3": 7, "10.0.0.4": 7, "10.0.0.1": 0, "10.0.0.2": 0}
 
 
 def test_server_no_longer_listed_is_drained_then_removed():
-    story = Story()
-    story.say(found(1, 2))
-    story.now = 10.0
-    story.say(found(2))
-    leaving = story.servers()["10.0.0.1:80"]
-    assert (leaving.weight, len(leaving.checks)) == (0, 2), "a draining server is still checked"
-    assert story.discovered.deadline() == 10.0 + LEAVING_S
-    story.expire(10.0 + LEAVING_S - 1)
-    assert "10.0.0.1" in story.weights()
-    story.expire(10.0 + LEAVING_S)
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.2": 7}
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    scenario.now = 10.0
+    scenario.deliver(found(2))
+    draining = scenario.servers()["10.0.0.1:80"]
+    assert (draining.weight, len(draining.checks)) == (0, 2), "a draining server is still checked"
+    assert scenario.discovered.deadline() == 10.0 + DRAIN_S
+    scenario.expire(10.0 + DRAIN_S - 1)
+    assert "10.0.0.1" in scenario.weights()
+    scenario.expire(10.0 + DRAIN_S)
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.2": 7}
 
 
 def test_draining_server_is_restored_when_it_is_listed_again():
-    story = Story()
-    story.say(found(1, 2))
-    story.say(found(2))
-    story.say(found(1, 2))
-    assert story.weights()["10.0.0.1"] == 7
-    assert story.discovered.deadline() is None
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    scenario.deliver(found(2))
+    scenario.deliver(found(1, 2))
+    assert scenario.weights()["10.0.0.1"] == 7
+    assert scenario.discovered.deadline() is None
 
 
 def test_server_listed_by_another_source_stays():
-    story = Story()
-    story.say(found(1, 2))
-    story.say(found(1), FILE)
-    story.say(found(2))
-    assert story.weights()["10.0.0.1"] == 7
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    scenario.deliver(found(1), FILE)
+    scenario.deliver(found(2))
+    assert scenario.weights()["10.0.0.1"] == 7
 
 
 def test_restart_restores_the_saved_servers():
-    story = Story()
-    story.say(found(1, 2))
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
     stored = msgspec.json.decode(
-        msgspec.json.encode(story.discovered.remembered()), type=dict[str, dict[str, tuple[FoundServer, ...]]]
+        msgspec.json.encode(scenario.discovered.saved_state()), type=dict[str, dict[str, tuple[FoundServer, ...]]]
     )
-    assert Story(known=stored).weights() == story.weights()
+    assert Scenario(known=stored).weights() == scenario.weights()
 
 
 def test_invalid_saved_servers_are_not_restored():
     known = {NAME: {DNS: (*found(1), FoundServer("10.0.0"), FoundServer("10.0.0.2", 70_000), FoundServer("10.0.0.3", 0, -1))}}
-    assert Story(known=known).weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
+    assert Scenario(known=known).weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
 
 def test_addresses_are_normalised():
-    story = Story(kind="TUN")  # carries both IP versions
-    story.say((FoundServer("2001:DB8:0::1"), FoundServer("2001:db8::1")))
-    assert list(story.servers()) == ["10.0.0.9:80", "[2001:db8::1]:80"]
+    scenario = Scenario(kind="TUN")  # carries both IP versions
+    scenario.deliver((FoundServer("2001:DB8:0::1"), FoundServer("2001:db8::1")))
+    assert list(scenario.servers()) == ["10.0.0.9:80", "[2001:db8::1]:80"]
 
 
 def test_other_ip_version_and_oversized_answers_are_ignored():
-    story = Story()
-    story.say((*found(1), FoundServer("2001:db8::1")))
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
-    (line,) = story.say(tuple(FoundServer(f"10.1.{n // 250}.{n % 250}") for n in range(MAX_FOUND + 1)))
-    assert f"the maximum is {MAX_FOUND}" in line
+    scenario = Scenario()
+    scenario.deliver((*found(1), FoundServer("2001:db8::1")))
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
+    (line,) = scenario.deliver(tuple(FoundServer(f"10.1.{n // 250}.{n % 250}") for n in range(MAX_DISCOVERED + 1)))
+    assert f"the maximum is {MAX_DISCOVERED}" in line
 
 
 def test_deferred_answer_still_adds_its_new_servers():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    assert story.say(found(5))[0] == f"VS {NAME}: discovered 1 new servers"
-    assert story.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in (1, 2, 3, 4, 5)}}
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    assert scenario.deliver(found(5))[0] == f"VS {NAME}: discovered 1 new servers"
+    assert scenario.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in (1, 2, 3, 4, 5)}}
 
 
 def test_invalid_server_is_logged_and_the_others_are_used():
-    story = Story()
-    assert story.say((*found(1), FoundServer("web-1", 80)))[-1].startswith(f"VS {NAME}: {DNS}: ignoring invalid server 'web-1'")
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
+    scenario = Scenario()
+    assert scenario.deliver((*found(1), FoundServer("web-1", 80)))[-1].startswith(
+        f"VS {NAME}: {DNS}: ignoring invalid server 'web-1'"
+    )
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
 
 def test_partial_answer_is_used_and_its_defect_is_logged_once():
-    story = Story()
+    scenario = Scenario()
     answer = PartialAnswer(found(1, 2), "line 3 is odd")
-    assert story.say(answer)[-1] == f"VS {NAME}: {DNS}: line 3 is odd; using 2 servers"
-    assert story.say(PartialAnswer(found(2, 1, 3), "line 3 is odd")) == [f"VS {NAME}: {DNS} lists 3 servers, 1 of them new"]
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}
-    assert "line 3 is odd; the source lists 1 servers instead of 3" in story.say(PartialAnswer(found(1), "line 3 is odd"))[0]
-    assert story.say(found(1, 2, 3)) == [f"VS {NAME}: {DNS} has recovered"]
+    assert scenario.deliver(answer)[-1] == f"VS {NAME}: {DNS}: line 3 is odd; using 2 servers"
+    assert scenario.deliver(PartialAnswer(found(2, 1, 3), "line 3 is odd")) == [
+        f"VS {NAME}: {DNS} lists 3 servers, 1 of them new"
+    ]
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}
+    assert (
+        "line 3 is odd; the source lists 1 servers instead of 3" in scenario.deliver(PartialAnswer(found(1), "line 3 is odd"))[0]
+    )
+    assert scenario.deliver(found(1, 2, 3)) == [f"VS {NAME}: {DNS} has recovered"]
 
 
 def test_empty_answer_logs_its_cause_and_is_accepted_by_a_reload():
-    story = Story()
-    story.say(found(1, 2))
-    (line,) = story.say(PartialAnswer((), "no token"))
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    (line,) = scenario.deliver(PartialAnswer((), "no token"))
     assert f"{DNS}: no token; the source lists 0 servers instead of 2; run relevo reload within 5 minutes to accept this" in line
-    story.reload()
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 0}
+    scenario.reload()
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 0}
 
 
 def test_port_change_counts_as_the_same_server():
-    story = Story()
-    story.say(found(1, 2, port=8080))
-    story.say(found(1, 2, port=9090))
-    assert story.weights() == {
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, port=8080))
+    scenario.deliver(found(1, 2, port=9090))
+    assert scenario.weights() == {
         "10.0.0.9": 1,
         "10.0.0.1:9090": 7,
         "10.0.0.2:9090": 7,
@@ -323,110 +329,113 @@ def test_port_change_counts_as_the_same_server():
 
 
 def test_confirming_reload_resets_the_peak():
-    story = Story()
-    story.say(found(*range(1, 9)))
-    story.say(found(1, 2))
-    story.reload()
-    story.say(found(1))
-    assert [weight for weight in story.weights().values() if weight] == [1, 7]
+    scenario = Scenario()
+    scenario.deliver(found(*range(1, 9)))
+    scenario.deliver(found(1, 2))
+    scenario.reload()
+    scenario.deliver(found(1))
+    assert [weight for weight in scenario.weights().values() if weight] == [1, 7]
 
 
 def test_repeated_halving_is_deferred_until_the_peak_expires():
-    story = Story()
-    story.say(found(*range(1, 9)))
-    story.now = 5.0
-    story.say(found(1, 2, 3, 4))
-    story.now = 10.0
-    (line,) = story.say(found(1, 2))
+    scenario = Scenario()
+    scenario.deliver(found(*range(1, 9)))
+    scenario.now = 5.0
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.now = 10.0
+    (line,) = scenario.deliver(found(1, 2))
     assert "2 servers instead of 8" in line
-    assert story.discovered.deadline() == 5.0 + LEAVING_S
-    story.expire(5.0 + LEAVING_S)
-    assert story.discovered.deadline() == 5.0 + PEAK_S
-    assert story.expire(5.0 + PEAK_S) == [f"VS {NAME}: {DNS} has recovered", f"VS {NAME}: {DNS} lists 2 servers, 0 of them new"]
-    assert [weight for weight in story.weights().values() if weight] == [1, 7, 7]
+    assert scenario.discovered.deadline() == 5.0 + DRAIN_S
+    scenario.expire(5.0 + DRAIN_S)
+    assert scenario.discovered.deadline() == 5.0 + GUARD_WINDOW_S
+    assert scenario.expire(5.0 + GUARD_WINDOW_S) == [
+        f"VS {NAME}: {DNS} has recovered",
+        f"VS {NAME}: {DNS} lists 2 servers, 0 of them new",
+    ]
+    assert [weight for weight in scenario.weights().values() if weight] == [1, 7, 7]
 
 
 def test_replaced_source_keeps_its_servers_until_the_new_one_responds():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
-    assert story.weights()["10.0.0.1"] == 7
-    (line,) = story.say((), "consul http://127.0.0.1:8500 web")
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
+    assert scenario.weights()["10.0.0.1"] == 7
+    (line,) = scenario.deliver((), "consul http://127.0.0.1:8500 web")
     assert "0 servers instead of 4" in line, "a mistyped service name removes no server"
-    assert story.weights()["10.0.0.1"] == 7
-    story.say((), FILE)
-    story.say(found(1, 2, 3), "consul http://127.0.0.1:8500 web")
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7, "10.0.0.4": 0}
+    assert scenario.weights()["10.0.0.1"] == 7
+    scenario.deliver((), FILE)
+    scenario.deliver(found(1, 2, 3), "consul http://127.0.0.1:8500 web")
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7, "10.0.0.4": 0}
 
 
 def test_servers_of_a_replaced_source_survive_a_second_reload():
-    story = Story()
-    story.say(found(1, 2))
-    story.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
-    story.reload()
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    scenario.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
+    scenario.reload()
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
 
 
 def test_new_virtual_server_gets_the_last_answer_of_its_source():
-    story = Story()
-    story.say(found(1))
-    story.reload("192.0.2.1 80", "192.0.2.2 80")
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
+    scenario = Scenario()
+    scenario.deliver(found(1))
+    scenario.reload("192.0.2.1 80", "192.0.2.2 80")
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
 
 def test_answer_applies_to_every_virtual_server_of_its_source():
-    story = Story()
-    story.text += story.text.replace("192.0.2.1", "192.0.2.2")
-    story.reload()
-    source = story.configuration.virtual_servers[0].discovery.sources[0]
-    story.discovered.take(source, found(1), 0.0)
-    services = story.discovered.applied(story.configuration).virtual_servers
+    scenario = Scenario()
+    scenario.text += scenario.text.replace("192.0.2.1", "192.0.2.2")
+    scenario.reload()
+    source = scenario.configuration.virtual_servers[0].discovery.sources[0]
+    scenario.discovered.receive(source, found(1), 0.0)
+    services = scenario.discovered.applied(scenario.configuration).virtual_servers
     assert [len(service.real_servers) for service in services] == [2, 2]
 
 
 def test_changed_source_option_keeps_the_servers():
-    story = Story()
-    story.say(found(1, 2))
-    story.reload("web.example.com", "web.example.com every 5")
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
+    scenario = Scenario()
+    scenario.deliver(found(1, 2))
+    scenario.reload("web.example.com", "web.example.com every 5")
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
 
 
 def test_dry_run_shows_the_result_without_applying_it():
-    story = Story()
-    story.say(found(1, 2, 3, 4))
-    story.say(found(1))
-    (service,) = story.discovered.rehearsed(story.configuration, 0.0).virtual_servers
+    scenario = Scenario()
+    scenario.deliver(found(1, 2, 3, 4))
+    scenario.deliver(found(1))
+    (service,) = scenario.discovered.dry_run(scenario.configuration, 0.0).virtual_servers
     assert [each.weight for each in service.real_servers] == [1, 7, 0, 0, 0]
-    assert story.weights()["10.0.0.2"] == 7
+    assert scenario.weights()["10.0.0.2"] == 7
 
 
 def test_startup_waits_only_for_services_without_servers():
-    story = Story()
-    assert not story.discovered.lacks(), "there is a static server"
-    story.reload("    real_server 10.0.0.9 80 {\n    }\n", "")
-    assert story.discovered.lacks()
-    story.say("no answer")
-    assert story.discovered.lacks(), "the file source has not responded yet"
-    story.say(found(1), FILE)
-    assert not story.discovered.lacks()
+    scenario = Scenario()
+    assert not scenario.discovered.is_waiting_for_servers(), "there is a static server"
+    scenario.reload("    real_server 10.0.0.9 80 {\n    }\n", "")
+    assert scenario.discovered.is_waiting_for_servers()
+    scenario.deliver("no answer")
+    assert scenario.discovered.is_waiting_for_servers(), "the file source has not responded yet"
+    scenario.deliver(found(1), FILE)
+    assert not scenario.discovered.is_waiting_for_servers()
 
 
 def test_a_start_does_not_wait_for_sources_that_have_all_failed():
-    story = Story()
-    story.reload("    real_server 10.0.0.9 80 {\n    }\n", "")
-    story.say("no answer")
-    story.say("no such file", FILE)
-    assert not story.discovered.lacks()
+    scenario = Scenario()
+    scenario.reload("    real_server 10.0.0.9 80 {\n    }\n", "")
+    scenario.deliver("no answer")
+    scenario.deliver("no such file", FILE)
+    assert not scenario.discovered.is_waiting_for_servers()
 
 
 def test_a_server_of_a_group_has_the_port_of_each_member():
-    story = Story(kind="DR")
-    story.reload(
+    scenario = Scenario(kind="DR")
+    scenario.reload(
         "virtual_server 192.0.2.1 80", "virtual_server_group web {\n192.0.2.1 80\n192.0.2.1 443\n}\nvirtual_server group web"
     )
-    story.reload("real_server 10.0.0.9 80 {\n    }", "")
-    story.say(found(1))
-    assert list(story.servers()) == ["10.0.0.1:0"]
+    scenario.reload("real_server 10.0.0.9 80 {\n    }", "")
+    scenario.deliver(found(1))
+    assert list(scenario.servers()) == ["10.0.0.1:0"]
 
 
 KUBERNETES, CONSUL, ETCD = "kubernetes http://10.96.0.1 shop/web", "consul http://10.0.1.1 web", "etcd http://10.0.1.1 /web/"
@@ -434,20 +443,20 @@ KUBERNETES, CONSUL, ETCD = "kubernetes http://10.96.0.1 shop/web", "consul http:
 
 def with_ten_of(source, limit="max_leaving 50%"):
     """Return a scenario in which this is the only source and has listed ten servers."""
-    story = Story()
-    story.reload(f"discover {DNS}\n    discover {FILE}\n    max_leaving 50%", f"discover {source}\n    {limit}")
-    story.say(found(*range(11, 21)), source)
-    return story
+    scenario = Scenario()
+    scenario.reload(f"discover {DNS}\n    discover {FILE}\n    max_leaving 50%", f"discover {source}\n    {limit}")
+    scenario.deliver(found(*range(11, 21)), source)
+    return scenario
 
 
-def discovered_in_service(story):
-    return sum(weight == 7 for weight in story.weights().values())
+def discovered_in_service(scenario):
+    return sum(weight == 7 for weight in scenario.weights().values())
 
 
 def test_pods_removed_by_kubernetes_are_drained_immediately():
-    story = with_ten_of(KUBERNETES, limit="")
-    assert story.say(found(11, 12, 13), KUBERNETES) == [f"VS {NAME}: {KUBERNETES} lists 3 servers, 0 of them new"]
-    assert discovered_in_service(story) == 3
+    scenario = with_ten_of(KUBERNETES, limit="")
+    assert scenario.deliver(found(11, 12, 13), KUBERNETES) == [f"VS {NAME}: {KUBERNETES} lists 3 servers, 0 of them new"]
+    assert discovered_in_service(scenario) == 3
 
 
 @pytest.mark.parametrize(
@@ -464,68 +473,72 @@ def test_pods_removed_by_kubernetes_are_drained_immediately():
     ],
 )
 def test_much_shorter_list_from_a_registry_is_accepted_after_five_minutes(source, answer, left):
-    story = with_ten_of(source)
-    (warning,) = story.say(answer, source)
+    scenario = with_ten_of(source)
+    (warning,) = scenario.deliver(answer, source)
     assert ("takes effect after 5 minutes" in warning) == (left != 10)
-    story.now = PEAK_S - 1
-    story.say(answer, source)
-    assert discovered_in_service(story) == 10
-    story.expire(PEAK_S)
-    assert discovered_in_service(story) == left
+    scenario.now = GUARD_WINDOW_S - 1
+    scenario.deliver(answer, source)
+    assert discovered_in_service(scenario) == 10
+    scenario.expire(GUARD_WINDOW_S)
+    assert discovered_in_service(scenario) == left
 
 
 @pytest.mark.parametrize("between", ["no answer", found(*range(11, 21))])
 def test_five_minute_delay_restarts_after_a_different_answer(between):
-    story = with_ten_of(CONSUL)
-    for story.now, answer in ((0.0, found(11)), (100.0, between), (200.0, found(11))):
-        story.say(answer, CONSUL)
-    assert story.discovered.deadline() == 200.0 + PEAK_S
+    scenario = with_ten_of(CONSUL)
+    for scenario.now, answer in ((0.0, found(11)), (100.0, between), (200.0, found(11))):
+        scenario.deliver(answer, CONSUL)
+    assert scenario.discovered.deadline() == 200.0 + GUARD_WINDOW_S
 
 
 def test_remark_is_logged_once_and_raises_no_problem():
-    story = with_ten_of(ETCD)
+    scenario = with_ten_of(ETCD)
     ten = found(*range(11, 21))
-    lines = [story.say(answer, ETCD) for answer in (PartialAnswer(ten, "", "a lock"), ten, PartialAnswer(ten, "", "a lock"))]
+    lines = [
+        scenario.deliver(answer, ETCD) for answer in (PartialAnswer(ten, "", "a lock"), ten, PartialAnswer(ten, "", "a lock"))
+    ]
     assert lines == [[f"VS {NAME}: {ETCD}: a lock"], [], []]
-    assert [state.problem for *_, state in story.discovered.sources()] == [""]
+    assert [state.problem for *_, state in scenario.discovered.sources()] == [""]
 
 
 def test_deferred_answer_keeps_its_defect_when_a_reload_accepts_it():
-    story = with_ten_of(CONSUL)
-    story.say(PartialAnswer(found(11, 12), "no leader"), CONSUL)
-    story.now = PEAK_S
-    story.reload()
-    story.expire(2 * PEAK_S - 1)
-    assert story.discovered.deadline() is None
-    assert discovered_in_service(story) == 10
-    story.reload()
-    assert discovered_in_service(story) == 2
-    assert [state.problem for *_, state in story.discovered.sources()] == ["no leader"]
+    scenario = with_ten_of(CONSUL)
+    scenario.deliver(PartialAnswer(found(11, 12), "no leader"), CONSUL)
+    scenario.now = GUARD_WINDOW_S
+    scenario.reload()
+    scenario.expire(2 * GUARD_WINDOW_S - 1)
+    assert scenario.discovered.deadline() is None
+    assert discovered_in_service(scenario) == 10
+    scenario.reload()
+    assert discovered_in_service(scenario) == 2
+    assert [state.problem for *_, state in scenario.discovered.sources()] == ["no leader"]
 
 
 def test_deferred_answer_keeps_its_defect_when_the_timer_accepts_it():
-    story = with_ten_of(CONSUL)
-    story.say(PartialAnswer(found(*range(21, 31)), "no leader"), CONSUL)
-    story.expire(PEAK_S)
-    assert [state.problem for *_, state in story.discovered.sources()] == ["no leader"]
+    scenario = with_ten_of(CONSUL)
+    scenario.deliver(PartialAnswer(found(*range(21, 31)), "no leader"), CONSUL)
+    scenario.expire(GUARD_WINDOW_S)
+    assert [state.problem for *_, state in scenario.discovered.sources()] == ["no leader"]
 
 
 def with_commands(*arguments, known=None):
-    story = Story()
-    story.discovered = Discovered(known)
-    story.reload(f"discover {DNS}\n    discover {FILE}", "\n".join(f'discover command "/bin/list {word}"' for word in arguments))
-    return story
+    scenario = Scenario()
+    scenario.discovered = DiscoveredServers(known)
+    scenario.reload(
+        f"discover {DNS}\n    discover {FILE}", "\n".join(f'discover command "/bin/list {word}"' for word in arguments)
+    )
+    return scenario
 
 
-def by_source(story):
-    return [tuple(state.servers.values()) for *_, state in story.discovered.sources()]
+def by_source(scenario):
+    return [tuple(state.servers.values()) for *_, state in scenario.discovered.sources()]
 
 
 def test_commands_that_differ_in_their_arguments_keep_their_own_servers():
-    story = with_commands("secret", "other")
-    for number, (_, source, _) in enumerate(story.discovered.sources(), 1):
-        story.discovered.take(source, found(number), 0.0)
-    stored = story.discovered.remembered()
+    scenario = with_commands("secret", "other")
+    for number, (_, source, _) in enumerate(scenario.discovered.sources(), 1):
+        scenario.discovered.receive(source, found(number), 0.0)
+    stored = scenario.discovered.saved_state()
     assert "secret" not in str(stored)
     assert by_source(with_commands("other", "secret", known=stored)) == [found(2), found(1)]
 
@@ -533,21 +546,21 @@ def test_commands_that_differ_in_their_arguments_keep_their_own_servers():
 def test_servers_stored_under_the_program_alone_go_to_one_command():
     known = {NAME: {"command /bin/list": found(1)}}
     assert by_source(with_commands("a", "b", known=known)) == [(), found(1)]
-    story = with_commands("a", known=known)
-    assert story.discovered.remembered() == known
-    story.reload("max_leaving", 'discover command "/bin/list b"\nmax_leaving')
-    assert by_source(story) == [found(1), ()]
+    scenario = with_commands("a", known=known)
+    assert scenario.discovered.saved_state() == known
+    scenario.reload("max_leaving", 'discover command "/bin/list b"\nmax_leaving')
+    assert by_source(scenario) == [found(1), ()]
 
 
 def test_static_servers_stay_until_the_replacing_source_responds():
-    story = Story()
-    written = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 9))
-    running = compile_text(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{written}}}\n", "a.conf").configuration
-    story.discovered = Discovered()
-    story.discovered.configure(story.configuration, 0.0, running)
-    story.say("no answer")
-    story.reload()
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 1, "10.0.0.2": 1}
-    story.say(found(2, 3))
-    story.say(found(3), FILE)
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 7, "10.0.0.3": 7}
+    scenario = Scenario()
+    static = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 9))
+    running = compile_text(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{static}}}\n", "a.conf").configuration
+    scenario.discovered = DiscoveredServers()
+    scenario.discovered.configure(scenario.configuration, 0.0, running)
+    scenario.deliver("no answer")
+    scenario.reload()
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 1, "10.0.0.2": 1}
+    scenario.deliver(found(2, 3))
+    scenario.deliver(found(3), FILE)
+    assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 7, "10.0.0.3": 7}

@@ -20,20 +20,20 @@ from relevo.model import (
     VrrpScript,
 )
 from relevo.model.checks import CheckTiming, HttpCheck, Url
-from relevo.model.plan import Do
+from relevo.model.plan import StepAction
 from relevo.model.service_table import ServerEntry
-from relevo.node.plan.balancer import rehearse_balancer
+from relevo.node.plan.balancer import dry_run_balancer
 from relevo.node.plan.trackers import tracker_steps
-from relevo.observe.plan_text import line_of
+from relevo.observe.plan_text import format_step
 from relevo.schedulers.remap_estimate import moved_share
 from relevo.sim.services import ServiceHost
-from tests.unit.node.vrrp.test_director import file, instance, made, started, wait
+from tests.unit.node.vrrp.test_director import configuration_of, instance, make_host, started, wait
 
 TIMING = CheckTiming(delay_loop_s=5.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
 
 
 def texts(steps):
-    return [line_of(step) for step in steps]
+    return [format_step(step) for step in steps]
 
 
 # -- VRRP ----------------------------------------------------------------------------------------------------------------
@@ -41,13 +41,13 @@ def texts(steps):
 
 def test_a_plan_of_the_same_file_is_empty():
     host = started()
-    assert host.plan(file(instance())) == []
+    assert host.plan(configuration_of(instance())) == []
 
 
 def test_address_changes_are_listed_with_their_impact():
     host = started()
     other = VirtualAddress(address="10.0.0.10", prefix_length=24)
-    assert texts(host.plan(file(instance(addresses=(other,))))) == [
+    assert texts(host.plan(configuration_of(instance(addresses=(other,))))) == [
         "add address 10.0.0.10/24 dev eth0",
         "remove address 10.0.0.9/24 dev eth0 (it becomes unreachable unless another node takes it over)",
     ]
@@ -56,15 +56,15 @@ def test_address_changes_are_listed_with_their_impact():
 def test_an_address_that_changes_its_interface_is_not_lost():
     host = started()
     moved = VirtualAddress(address="10.0.0.9", prefix_length=24, device="eth1")
-    steps = host.plan(file(instance(addresses=(moved,))))
-    assert {step.do for step in steps} == {Do.ADD_ADDRESS, Do.REMOVE_ADDRESS}
+    steps = host.plan(configuration_of(instance(addresses=(moved,))))
+    assert {step.do for step in steps} == {StepAction.ADD_ADDRESS, StepAction.REMOVE_ADDRESS}
     assert not any(step.breaks for step in steps)
 
 
 def test_a_new_instance_is_shown_up_to_its_first_state():
     host = started()
     second = instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.11", prefix_length=24),))
-    assert texts(host.plan(file(instance(), second))) == [
+    assert texts(host.plan(configuration_of(instance(), second))) == [
         "open socket W: multicast 224.0.0.18 from 10.0.0.1 on eth0",
         "change state W: BACKUP: started",
     ]
@@ -72,26 +72,26 @@ def test_a_new_instance_is_shown_up_to_its_first_state():
 
 def test_identity_change_steps_down():
     host = started()
-    steps = host.plan(file(instance(virtual_router_id=60)))
+    steps = host.plan(configuration_of(instance(virtual_router_id=60)))
     assert "change state V: BACKUP: virtual_router_id changed (no node is master until another takes over)" in texts(steps)
 
 
 def test_priority_change_shows_both_values():
     host = started()
-    assert texts(host.plan(file(instance(priority=90)))) == ["change priority V: 100 → 90"]
+    assert texts(host.plan(configuration_of(instance(priority=90)))) == ["change priority V: 100 → 90"]
 
 
 def test_dry_run_changes_nothing():
     host = started()
-    host.plan(file())
-    host.plan(file(instance(virtual_router_id=60, priority=1)))
+    host.plan(configuration_of())
+    host.plan(configuration_of(instance(virtual_router_id=60, priority=1)))
     wait(host, 5.0)
     assert host.director.routers["V"].machine.counters.became_master == 1
-    assert host.plan(file(instance())) == []
+    assert host.plan(configuration_of(instance())) == []
 
 
 def test_host_without_a_vrrp_engine_plans_nothing():
-    assert made().plan(file(instance())) == []
+    assert make_host().plan(configuration_of(instance())) == []
 
 
 # -- balancer ------------------------------------------------------------------------------------------------------------
@@ -134,7 +134,7 @@ def test_server_changes_show_weights_and_connections():
 def test_a_server_that_is_down_is_not_added():
     host = balancing(services(server(1), server(2)), dead={"10.0.0.2"})
     steps = host.plan(services(server(1), server(2, weight=3)))
-    assert not [step for step in steps if step.do in (Do.ADD_SERVER, Do.EDIT_SERVER)]
+    assert not [step for step in steps if step.do in (StepAction.ADD_SERVER, StepAction.EDIT_SERVER)]
 
 
 def test_check_change_shows_the_changed_settings():
@@ -175,7 +175,7 @@ def test_services_of_other_programs_are_not_in_the_plan():
     host = balancing(services(server(1)))
     foreign = balancing(services(server(9), port=99)).table
     observed = [*host.table.values(), *foreign.values()]
-    assert rehearse_balancer(host.balancer, services(server(1)), observed, host.now, shared=True) == []
+    assert dry_run_balancer(host.balancer, services(server(1)), observed, host.now, shared=True) == []
 
 
 class Counted(tuple):
@@ -192,7 +192,7 @@ def test_plan_iterates_over_the_servers_a_constant_number_of_times():
     host = balancing(services(*(server(number) for number in range(1, 201))))
     observed = [msgspec.structs.replace(state, servers=Counted(state.servers)) for state in host.table.values()]
     slower = services(*(server(number, weight=2) for number in range(1, 101)))
-    assert len(rehearse_balancer(host.balancer, slower, observed, host.now, shared=False)) >= 200
+    assert len(dry_run_balancer(host.balancer, slower, observed, host.now, shared=False)) >= 200
     assert 0 < Counted.rounds < 20
 
 
@@ -216,9 +216,9 @@ def script(name, **changes):
 
 
 def test_tracker_changes_are_listed():
-    former = Trackers(scripts=(script("a"), script("b")), files=(TrackFile(name="f", path="/f"),))
+    previous = Trackers(scripts=(script("a"), script("b")), files=(TrackFile(name="f", path="/f"),))
     new = Trackers(scripts=(script("b", rise=3), script("c")), processes=(TrackProcess(name="p", process="nginx"),))
-    assert texts(tracker_steps(former, new)) == [
+    assert texts(tracker_steps(previous, new)) == [
         "delete tracker vrrp_script a",
         "add tracker vrrp_script c",
         "edit tracker vrrp_script b: rise 1 → 3",

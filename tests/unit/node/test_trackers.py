@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Release, Symptom
+from relevo.fsm.reporting import ClearProblem, ProblemLog, RaiseProblem
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -76,7 +76,7 @@ def test_script_status_is_logged_and_observed_only_on_change():
     assert run(trackers, "", 0.0) == [Log("VRRP_Script(chk) succeeded"), Observation(TrackerKind.SCRIPT, 1, "chk")]
     assert run(trackers, "", 2.0) == []
     assert run(trackers, "timed out", 4.0) == [
-        Symptom("VRRP_Script(chk) failed (timed out)", kind=Kind.TRACKER_FAILS),
+        ProblemLog("VRRP_Script(chk) failed (timed out)", kind=Kind.TRACKER_FAILS),
         Observation(TrackerKind.SCRIPT, 0, "chk"),
     ]
     assert trackers.observed == {(TrackerKind.SCRIPT, "chk"): 0}
@@ -93,12 +93,12 @@ def test_unusable_script_is_untracked_and_raises_a_problem():
     unusable = {"chk": "/bin/check: No such file or directory"}
     effects = trackers.configure(file(scripts=(CHK,)), unusable, 0.0)
     assert effects == [
-        Hold(Kind.CHECK_NOT_RUN, "vrrp_script chk", "/bin/check: No such file or directory", ask="relevo check"),
+        RaiseProblem(Kind.CHECK_NOT_RUN, "vrrp_script chk", "/bin/check: No such file or directory", ask="relevo check"),
         Observation(TrackerKind.SCRIPT, None, "chk"),
     ]
     assert trackers.configure(file(scripts=(CHK,)), unusable, 1.0) == effects[:1]
     assert trackers.deadline() is None
-    assert Release(Kind.CHECK_NOT_RUN, "vrrp_script chk") in trackers.configure(file(scripts=(CHK,)), {}, 2.0)  # installed
+    assert ClearProblem(Kind.CHECK_NOT_RUN, "vrrp_script chk") in trackers.configure(file(scripts=(CHK,)), {}, 2.0)  # installed
     assert trackers.deadline() == 2.0
 
 
@@ -150,7 +150,7 @@ def test_processes_are_counted_and_changes_of_the_quorum_observed():
     assert trackers.processes_counted("web", 2, 0.0) == [Observation(TrackerKind.PROCESS, 1, "web")]
     assert trackers.processes_counted("web", 1, 0.0) == []
     assert trackers.processes_counted("web", 0, 0.0) == [
-        Symptom("Quorum lost for tracked process web: 0 running", kind=Kind.TRACKER_FAILS),
+        ProblemLog("Quorum lost for tracked process web: 0 running", kind=Kind.TRACKER_FAILS),
         Observation(TrackerKind.PROCESS, 0, "web"),
     ]
     assert trackers.processes_counted("other", 7, 0.0) == []

@@ -4,17 +4,17 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from relevo.fsm.check import Result
-from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOrder, ServiceKey
+from relevo.model import Endpoint, Forwarding, Protocol, ServerMode, ServerOverride, ServiceKey
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Traffic
-from relevo.node.balancer.inputs import Orders, ProbeFinished
+from relevo.node.balancer.inputs import ProbeFinished, UseOverrides
 from relevo.observe.balancer_snapshot import ServiceView
-from relevo.observe.health import verdict
-from tests.unit.node.balancer.test_balancer import Story, at, server, service
+from relevo.observe.health import health_of
+from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
 from tests.unit.observe.test_health import node
 
 
-def shown(story):
+def service_snapshots(story):
     host = story.host
     return ServiceView(host.balancer, {state.service.key: state for state in host.table.values()}, 0.0).services()
 
@@ -23,8 +23,8 @@ def test_server_without_port_inherits_service_port():
     members = tuple(ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 443))
     anywhere = [Endpoint(at(number).address) for number in (1, 2)]
     declared = [replace(server(1 + n, forwarding=Forwarding.DR), endpoint=endpoint) for n, endpoint in enumerate(anywhere)]
-    story = Story(service(*declared, members=members, group="web"), dead=[at(2)]).wait(12.0)
-    servers = [[(real.endpoint, real.in_plane) for real in virtual.servers] for virtual in shown(story)]
+    story = Scenario(service(*declared, members=members, group="web"), dead=[at(2)]).wait(12.0)
+    servers = [[(real.endpoint, real.in_plane) for real in virtual.servers] for virtual in service_snapshots(story)]
     assert servers == [
         [("10.0.0.1:80", True), ("10.0.0.2:80", False)],
         [("10.0.0.1:443", True), ("10.0.0.2:443", False)],
@@ -32,37 +32,37 @@ def test_server_without_port_inherits_service_port():
 
 
 def test_real_server_that_is_also_sorry_server_is_listed_once():
-    story = Story(service(server(1), server(2), sorry_server=at(2)), dead=[at(1)])
+    story = Scenario(service(server(1), server(2), sorry_server=at(2)), dead=[at(1)])
     for _ in range(2):
-        (virtual,) = shown(story.wait(12.0))
+        (virtual,) = service_snapshots(story.wait(12.0))
         assert [real.endpoint for real in virtual.servers] == ["10.0.0.1:80", "10.0.0.2:80"]
         story.dead = {at(1), at(2)}
 
 
 def test_stale_agent_result_keeps_structured_reason():
-    story = Story(service(server(1))).wait(12.0)
+    story = Scenario(service(server(1))).wait(12.0)
     ((key, runner),) = story.host.balancer.services.checks.runners.items()
-    for detail in (Reason(Why.SILENT, ("50%", "timeout")), "50%"):
+    for detail in (Reason(Why.AGENT_STALE, ("50%", "timeout")), "50%"):
         runner.running = True
         story.host.balancer.receive(ProbeFinished(key, Result(detail=detail)), 13.0)
-        ((real,),) = (virtual.servers for virtual in shown(story))
+        ((real,),) = (virtual.servers for virtual in service_snapshots(story))
         assert (real.checks[0].last_result, real.checks[0].why) == (str(detail), detail if isinstance(detail, Reason) else UNSET)
 
 
 def test_check_that_cannot_run_keeps_server_up_and_raises_problem():
-    story = Story(service(server(1))).wait(12.0)
+    story = Scenario(service(server(1))).wait(12.0)
     ((key, runner),) = story.host.balancer.services.checks.runners.items()
     for _ in range(5):
         runner.running = True
-        assert story.host.balancer.receive(ProbeFinished(key, Result.not_asked("no port")), 12.0) == []
-    (problem,) = verdict(node(*shown(story))).problems
+        assert story.host.balancer.receive(ProbeFinished(key, Result.not_run("no port")), 12.0) == []
+    (problem,) = health_of(node(*service_snapshots(story))).problems
     assert (problem.kind, problem.subject, problem.reason) == ("check_not_run", "TCP_CHECK 10.0.0.1:80", "not run: no port")
-    assert verdict(node(*shown(story.wait(2.0)))).problems == ()
+    assert health_of(node(*service_snapshots(story.wait(2.0)))).problems == ()
 
 
 def test_service_counters_come_from_data_plane():
     """The sum over its servers can be lower, because some were removed."""
-    story = Story(service(server(1))).wait(12.0)
+    story = Scenario(service(server(1))).wait(12.0)
     states = {
         state.service.key: replace(state, traffic=Traffic(connections=3, bytes_in=500, bytes_out=900))
         for state in story.host.table.values()
@@ -72,10 +72,10 @@ def test_service_counters_come_from_data_plane():
 
 
 def test_server_snapshot_has_override_user_time_and_reason():
-    story = Story(service(server(1), server(2)))
-    (virtual,) = shown(story)
-    order = ServerOrder(virtual.name, str(at(1)), ServerMode.DRAIN, by="anna", at=5.0, reason="disk swap")
-    story.host.balancer.receive(Orders([order]), 6.0)
-    ((drained, other),) = (virtual.servers for virtual in shown(story))
+    story = Scenario(service(server(1), server(2)))
+    (virtual,) = service_snapshots(story)
+    order = ServerOverride(virtual.name, str(at(1)), ServerMode.DRAIN, by="anna", at=5.0, reason="disk swap")
+    story.host.balancer.receive(UseOverrides([order]), 6.0)
+    ((drained, other),) = (virtual.servers for virtual in service_snapshots(story))
     assert (drained.order, drained.ordered_by, drained.ordered_at, drained.order_reason) == ("drain", "anna", 5.0, "disk swap")
     assert (other.order, other.ordered_by, other.ordered_at, other.order_reason) == ("", "", None, "")

@@ -15,10 +15,10 @@ from relevo.model.reason import Why
 from relevo.node.balancer.inputs import ProbeFinished
 from relevo.observe import explain
 from relevo.observe.balancer_snapshot import ServiceView
-from relevo.observe.certificates import fault
-from relevo.observe.health import verdict
+from relevo.observe.certificates import why_replace
+from relevo.observe.health import health_of
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
-from tests.unit.node.balancer.test_balancer import Story
+from tests.unit.node.balancer.test_balancer import Scenario
 from tests.unit.node.balancer.test_balancer import server as declared_server
 from tests.unit.node.balancer.test_balancer import service as declared_service
 from tests.unit.observe.test_health import NOW, node, server, service
@@ -26,13 +26,15 @@ from tests.unit.observe.test_health import NOW, node, server, service
 HOUR, DAY = 3600.0, 86400.0
 
 
-def certificate(ends_s: float, lives_s: float = 90 * DAY, name: str = "shop.example.com") -> Certificate:
-    """Return a certificate that expires in ``ends_s`` seconds."""
-    return Certificate(name=name, fingerprint_sha256=f"{ends_s}", begins_at=NOW + ends_s - lives_s, ends_at=NOW + ends_s)
+def certificate(expires_in_s: float, lifetime_s: float = 90 * DAY, name: str = "shop.example.com") -> Certificate:
+    """Return a certificate that expires in ``expires_in_s`` seconds."""
+    return Certificate(
+        name=name, fingerprint_sha256=f"{expires_in_s}", begins_at=NOW + expires_in_s - lifetime_s, ends_at=NOW + expires_in_s
+    )
 
 
 @pytest.mark.parametrize(
-    ("lives_s", "renewed_s", "late_s"),
+    ("lifetime_s", "renewed_s", "late_s"),
     [
         (398 * DAY, 30 * DAY, 13.9 * DAY),
         (90 * DAY, 30 * DAY, 13.9 * DAY),
@@ -42,27 +44,27 @@ def certificate(ends_s: float, lives_s: float = 90 * DAY, name: str = "shop.exam
     ],
     ids=["a year", "90 days", "47 days", "a week", "six hours"],
 )
-def test_certificate_is_reported_only_after_renewal_is_overdue(lives_s: float, renewed_s: float, late_s: float) -> None:
-    assert fault(certificate(renewed_s, lives_s), NOW) is None
-    assert fault(certificate(late_s, lives_s), NOW) is Why.CERTIFICATE_ENDS
-    assert fault(certificate(0, lives_s), NOW) is Why.CERTIFICATE_ENDED
-    assert fault(certificate(lives_s + 60, lives_s), NOW) is Why.CERTIFICATE_EARLY
+def test_certificate_is_reported_only_after_renewal_is_overdue(lifetime_s: float, renewed_s: float, late_s: float) -> None:
+    assert why_replace(certificate(renewed_s, lifetime_s), NOW) is None
+    assert why_replace(certificate(late_s, lifetime_s), NOW) is Why.CERTIFICATE_EXPIRES
+    assert why_replace(certificate(0, lifetime_s), NOW) is Why.CERTIFICATE_EXPIRED
+    assert why_replace(certificate(lifetime_s + 60, lifetime_s), NOW) is Why.CERTIFICATE_EARLY
 
 
-def showing(number: int, shown: Certificate | None, port: int = 80, **changes: Any) -> ServerSnapshot:
+def presenting(number: int, shown: Certificate | None, port: int = 80, **changes: Any) -> ServerSnapshot:
     """Return a server that presented a certificate to a check on ``port``."""
     check = CheckSnapshot(kind="SSL_GET", target=f"10.0.0.{number}:{port}", up=True, state="UP", certificate=shown)
     return server(number, checks=(check,), **changes)
 
 
 def problems(snapshot: Snapshot) -> list[Condition]:
-    listed = verdict(snapshot).problems
-    assert {problem.kind for problem in listed} <= {Kind.CERTIFICATE_ENDS}
+    listed = health_of(snapshot).problems
+    assert {problem.kind for problem in listed} <= {Kind.CERTIFICATE_EXPIRY}
     return list(listed)
 
 
 def test_certificates_with_same_name_are_one_problem() -> None:
-    five_days = [showing(number, certificate(5 * DAY + number % 2)) for number in range(1, 11)]
+    five_days = [presenting(number, certificate(5 * DAY + number % 2)) for number in range(1, 11)]
     (problem,) = problems(node(service(*five_days), service(*five_days[:3], port=443)))
     assert (problem.level, problem.subject) == (Level.WARNING, "certificate shop.example.com")
     assert problem.reason == (
@@ -72,7 +74,7 @@ def test_certificates_with_same_name_are_one_problem() -> None:
 
 
 def test_expired_certificate_is_reported_separately_from_expiring_ones() -> None:
-    servers = [showing(1, certificate(5 * DAY)), showing(2, certificate(-DAY)), showing(3, certificate(80 * DAY))]
+    servers = [presenting(1, certificate(5 * DAY)), presenting(2, certificate(-DAY)), presenting(3, certificate(80 * DAY))]
     both = problems(node(service(*servers)))
     assert [(problem.level, problem.reason, problem.since_at) for problem in both] == [
         (Level.CRITICAL, "expired on 2027-01-14 08:00 UTC; presented by 10.0.0.2:80", NOW - DAY),
@@ -83,11 +85,11 @@ def test_expired_certificate_is_reported_separately_from_expiring_ones() -> None
 @pytest.mark.parametrize(
     ("shown", "level"),
     [
-        (showing(1, certificate(-DAY)), Level.CRITICAL),
-        (showing(1, certificate(91 * DAY)), Level.CRITICAL),
-        (showing(1, certificate(-DAY), port=8443), Level.WARNING),
-        (showing(1, certificate(-DAY), order="drain", weight=0), Level.WARNING),
-        (showing(1, certificate(-DAY), order="maint", in_plane=False), Level.WARNING),
+        (presenting(1, certificate(-DAY)), Level.CRITICAL),
+        (presenting(1, certificate(91 * DAY)), Level.CRITICAL),
+        (presenting(1, certificate(-DAY), port=8443), Level.WARNING),
+        (presenting(1, certificate(-DAY), order="drain", weight=0), Level.WARNING),
+        (presenting(1, certificate(-DAY), order="maint", in_plane=False), Level.WARNING),
     ],
     ids=["expired", "not valid yet", "check port only", "drained", "maintenance"],
 )
@@ -106,7 +108,7 @@ def test_local_certificate_is_only_a_warning() -> None:
 
 
 def test_check_snapshot_has_presented_certificate() -> None:
-    balancer = Story(declared_service(declared_server(1))).wait(12.0).host.balancer  # type: ignore[no-untyped-call]
+    balancer = Scenario(declared_service(declared_server(1))).wait(12.0).host.balancer  # type: ignore[no-untyped-call]
     ((key, runner),) = balancer.services.checks.runners.items()
     runner.running = True
     shown = certificate(DAY)
@@ -116,7 +118,7 @@ def test_check_snapshot_has_presented_certificate() -> None:
 
 
 def test_explain_lists_each_certificate_once() -> None:
-    shown = showing(1, certificate(DAY))
-    said = [str(sentence) for sentence in explain.server(replace(shown, checks=shown.checks * 2), NOW)]
-    told = "Its certificate for shop.example.com is valid from 2026-10-18 08:00 UTC to 2027-01-16 08:00 UTC."
-    assert said.count(told) == 1
+    shown = presenting(1, certificate(DAY))
+    lines = [str(sentence) for sentence in explain.server(replace(shown, checks=shown.checks * 2), NOW)]
+    expected = "Its certificate for shop.example.com is valid from 2026-10-18 08:00 UTC to 2027-01-16 08:00 UTC."
+    assert lines.count(expected) == 1

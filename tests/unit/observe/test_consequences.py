@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from relevo.config import compile_text
 from relevo.fsm.check import Failure, Result
 from relevo.model import Configuration
-from relevo.model.plan import Certainty, Do, Step
+from relevo.model.plan import Certainty, Step, StepAction
 from relevo.model.reason import Reason, Why
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact import checks
-from relevo.observe.reload_impact.change import Situation
+from relevo.observe.reload_impact.change import ReloadContext
 from relevo.observe.reload_impact.rules import RULES
 from relevo.observe.snapshot import TrackerSnapshot
 from tests.unit.web.fake_client import snapshot
@@ -48,25 +48,25 @@ def model(text):
     return compile_text(text, "f").configuration
 
 
-def situation(former, new, running=MASTER, plane="ebpf", services=(SERVICE,)):
-    return Situation(former, new, plane, {"V": running}, frozenset(services))
+def situation(previous, new, running=MASTER, plane="ebpf", services=(SERVICE,)):
+    return ReloadContext(previous, new, plane, {"V": running}, frozenset(services))
 
 
-def foreseen(old, new, file=FILE, steps=(), **known):
+def predict(old, new, file=FILE, steps=(), **context):
     assert old in file
-    judged = reload_impact.of_settings(situation(model(file), model(file.replace(old, new)), **known))
-    return reload_impact.together(judged, steps)
+    assessed = reload_impact.settings_impact(situation(model(file), model(file.replace(old, new)), **context))
+    return reload_impact.merge_consequences(assessed, steps)
 
 
-def only(old, new, **known):
-    (consequence,) = foreseen(old, new, **known)
+def predict_one(old, new, **context):
+    (consequence,) = predict(old, new, **context)
     return consequence.certainty, str(consequence.why)
 
 
 # -- settings without a rule ---------------------------------------------------------------------------------------------
 
 
-def grown(value):
+def with_extra_field(value):
     """Return a subclass of the value's type with one extra setting, and instances with that setting off and on."""
     kind = msgspec.defstruct("Grown", [("new_setting", bool, False)], bases=(type(value),), frozen=True, kw_only=True)
     return kind, *(kind(**msgspec.structs.asdict(value), new_setting=on) for on in (False, True))
@@ -86,7 +86,7 @@ def test_new_model_field_has_unknown_impact(monkeypatch):
     tried = [value for value in declarations(whole) if type(value) in RULES]
     assert len({type(value) for value in tried}) > 10
     for value in tried:
-        kind, off, on = grown(value)
+        kind, off, on = with_extra_field(value)
         monkeypatch.setitem(RULES, kind, RULES[type(value)])
         ((rule, change),) = reload_impact._changes(off, on, "", ())
         assert [(impact.certainty, impact.subjects) for impact in rule(change, situation(whole, whole))] == [
@@ -99,14 +99,14 @@ def test_every_rule_refers_to_an_existing_field():
 
 
 def test_setting_without_rule_is_listed_as_unknown():
-    (consequence,) = foreseen("router_id A", "router_id A\n lvs_timeouts tcp 5")
+    (consequence,) = predict("router_id A", "router_id A\n lvs_timeouts tcp 5")
     assert (consequence.certainty, consequence.subjects) == (NOT_KNOWN, ("global_defs lvs_timeouts",))
 
 
 def test_changed_file_content_is_assessed_by_purpose():
     same = situation(Configuration(), Configuration())
     purposes = ("web", "access", "auth_hmac", "future purpose")
-    certainties = [impact.certainty for purpose in purposes for impact in reload_impact.of_file(purpose, "/f", same)]
+    certainties = [impact.certainty for purpose in purposes for impact in reload_impact.file_impact(purpose, "/f", same)]
     assert certainties == [HARMLESS, NOT_KNOWN, NOT_KNOWN, NOT_KNOWN]
 
 
@@ -123,13 +123,14 @@ def test_changed_file_content_is_assessed_by_purpose():
     ],
 )
 def test_setting_that_must_match_on_all_nodes_is_named(line, keyword):
-    certainty, said = only("priority 100", f"priority 100\n {line}")
-    assert (certainty, keyword in said, "can cause split brain" in said, "hush" in said) == (NOT_KNOWN, True, True, False)
+    certainty, text = predict_one("priority 100", f"priority 100\n {line}")
+    assert (certainty, keyword in text, "can cause split brain" in text, "hush" in text) == (NOT_KNOWN, True, True, False)
 
 
 def test_advert_interval_change_is_harmless_with_vrrp_v3():
     assert (
-        only("advert_int 1", "advert_int 5", file=FILE.replace("priority", "version 3\n advert_int 1\n priority"))[0] == HARMLESS
+        predict_one("advert_int 1", "advert_int 5", file=FILE.replace("priority", "version 3\n advert_int 1\n priority"))[0]
+        == HARMLESS
     )
 
 
@@ -154,15 +155,15 @@ TRACKING = replace(BACKUP, priority=140, trackers=(TrackerSnapshot(kind="script"
     ],
 )
 def test_priority_change_is_assessed_against_known_priorities(running, new, certainty, expected):
-    judged, said = only("priority 100", new, running=running)
-    assert judged == certainty
-    assert expected in said
+    assessed, text = predict_one("priority 100", new, running=running)
+    assert assessed == certainty
+    assert expected in text
 
 
 @pytest.mark.parametrize(("plane", "expected"), [("ebpf", "synchronised connections survive"), ("proxy", "drops established")])
 def test_connections_survive_failover_only_with_sync(plane, expected):
     synced = FILE.replace("router_id A", "lvs_sync_daemon eth0 V")
-    assert expected in only("priority 100", "priority 90", file=synced, plane=plane)[1]
+    assert expected in predict_one("priority 100", "priority 90", file=synced, plane=plane)[1]
 
 
 # -- services ------------------------------------------------------------------------------------------------------------
@@ -172,36 +173,36 @@ def test_connections_survive_failover_only_with_sync(plane, expected):
     ("kind", "needs"), [("DR", "VIP without answering ARP"), ("TUN", "tunnel"), ("FULLNAT", "all come from the node's address")]
 )
 def test_lb_kind_change_reports_server_requirements_once(kind, needs):
-    (consequence,) = foreseen("lb_kind NAT", f"lb_kind {kind}", plane="ipvs")
+    (consequence,) = predict("lb_kind NAT", f"lb_kind {kind}", plane="ipvs")
     assert (consequence.certainty, len(consequence.subjects)) == (NOT_KNOWN, 2)
     assert needs in str(consequence.why)
 
 
 def test_lb_kind_change_breaks_connections_on_ebpf():
-    breaks, needs = foreseen("lb_kind NAT", "lb_kind DR", plane="ebpf")
+    breaks, needs = predict("lb_kind NAT", "lb_kind DR", plane="ebpf")
     assert (breaks.certainty, breaks.why, needs.certainty) == (HAPPENS, Reason(Why.METHOD_BREAKS), NOT_KNOWN)
 
 
 def test_weight_change_is_harmless_only_after_clean_dry_run():
-    assert only("weight 2", "weight 0")[0] == HARMLESS
-    assert only("weight 2", "weight 0", services=())[0] == NOT_KNOWN
-    assert foreseen("weight 2", "weight 0", steps=[Step(Do.CHANGE_QUORUM, SERVICE, "lost", "no clients")]) == []
-    assert only("weight 2", "weight 0", file=FILE.replace("wrr", "mh"))[0] == NOT_KNOWN
-    assert "route its replies to clients" in only("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
+    assert predict_one("weight 2", "weight 0")[0] == HARMLESS
+    assert predict_one("weight 2", "weight 0", services=())[0] == NOT_KNOWN
+    assert predict("weight 2", "weight 0", steps=[Step(StepAction.CHANGE_QUORUM, SERVICE, "lost", "no clients")]) == []
+    assert predict_one("weight 2", "weight 0", file=FILE.replace("wrr", "mh"))[0] == NOT_KNOWN
+    assert "route its replies to clients" in predict_one("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
 
 
 def test_server_removal_by_harmless_settings_has_impact():
-    impact = foreseen("weight 2", "weight 3", steps=[Step(Do.DELETE_SERVER, "10.0.0.6:80")])
+    impact = predict("weight 2", "weight 3", steps=[Step(StepAction.DELETE_SERVER, "10.0.0.6:80")])
     assert (impact[0].certainty, impact[0].subjects) == (HAPPENS, ("10.0.0.6:80",))
 
 
 def test_sorry_server_gets_requirements_of_service_lb_kind():
     own = FILE.replace("{ weight", "{ lvs_method NAT\n weight").replace("protocol", "sorry_server 10.0.0.9 80\n protocol")
-    assert "without answering ARP" in only("lb_kind NAT", "lb_kind DR", file=own)[1]
+    assert "without answering ARP" in predict_one("lb_kind NAT", "lb_kind DR", file=own)[1]
 
 
 def test_service_removal_has_impact_without_connections():
-    assert [impact.certainty for impact in foreseen("10.0.0.1 80", "10.0.0.1 81")] == [HAPPENS, NOT_KNOWN]
+    assert [impact.certainty for impact in predict("10.0.0.1 80", "10.0.0.1 81")] == [HAPPENS, NOT_KNOWN]
 
 
 # -- checks --------------------------------------------------------------------------------------------------------------
@@ -222,24 +223,24 @@ def changed(old, new):
 )
 def test_trial_result_of_changed_check_is_reported(result, certainty, expected):
     edited = changed("path /", "path /health")
-    first, second = checks.answered(edited, {checks.to_ask(edited)[0]: result})
+    first, second = checks.trial_impact(edited, {checks.select_trials(edited)[0]: result})
     assert (first.certainty, first.subjects) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",))
     assert expected in str(first.why)
-    assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.NOT_ASKED)
+    assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.TRIAL_SKIPPED)
 
 
 def test_service_with_all_trials_failing_is_reported():
     edited = changed("path /", "path /health")
-    *_, last = checks.answered(edited, dict.fromkeys(checks.to_ask(edited), Result(Failure.STATUS, "500")))
+    *_, last = checks.trial_impact(edited, dict.fromkeys(checks.select_trials(edited), Result(Failure.STATUS, "500")))
     assert (last.subjects, last.why.kind) == ((SERVICE,), Why.ALL_FAIL)
 
 
 def test_trials_exclude_scripts_and_are_limited():
     scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
-    assert checks.to_ask(scripted) == ()
-    assert {impact.why.kind for impact in checks.answered(scripted, {})} == {Why.SCRIPT_NOT_RUN}
+    assert checks.select_trials(scripted) == ()
+    assert {impact.why.kind for impact in checks.trial_impact(scripted, {})} == {Why.SCRIPT_NOT_RUN}
     servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
-    assert len(checks.to_ask(changed("protocol TCP", f"protocol TCP\n{servers}"))) == checks.MAX_ASKED
+    assert len(checks.select_trials(changed("protocol TCP", f"protocol TCP\n{servers}"))) == checks.MAX_TRIALS
 
 
 def test_unchanged_checks_are_run_only_if_tls_files_change():

@@ -40,8 +40,10 @@ virtual_server 10.0.0.1 80 {
 """
 
 
-def shown(former: str, latter: str) -> list[str]:
-    return [str(difference) for difference in differences(*(compile_text(text, "f").configuration for text in (former, latter)))]
+def shown(previous: str, latter: str) -> list[str]:
+    return [
+        str(difference) for difference in differences(*(compile_text(text, "f").configuration for text in (previous, latter)))
+    ]
 
 
 def test_comments_order_and_aliases_are_ignored():

@@ -1,8 +1,8 @@
 """Tests of the descriptions of data plane counters."""
 
-from relevo.observe.drop_reasons import MEANINGS
+from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.planes.ebpf.drop_counters import Reason
 
 
 def test_every_counter_has_a_description():
-    assert [*MEANINGS] == [reason.name.lower() for reason in Reason if reason is not Reason.GO_ON]
+    assert [*DESCRIPTIONS] == [reason.name.lower() for reason in Reason if reason is not Reason.GO_ON]

@@ -4,16 +4,16 @@ import msgspec
 import pytest
 
 from relevo.model.service_table import ShieldState
-from relevo.observe.explain import explain, ordered
+from relevo.observe.explain import explain, override_text
 from relevo.observe.explain import server as explain_server
 from relevo.observe.explain import service as explain_service
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     BgpRouteSnapshot,
     BgpSnapshot,
-    DirectorSnapshot,
     DroppedSnapshot,
     TrackerSnapshot,
+    VrrpSnapshot,
 )
 from tests.unit.observe.test_health import NOW, OFFENDER, REFUSED, instance, node, server, service
 from tests.unit.web.fake_client import snapshot
@@ -50,9 +50,9 @@ def test_override_is_explained_with_user_time_and_reason(order, said):
     sentences = [str(sentence) for sentence in explain_server(real, NOW)]
     assert sentences[1] == f"{said}, 12 min 0 s ago: disk swap."
     assert sentences[2].endswith("until you run relevo server … ready.")
-    assert ordered(real, NOW) == f"{said[0].lower()}{said[1:]}, 12 min 0 s ago: disk swap"
+    assert override_text(real, NOW) == f"{said[0].lower()}{said[1:]}, 12 min 0 s ago: disk swap"
     ((_, sentences),) = explain(node(service(real, server(2))), "192.0.2.80:80")
-    assert str(sentences[-1]) == f"1 of 2 servers receive no new connections: 10.0.0.1:80 {ordered(real, NOW)}."
+    assert str(sentences[-1]) == f"1 of 2 servers receive no new connections: 10.0.0.1:80 {override_text(real, NOW)}."
 
 
 def test_sorry_server_is_not_counted_among_idle_servers():
@@ -63,10 +63,10 @@ def test_sorry_server_is_not_counted_among_idle_servers():
 
 def test_override_without_reason_or_user_is_explained():
     real = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5)
-    assert ordered(real, NOW) == "drained by anna, 5.0 s ago"
-    former = server(1, order="drain")
-    assert ordered(former, NOW) == "drain"
-    assert "It is set to drain by relevo server, which overrides its health checks." in map(str, explain_server(former, NOW))
+    assert override_text(real, NOW) == "drained by anna, 5.0 s ago"
+    previous = server(1, order="drain")
+    assert override_text(previous, NOW) == "drain"
+    assert "It is set to drain by relevo server, which overrides its health checks." in map(str, explain_server(previous, NOW))
 
 
 @pytest.mark.parametrize(
@@ -91,24 +91,24 @@ def test_flood_protection_is_explained(shield, said):
     assert said in map(str, sentences)
 
 
-def of_instance(**changes):
-    return explain(node(director=DirectorSnapshot(instances=(instance(**changes),))), "VI_1")
+def explain_instance(**changes):
+    return explain(node(director=VrrpSnapshot(instances=(instance(**changes),))), "VI_1")
 
 
-def of_backup(**changes):
-    return of_instance(state="BACKUP", master_address="192.0.2.2", **changes)
+def explain_backup(**changes):
+    return explain_instance(state="BACKUP", master_address="192.0.2.2", **changes)
 
 
-def of_route(**changes):
+def explain_route(**changes):
     route = BgpRouteSnapshot(prefix="198.51.100.0/24", since_at=NOW - 5, **changes)
     return explain(node(bgp=BgpSnapshot(routes=(route,))), route.prefix)
 
 
-def of_service(balancer=None, **changes):
+def explain_virtual(balancer=None, **changes):
     return explain(node(service(server(1), **changes), balancer=balancer), "192.0.2.80:80")
 
 
-def of_server(**changes):
+def explain_real(**changes):
     return explain(node(service(server(1, **changes))), "10.0.0.1:80")
 
 
@@ -119,38 +119,38 @@ def script(**changes):
 @pytest.mark.parametrize(
     ("explained", "otherwise", "sentence"),
     [
-        (of_backup(master_priority=149), of_backup(master_priority=150), "will take over shortly"),
-        (of_backup(master_priority=149), of_backup(master_priority=149, waiting="nopreempt"), "will take over shortly"),
-        (of_backup(master_priority=200), of_instance(), "The master is 192.0.2.2, with priority 200."),
-        (of_instance(state="BACKUP", master_address=""), of_backup(), "No master has been detected yet"),
-        (of_instance(state="FAULT", reason="no carrier"), of_backup(), "when the fault clears: no carrier."),
-        (of_instance(priority=140, trackers=script(value=0, contribution=-10)), of_instance(), "140 = 150 "),
-        (of_instance(trackers=script()), of_instance(trackers=script(value=1)), "well has no result and is ignored"),
+        (explain_backup(master_priority=149), explain_backup(master_priority=150), "will take over shortly"),
+        (explain_backup(master_priority=149), explain_backup(master_priority=149, waiting="nopreempt"), "will take over shortly"),
+        (explain_backup(master_priority=200), explain_instance(), "The master is 192.0.2.2, with priority 200."),
+        (explain_instance(state="BACKUP", master_address=""), explain_backup(), "No master has been detected yet"),
+        (explain_instance(state="FAULT", reason="no carrier"), explain_backup(), "when the fault clears: no carrier."),
+        (explain_instance(priority=140, trackers=script(value=0, contribution=-10)), explain_instance(), "140 = 150 "),
+        (explain_instance(trackers=script()), explain_instance(trackers=script(value=1)), "well has no result and is ignored"),
         (
-            of_instance(trackers=script(value=0, fault=True)),
-            of_instance(trackers=script(value=0)),
+            explain_instance(trackers=script(value=0, fault=True)),
+            explain_instance(trackers=script(value=0)),
             "well is down, which causes FAULT state",
         ),
         (
-            of_route(announced=False, detail="no quorum"),
-            of_route(announced=True),
+            explain_route(announced=False, detail="no quorum"),
+            explain_route(announced=True),
             "WITHHELD for 5.0 s. It will be announced when",
         ),
         (
-            of_route(announced=True),
-            of_route(announced=True, neighbours=("a",)),
+            explain_route(announced=True),
+            explain_route(announced=True, neighbours=("a",)),
             "It has not been exported to any BGP neighbour yet.",
         ),
-        (of_route(announced=True, neighbours=("a", "b")), of_route(announced=True), "is announced to a, b."),
-        (of_service(waits=True), of_service(), "until the first health check results"),
-        (of_service(up=False), of_service(up=False, uses_sorry_server=True), "there is no sorry server"),
-        (of_service(listening="in use"), of_service(), "It is not listening: in use."),
-        (of_service({"plane_error": "gone"}), of_service(), "The data plane has failed: gone."),
-        (of_service({"packets": {"drop_filtered": 3}}), of_service(), "at an unknown time (packets dropped: 3)"),
-        (of_server(source="dns"), of_server(), "discovered through dns"),
-        (of_server(sorry=True), of_server(), "It is the sorry server"),
-        (of_server(kept=True), of_server(), "max_unavailable"),
-        (of_server(grows=True), of_server(), "slow_start"),
+        (explain_route(announced=True, neighbours=("a", "b")), explain_route(announced=True), "is announced to a, b."),
+        (explain_virtual(waits=True), explain_virtual(), "until the first health check results"),
+        (explain_virtual(up=False), explain_virtual(up=False, uses_sorry_server=True), "there is no sorry server"),
+        (explain_virtual(listening="in use"), explain_virtual(), "It is not listening: in use."),
+        (explain_virtual({"plane_error": "gone"}), explain_virtual(), "The data plane has failed: gone."),
+        (explain_virtual({"packets": {"drop_filtered": 3}}), explain_virtual(), "at an unknown time (packets dropped: 3)"),
+        (explain_real(source="dns"), explain_real(), "discovered through dns"),
+        (explain_real(sorry=True), explain_real(), "It is the sorry server"),
+        (explain_real(kept=True), explain_real(), "max_unavailable"),
+        (explain_real(grows=True), explain_real(), "slow_start"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -171,5 +171,5 @@ def test_retrying_check_is_explained_as_failed():
 )
 def test_faulting_tracker_is_explained_with_its_value(kind, value, said):
     tracker = TrackerSnapshot(kind=kind, name="t", weight=0, reverse=value == 1, value=value, fault=True)
-    ((_, sentences),) = explain(node(director=DirectorSnapshot(instances=(instance(trackers=(tracker,)),))), "VI_1")
+    ((_, sentences),) = explain(node(director=VrrpSnapshot(instances=(instance(trackers=(tracker,)),))), "VI_1")
     assert str(sentences[-1]) == f"track_{kind} t {said}, which causes FAULT state."

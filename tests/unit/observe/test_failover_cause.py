@@ -2,86 +2,86 @@
 
 import pytest
 
-from relevo.model.reason import Reason, Why, in_words
+from relevo.model.reason import Reason, Why, text_reason
 from relevo.observe.failover_cause import Takeovers, cause_of
-from relevo.wire.hello import Departure, Hello
+from relevo.wire.hello import Hello, StepDownReport
 
 MASTER, VRID, NOW = "192.0.2.1", 51, 100.0
-SILENT = Reason(Why.MASTER_SILENT, (MASTER, "3.6 s", Reason(Why.SILENT_UNTOLD)))
-GAVE_UP = Reason(Why.MASTER_GAVE_UP, (MASTER, Reason(Why.GAVE_UP_UNTOLD)))
+TIMED_OUT = Reason(Why.MASTER_TIMED_OUT, (MASTER, "3.6 s", Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
+STEPPED_DOWN = Reason(Why.MASTER_STEPPED_DOWN, (MASTER, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
 BY_ANNA, STOPPED, DIED = Reason(Why.HANDED_OVER_BY, ("anna",)), Reason(Why.STOPPED_BY, ("ben",)), Reason(Why.DAEMON_DIED)
 
 
 def hello(why=None, ago_s=0.0, *, routers=(VRID,), started_at=1.0, **fields):
-    return Hello("lb1", started_at, 1, departures=(Departure(bytes(routers), why, ago_s),) if why else (), **fields)
+    return Hello("lb1", started_at, 1, departures=(StepDownReport(bytes(routers), why, ago_s),) if why else (), **fields)
 
 
 def cause(reason, before=(), after=(), director=MASTER):
     """Return the kind of the cause after the given timed hellos."""
     takeovers = Takeovers()
-    for at, said in before:
-        takeovers.hear(director, said, at)
+    for at, message in before:
+        takeovers.receive(director, message, at)
     reason = takeovers.begin("VI_1", VRID, reason, NOW)
-    for at, said in after:
-        for amended in takeovers.hear(director, said, at):
-            assert amended.former == reason
+    for at, message in after:
+        for amended in takeovers.receive(director, message, at):
+            assert amended.previous == reason
             reason = amended.reason
     return cause_of(reason).kind
 
 
 LAST = (NOW - 3.5, hello(masters=("VI_1",)))
-STORIES = {
-    "keepalived stops": (GAVE_UP, [], [], Why.GAVE_UP_UNTOLD),
-    "planned failover by an older release": (GAVE_UP, [(99.9, hello())], [(100.9, hello())], Why.GAVE_UP_UNTOLD),
-    "reported before the takeover": (GAVE_UP, [(99.4, hello(BY_ANNA))], [], Why.HANDED_OVER_BY),
-    "reported just after the takeover": (GAVE_UP, [LAST], [(100.1, hello(BY_ANNA, 0.2))], Why.HANDED_OVER_BY),
-    "reported for another instance": (GAVE_UP, [(99.4, hello(BY_ANNA, routers=(52,)))], [], Why.GAVE_UP_UNTOLD),
-    "stopped": (GAVE_UP, [(99.4, hello(ending=STOPPED))], [], Why.STOPPED_BY),
-    "stopped an hour later": (GAVE_UP, [LAST], [(3700, hello(ending=STOPPED))], Why.GAVE_UP_UNTOLD),
-    "master never returns": (SILENT, [LAST], [], Why.SILENT_UNTOLD),
-    "adverts are filtered": (SILENT, [(99.5, hello())], [], Why.DAEMON_THERE),
-    "hello soon after the takeover": (SILENT, [(98.0, hello())], [(100.2, hello())], Why.DAEMON_THERE),
-    "returns after a partition": (SILENT, [LAST], [(160, hello()), (161, hello())], Why.WAS_CUT_OFF),
-    "returns after a fault": (SILENT, [LAST], [(160, hello(Reason(Why.FAULTED, ("eth0",)), 63.0))], Why.FAULTED),
-    "fault during the partition": (SILENT, [LAST], [(160, hello(Reason(Why.FAULTED, ("eth0",)), 9.0))], Why.WAS_CUT_OFF),
-    "returns after a crash": (SILENT, [LAST], [(160, hello(DIED, 1e4, started_at=2.0))], Why.DAEMON_DIED),
+SCENARIOS = {
+    "keepalived stops": (STEPPED_DOWN, [], [], Why.STEP_DOWN_CAUSE_UNKNOWN),
+    "planned failover by an older release": (STEPPED_DOWN, [(99.9, hello())], [(100.9, hello())], Why.STEP_DOWN_CAUSE_UNKNOWN),
+    "reported before the takeover": (STEPPED_DOWN, [(99.4, hello(BY_ANNA))], [], Why.HANDED_OVER_BY),
+    "reported just after the takeover": (STEPPED_DOWN, [LAST], [(100.1, hello(BY_ANNA, 0.2))], Why.HANDED_OVER_BY),
+    "reported for another instance": (STEPPED_DOWN, [(99.4, hello(BY_ANNA, routers=(52,)))], [], Why.STEP_DOWN_CAUSE_UNKNOWN),
+    "stopped": (STEPPED_DOWN, [(99.4, hello(ending=STOPPED))], [], Why.STOPPED_BY),
+    "stopped an hour later": (STEPPED_DOWN, [LAST], [(3700, hello(ending=STOPPED))], Why.STEP_DOWN_CAUSE_UNKNOWN),
+    "master never returns": (TIMED_OUT, [LAST], [], Why.TIMEOUT_CAUSE_UNKNOWN),
+    "adverts are filtered": (TIMED_OUT, [(99.5, hello())], [], Why.DAEMON_UP),
+    "hello soon after the takeover": (TIMED_OUT, [(98.0, hello())], [(100.2, hello())], Why.DAEMON_UP),
+    "returns after a partition": (TIMED_OUT, [LAST], [(160, hello()), (161, hello())], Why.WAS_PARTITIONED),
+    "returns after a fault": (TIMED_OUT, [LAST], [(160, hello(Reason(Why.FAULTED, ("eth0",)), 63.0))], Why.FAULTED),
+    "fault during the partition": (TIMED_OUT, [LAST], [(160, hello(Reason(Why.FAULTED, ("eth0",)), 9.0))], Why.WAS_PARTITIONED),
+    "returns after a crash": (TIMED_OUT, [LAST], [(160, hello(DIED, 1e4, started_at=2.0))], Why.DAEMON_DIED),
     "restarts without reporting a cause": (
-        SILENT,
+        TIMED_OUT,
         [LAST],
         [(160, hello(started_at=2.0)), (161, hello(started_at=2.0))],
-        Why.SILENT_UNTOLD,
+        Why.TIMEOUT_CAUSE_UNKNOWN,
     ),
 }
 
 
-@pytest.mark.parametrize(("reason", "before", "after", "kind"), STORIES.values(), ids=STORIES)
+@pytest.mark.parametrize(("reason", "before", "after", "kind"), SCENARIOS.values(), ids=SCENARIOS)
 def test_hellos_refine_failover_cause(reason, before, after, kind):
     assert cause(reason, before, after) == kind
 
 
 def test_hello_from_other_address_applies_only_if_sender_was_master():
     left = (99.4, hello(BY_ANNA))
-    assert cause(GAVE_UP, [LAST, left], director="10.0.0.1") == Why.HANDED_OVER_BY
-    assert cause(GAVE_UP, [left], director="10.0.0.1") == Why.GAVE_UP_UNTOLD
-    assert cause(SILENT, [(50.0, LAST[1]), (99.5, hello())], director="10.0.0.1") == Why.SILENT_UNTOLD
+    assert cause(STEPPED_DOWN, [LAST, left], director="10.0.0.1") == Why.HANDED_OVER_BY
+    assert cause(STEPPED_DOWN, [left], director="10.0.0.1") == Why.STEP_DOWN_CAUSE_UNKNOWN
+    assert cause(TIMED_OUT, [(50.0, LAST[1]), (99.5, hello())], director="10.0.0.1") == Why.TIMEOUT_CAUSE_UNKNOWN
 
 
 def test_network_evidence_applies_only_if_recent_and_more_specific():
     takeovers = Takeovers()
-    takeovers.begin("VI_1", VRID, SILENT, NOW)
-    takeovers.begin("VI_2", VRID + 1, GAVE_UP, NOW)
+    takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
+    takeovers.begin("VI_2", VRID + 1, STEPPED_DOWN, NOW)
 
-    def learnt(master, kind, at):
-        return [amended.instance for amended in takeovers.learn(master, kind, at)]
+    def amended_by(master, kind, at):
+        return [amended.instance for amended in takeovers.add_evidence(master, kind, at)]
 
-    assert learnt("192.0.2.9", Why.HOST_THERE, 101) == []
-    assert learnt(MASTER, Why.HOST_THERE, 101) == ["VI_1"]
-    assert learnt(MASTER, Why.HOST_GONE, 102) == []
-    assert learnt(MASTER, Why.DAEMON_GONE, 200) == []
-    assert learnt(MASTER, Why.DAEMON_GONE, 106) == ["VI_1", "VI_2"]
+    assert amended_by("192.0.2.9", Why.HOST_UP, 101) == []
+    assert amended_by(MASTER, Why.HOST_UP, 101) == ["VI_1"]
+    assert amended_by(MASTER, Why.HOST_DOWN, 102) == []
+    assert amended_by(MASTER, Why.DAEMON_DOWN, 200) == []
+    assert amended_by(MASTER, Why.DAEMON_DOWN, 106) == ["VI_1", "VI_2"]
 
 
 def test_reason_from_peer_is_escaped():
     takeovers = Takeovers()
-    takeovers.hear(MASTER, hello(Reason("a\nb", (in_words("c\nSubject: \x1b"),))), 99.5)
-    assert str(takeovers.begin("VI_1", VRID, GAVE_UP, NOW)).isprintable()
+    takeovers.receive(MASTER, hello(Reason("a\nb", (text_reason("c\nSubject: \x1b"),))), 99.5)
+    assert str(takeovers.begin("VI_1", VRID, STEPPED_DOWN, NOW)).isprintable()

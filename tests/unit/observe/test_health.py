@@ -9,19 +9,18 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.cli.explain import explain
-from relevo.cli.status_summary import verdict_lines
+from relevo.cli.status_summary import health_lines
 from relevo.model.certificate import Certificate
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
-from relevo.observe.health import verdict
+from relevo.observe.health import health_of
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     BgpSnapshot,
     CheckSnapshot,
     DirectorPeerSnapshot,
-    DirectorSnapshot,
     DroppedSnapshot,
     InstanceSnapshot,
     MailSnapshot,
@@ -32,6 +31,7 @@ from relevo.observe.snapshot import (
     Snapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    VrrpSnapshot,
     WorkerSnapshot,
 )
 from relevo.observe.snapshot_filter import select
@@ -40,15 +40,15 @@ NOW = 1_800_000_000.0
 OFFENDER = Offender(source="198.51.100.7", refused=9)
 REFUSED = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", last_result="connection refused", last_at=NOW)
 AWAITED = CheckSnapshot(kind="TCP_CHECK", target="x", up=True, state="unproven-up", awaited=True)
-ENDED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
-TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=ENDED)
+EXPIRED = Certificate(name="shop.example.com", fingerprint_sha256="ab", begins_at=NOW - 9e6, ends_at=NOW - 1)
+TLS = CheckSnapshot(kind="SSL_GET", target="10.0.0.1:80", up=True, state="UP", certificate=EXPIRED)
 
 MISSING = MissingPeerSnapshot(address="192.0.2.2", reason="no VRRP there", since_at=NOW - 9)
 BEHIND = SyncPeer(address="192.0.2.2", state="syncing", heard_at=NOW, missing_here=3, missing_there=0)
 
 
 def instance(**changes: Any) -> InstanceSnapshot:
-    usual = InstanceSnapshot(
+    defaults = InstanceSnapshot(
         name="VI_1",
         state="MASTER",
         reason="started",
@@ -66,11 +66,11 @@ def instance(**changes: Any) -> InstanceSnapshot:
         master_address="",
         master_priority=0,
     )
-    return replace(usual, **changes)
+    return replace(defaults, **changes)
 
 
 def server(number: int, **changes: Any) -> ServerSnapshot:
-    usual = ServerSnapshot(
+    defaults = ServerSnapshot(
         address=f"10.0.0.{number}",
         port=80,
         up=True,
@@ -80,14 +80,14 @@ def server(number: int, **changes: Any) -> ServerSnapshot:
         forwarding="NAT",
         since_at=NOW - number,
     )
-    return replace(usual, **changes)
+    return replace(defaults, **changes)
 
 
 DOWN = {"up": False, "in_plane": False, "checks": (REFUSED,)}
 
 
 def service(*servers: ServerSnapshot, **changes: Any) -> ServiceSnapshot:
-    usual = ServiceSnapshot(
+    defaults = ServiceSnapshot(
         name="[192.0.2.80]:tcp:80",
         protocol="TCP",
         address="192.0.2.80",
@@ -102,11 +102,11 @@ def service(*servers: ServerSnapshot, **changes: Any) -> ServiceSnapshot:
         uses_sorry_server=False,
         servers=servers,
     )
-    return replace(usual, **changes)
+    return replace(defaults, **changes)
 
 
 def node(*services: ServiceSnapshot, balancer: dict[str, Any] | None = None, **changes: Any) -> Snapshot:
-    usual = Snapshot(
+    defaults = Snapshot(
         version="1",
         router_id="node-1",
         pid=1,
@@ -115,22 +115,22 @@ def node(*services: ServiceSnapshot, balancer: dict[str, Any] | None = None, **c
         taken_at=NOW,
         reloaded_at=NOW - 100,
         workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW - 100),),
-        director=DirectorSnapshot(instances=(instance(),)),
+        director=VrrpSnapshot(instances=(instance(),)),
         balancer=BalancerSnapshot(plane="ebpf", services=services, **(balancer or {})),
     )
-    return replace(usual, **changes)
+    return replace(defaults, **changes)
 
 
 def router(**changes: Any) -> dict[str, Any]:
-    return {"director": DirectorSnapshot(instances=(instance(**changes),))}
+    return {"director": VrrpSnapshot(instances=(instance(**changes),))}
 
 
 PEER = DirectorPeerSnapshot(name="node-1", services="a", table="a", heard_at=NOW)
 STUCK = MailSnapshot(waiting=3, last_error="connection refused")
 
-WELL = {
+HEALTHY = {
     "healthy": node(service(server(1), server(2))),
-    "nothing is configured": node(director=DirectorSnapshot()),
+    "nothing is configured": node(director=VrrpSnapshot()),
     "a backup": node(service(server(1)), **router(state="BACKUP", master_address="192.0.2.2")),
     "a server is drained": node(service(server(1), server(2, order="drain", weight=0))),
     "a server fails during maintenance": node(service(server(1), server(2, order="maint", **DOWN))),
@@ -144,16 +144,16 @@ WELL = {
 }
 
 
-@pytest.mark.parametrize("what", WELL)
+@pytest.mark.parametrize("what", HEALTHY)
 def test_expected_state_is_healthy(what: str) -> None:
-    judged = verdict(WELL[what])
-    assert (judged.level, judged.problems) == (Level.OK, ())
+    result = health_of(HEALTHY[what])
+    assert (result.level, result.problems) == (Level.OK, ())
 
 
 PROBLEMS = {
     "a process is unresponsive": (
         node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
-        (Level.CRITICAL, Kind.PROCESS_SILENT, "process director is not responding"),
+        (Level.CRITICAL, Kind.PROCESS_UNRESPONSIVE, "process director is not responding"),
     ),
     "the data plane fails": (
         node(service(server(1)), balancer={"plane_error": "Permission denied"}),
@@ -240,7 +240,7 @@ PROBLEMS = {
         node(reload_error="line 3: …"),
         (
             Level.WARNING,
-            Kind.RELOAD_REFUSED,
+            Kind.RELOAD_REJECTED,
             "/etc/keepalived/keepalived.conf was rejected at the last reload; the previous configuration is still "
             "active: line 3: …",
         ),
@@ -265,12 +265,12 @@ PROBLEMS = {
         node(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
         (
             Level.WARNING,
-            Kind.DIRECTOR_SILENT,
+            Kind.PEER_UNREACHABLE,
             "director node-2 is unreachable and may not take over if this node fails",
         ),
     ),
     "the backup receives no adverts": (
-        node(director=DirectorSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
+        node(director=VrrpSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
         (
             Level.WARNING,
             Kind.BACKUP_UNREACHABLE,
@@ -295,7 +295,7 @@ PROBLEMS = {
         ),
     ),
     "the file is empty": (
-        node(workers=(), director=DirectorSnapshot()),
+        node(workers=(), director=VrrpSnapshot()),
         (
             Level.WARNING,
             Kind.NOTHING_CONFIGURED,
@@ -306,7 +306,7 @@ PROBLEMS = {
         node(service(server(1, checks=(TLS,)))),
         (
             Level.CRITICAL,
-            Kind.CERTIFICATE_ENDS,
+            Kind.CERTIFICATE_EXPIRY,
             "certificate shop.example.com must be replaced: expired on 2027-01-15 07:59 UTC; presented by 10.0.0.1:80",
         ),
     ),
@@ -333,30 +333,30 @@ PROBLEMS |= {
 @pytest.mark.parametrize("what", PROBLEMS)
 def test_problem_has_kind_level_and_reason(what: str) -> None:
     snapshot, expected = PROBLEMS[what]
-    judged = verdict(snapshot)
-    assert [(problem.level, problem.kind, str(problem)) for problem in judged.problems] == [expected]
-    assert judged.level is expected[0]
+    result = health_of(snapshot)
+    assert [(problem.level, problem.kind, str(problem)) for problem in result.problems] == [expected]
+    assert result.level is expected[0]
 
 
 @pytest.mark.parametrize(
     "snapshot", [node(service(server(1, **DOWN), name="FWM 7", mark=7)), *(snapshot for snapshot, _ in PROBLEMS.values())]
 )
 def test_suggested_explain_command_is_valid(snapshot: Snapshot) -> None:
-    for problem in verdict(snapshot).problems:
+    for problem in health_of(snapshot).problems:
         if problem.ask.startswith("relevo explain"):
             subject = explain.make_context("explain", shlex.split(problem.ask)[2:]).params["subject"]
             assert select(snapshot, subject) is not None
 
 
 def test_unchecked_servers_have_no_failure_detail() -> None:
-    (problem,) = verdict(node(service(*(server(number, up=False, in_plane=False) for number in (1, 2))))).problems
+    (problem,) = health_of(node(service(*(server(number, up=False, in_plane=False) for number in (1, 2))))).problems
     assert str(problem) == "TCP 192.0.2.80:80 is down: 2 of 2 servers down"
 
 
 def test_problems_are_sorted_by_severity_then_newest() -> None:
     down = [service(server(1, **DOWN), port=port, since_at=NOW - port) for port in (80, 81)]
-    judged = verdict(node(*down, mail=STUCK))
-    assert [problem.subject for problem in judged.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
+    result = health_of(node(*down, mail=STUCK))
+    assert [problem.subject for problem in result.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
 
 
 @pytest.mark.parametrize(
@@ -368,16 +368,16 @@ def test_problems_are_sorted_by_severity_then_newest() -> None:
     ],
 )
 def test_starting_node_is_not_healthy(snapshot: Snapshot) -> None:
-    assert [(problem.level, problem.kind) for problem in verdict(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
+    assert [(problem.level, problem.kind) for problem in health_of(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
 
 
 def test_unchecked_server_is_counted_but_is_not_a_warning() -> None:
-    judged = verdict(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
-    assert (judged.level, verdict_lines(judged, NOW)) == (
+    result = health_of(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
+    assert (result.level, health_lines(result, NOW)) == (
         Level.OK,
         ["all is well as far as is known; servers not checked yet: 1"],
     )
 
 
 def test_stopped_instance_is_not_starting() -> None:
-    assert not verdict(node(**router(state="INIT", why=Reason(Why.STOPPED)))).problems
+    assert not health_of(node(**router(state="INIT", why=Reason(Why.STOPPED)))).problems

@@ -5,14 +5,14 @@ from msgspec.structs import replace
 
 from relevo.fsm.check import Weight
 from relevo.fsm.pool import CheckWeight
-from relevo.model import ServerMode, ServerOrder
+from relevo.model import ServerMode, ServerOverride
 from relevo.model.diff import CheckName
-from relevo.node.balancer.inputs import Orders
+from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe import explain
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.snapshot import BalancerSnapshot
-from tests.unit.node.balancer.test_balancer import Story, at, server, service
-from tests.unit.observe.test_balancer import shown
+from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
+from tests.unit.observe.test_balancer import service_snapshots
 
 
 def reasons(virtual):
@@ -29,7 +29,7 @@ def with_first(story, **changes):
 @pytest.mark.parametrize("inhibit", [False, True])
 def test_without_quorum_sorry_server_is_used_and_not_counted(inhibit):
     declared = service(server(1, inhibit_on_failure=inhibit), server(2), quorum=2, sorry_server=at(3))
-    (virtual,) = shown(Story(declared, dead=[at(2)]).wait(30.0))
+    (virtual,) = service_snapshots(Scenario(declared, dead=[at(2)]).wait(30.0))
     missing = "no quorum (weight 1, minimum 2), so the sorry server receives the traffic"
     assert reasons(virtual) == [missing, "", ""]
     assert f"It receives no new connections: {missing}." in map(str, explain.server(virtual.servers[0], 30.0))
@@ -38,7 +38,7 @@ def test_without_quorum_sorry_server_is_used_and_not_counted(inhibit):
 
 
 def test_without_sorry_server_remaining_servers_are_used():
-    (virtual,) = shown(Story(service(server(1), server(2), quorum=2), dead=[at(2)]).wait(30.0))
+    (virtual,) = service_snapshots(Scenario(service(server(1), server(2), quorum=2), dead=[at(2)]).wait(30.0))
     assert reasons(virtual) == ["", ""]
     assert "The remaining servers receive the traffic because there is no sorry server." in map(
         str, explain.service(virtual, BalancerSnapshot(), 0)
@@ -46,11 +46,11 @@ def test_without_sorry_server_remaining_servers_are_used():
 
 
 def test_zero_weight_reason_names_its_source():
-    story = Story(service(server(1, weight=0), server(2), server(3), server(4))).wait(12.0)
+    story = Scenario(service(server(1, weight=0), server(2), server(3), server(4))).wait(12.0)
     balancer = story.host.balancer
     ((name, pool),) = balancer.pools.items()
     pool.receive(CheckWeight(at(2), CheckName("AGENT_CHECK", 0), Weight(0, percent=True)), 12.0)
-    balancer.receive(Orders([ServerOrder(name, str(at(3)), ServerMode.DRAIN, by="anna")]), 12.0)
+    balancer.receive(UseOverrides([ServerOverride(name, str(at(3)), ServerMode.DRAIN, by="anna")]), 12.0)
     (virtual,) = ServiceView(balancer, {}, 0.0).services()
     assert reasons(virtual) == [
         "its configured weight is 0",
@@ -61,12 +61,12 @@ def test_zero_weight_reason_names_its_source():
 
 
 def test_servers_of_waiting_service_report_pending_checks():
-    (virtual,) = shown(Story(service(server(1), wait_for_checks=True)))
+    (virtual,) = service_snapshots(Scenario(service(server(1), wait_for_checks=True)))
     assert reasons(virtual) == ["waiting for the first health check results"]
 
 
 def test_server_at_uthreshold_is_listed_in_service_explanation():
-    virtual = with_first(Story(service(server(1, upper_threshold=50), server(2))).wait(12.0), overloaded=True)
+    virtual = with_first(Scenario(service(server(1, upper_threshold=50), server(2))).wait(12.0), overloaded=True)
     assert str([*explain.service(virtual, BalancerSnapshot(), 12.0)][-1]) == (
         "1 of 2 servers receive no new connections: 10.0.0.1:80 its connections (active + inactive) have reached uthreshold 50."
     )
@@ -82,10 +82,10 @@ def test_server_at_uthreshold_is_listed_in_service_explanation():
     ],
 )
 def test_fo_and_ovf_schedulers_name_preferred_server(scheduler, active, reason):
-    story = Story(service(server(1, weight=5), server(2), scheduler=scheduler)).wait(12.0)
+    story = Scenario(service(server(1, weight=5), server(2), scheduler=scheduler)).wait(12.0)
     assert reasons(with_first(story, active=active)) == ["", reason]
 
 
 def test_inhibited_sorry_server_reports_standby():
-    (virtual,) = shown(Story(service(server(1), sorry_server=at(3), sorry_server_inhibit=True)).wait(12.0))
+    (virtual,) = service_snapshots(Scenario(service(server(1), sorry_server=at(3), sorry_server_inhibit=True)).wait(12.0))
     assert reasons(virtual) == ["", "it is the sorry server, and the virtual server has quorum"]

@@ -9,7 +9,7 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.observe import keepalived_dumps
-from relevo.observe.snapshot import DirectorSnapshot, GroupSnapshot, Snapshot, TrackerSnapshot
+from relevo.observe.snapshot import GroupSnapshot, Snapshot, TrackerSnapshot, VrrpSnapshot
 from tests.unit.observe.test_health import instance, node
 
 CONFIGURATION = compile_text(
@@ -66,7 +66,7 @@ def snapshot(state: str, script: int = 1) -> Snapshot:
         **COUNTED,
     )
     group = GroupSnapshot(name="G", state=state, members=("VI_1",))
-    return node(director=DirectorSnapshot(instances=(ours, instance(name="removed just now")), groups=(group,)))
+    return node(director=VrrpSnapshot(instances=(ours, instance(name="removed just now")), groups=(group,)))
 
 
 def test_data_dump_of_backup() -> None:

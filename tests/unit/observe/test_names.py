@@ -8,20 +8,20 @@ from msgspec.structs import replace
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 from relevo.observe.explain import explain
-from relevo.observe.health import verdict
-from relevo.observe.service_names import is_part, is_same, similar
+from relevo.observe.health import health_of
+from relevo.observe.service_names import is_same, is_substring, similar
 from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     CheckSnapshot,
-    DirectorSnapshot,
     SilentDirectorSnapshot,
     SourceSnapshot,
     TrackerSnapshot,
+    VrrpSnapshot,
     WorkerSnapshot,
 )
 from relevo.observe.snapshot_filter import select
-from tests.unit.observe.test_health import ENDED, MISSING, NOW, STUCK, instance, node, server, service
+from tests.unit.observe.test_health import EXPIRED, MISSING, NOW, STUCK, instance, node, server, service
 
 SILENT = SilentDirectorSnapshot(address="192.0.2.2", since_at=NOW)
 
@@ -67,8 +67,8 @@ def test_server_of_service_selects_only_that_service() -> None:
 
 
 def test_substring_matches_and_typo_gets_suggestion() -> None:
-    assert is_part("2.80", "[192.0.2.80]:tcp:80")
-    assert not is_part("udp 192.0.2.80", "[192.0.2.80]:tcp:80")
+    assert is_substring("2.80", "[192.0.2.80]:tcp:80")
+    assert not is_substring("udp 192.0.2.80", "[192.0.2.80]:tcp:80")
     assert similar("VI_2", ["VI_1", "TCP 192.0.2.80:80"]) == ["VI_1"]
 
 
@@ -91,29 +91,29 @@ def test_selection_health_ignores_unrelated_problems() -> None:
     """The health of a virtual server depends only on its servers and the data plane, not on other problems of the node."""
     shown = node(
         service(server(1)),
-        balancer={"plane_error": "gone", "silent_directors": (SILENT,), "certificates": (ENDED,)},
-        director=DirectorSnapshot(instances=(instance(state="FAULT"),), missing_peers=(MISSING,)),
+        balancer={"plane_error": "gone", "silent_directors": (SILENT,), "certificates": (EXPIRED,)},
+        director=VrrpSnapshot(instances=(instance(state="FAULT"),), missing_peers=(MISSING,)),
         workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),),
         reload_error="line 3",
         mail=STUCK,
-        web_certificate=ENDED,
+        web_certificate=EXPIRED,
     )
-    assert len(verdict(shown).problems) == 9
+    assert len(health_of(shown).problems) == 9
     assert kinds(select(shown, "TCP 192.0.2.80:80")) == ["plane_failed"]
     assert kinds(select(replace(shown, balancer=replace(shown.balancer, plane_error="")), "TCP 192.0.2.80:80")) == []
 
 
 def kinds(selected):
-    return sorted(problem.kind for problem in verdict(selected).problems)
+    return sorted(problem.kind for problem in health_of(selected).problems)
 
 
 def test_raised_problem_is_selected_with_its_subject() -> None:
-    held = [
+    raised = [
         Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "10.0.0.1:80 of TCP 192.0.2.80:80", "status 1"),
         Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, "VI_1", "heard"),
-        Condition.of(Level.WARNING, Kind.PIPE_FAILS, "/run/events", "full"),
+        Condition.of(Level.WARNING, Kind.FIFO_FAILS, "/run/events", "full"),
     ]
-    shown = node(service(server(1), server(2)), conditions=tuple(held), mail=STUCK)
+    shown = node(service(server(1), server(2)), conditions=tuple(raised), mail=STUCK)
     assert kinds(select(shown, "VI_1")) == ["two_masters"]
     assert kinds(select(shown, "10.0.0.1")) == kinds(select(shown, "192.0.2.80:80")) == ["notify_failed"]
     assert kinds(select(shown, "/run/events")) == ["pipe_fails"]
@@ -122,19 +122,21 @@ def test_raised_problem_is_selected_with_its_subject() -> None:
 
 
 def test_check_not_run_is_selected_with_its_target() -> None:
-    held = tuple(Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, name, "gone") for name in ("vrrp_script chk", "MISC_CHECK /chk"))
+    raised = tuple(
+        Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, name, "gone") for name in ("vrrp_script chk", "MISC_CHECK /chk")
+    )
     tracker, check = (
         TrackerSnapshot(kind="script", name="chk", weight=0),
         CheckSnapshot(kind="MISC_CHECK", target="/chk", up=True, state="up"),
     )
-    director = DirectorSnapshot(instances=(instance(trackers=(tracker,)),))
-    shown = node(service(server(1, checks=(check,)), server(2)), director=director, conditions=held)
-    assert [select(shown, name).conditions for name in ("VI_1", "10.0.0.1", "10.0.0.2")] == [held[:1], held[1:], ()]
+    director = VrrpSnapshot(instances=(instance(trackers=(tracker,)),))
+    shown = node(service(server(1, checks=(check,)), server(2)), director=director, conditions=raised)
+    assert [select(shown, name).conditions for name in ("VI_1", "10.0.0.1", "10.0.0.2")] == [raised[:1], raised[1:], ()]
 
 
 def test_unknown_name_reports_unresponsive_worker() -> None:
     silent = WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False)
-    assert kinds(select(node(director=DirectorSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
+    assert kinds(select(node(director=VrrpSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
 
 
 @pytest.mark.parametrize("subject", ["lb2", "192.0.2.2", "lb2 (192.0.2.2)", "director lb2"])
@@ -144,8 +146,8 @@ def test_peer_is_selected_by_any_name_with_only_its_problem(subject: str) -> Non
     shown = node(service(server(1)), balancer={"silent_directors": (silent,)}, workers=workers)
     selected = select(shown, subject)
     assert selected is not None
-    assert [problem.kind for problem in verdict(selected).problems] == ["director_silent"]
-    assert [(name, str(said)) for name, (said,) in explain(shown, subject)] == [("director lb2", "SILENT for 1 min 0 s.")]
+    assert [problem.kind for problem in health_of(selected).problems] == ["director_silent"]
+    assert [(name, str(sentence)) for name, (sentence,) in explain(shown, subject)] == [("director lb2", "SILENT for 1 min 0 s.")]
 
 
 def test_route_includes_routing_daemon_and_service_includes_sources() -> None:
@@ -157,6 +159,6 @@ def test_route_includes_routing_daemon_and_service_includes_sources() -> None:
     )
     shown = node(virtual, bgp=BgpSnapshot(daemon="BIRD", error="refused", routes=(route,)), sources=sources)
     assert kinds(select(shown, route.prefix)) == ["routes_fail"]
-    (problem,) = verdict(select(shown, "TCP 192.0.2.80:80")).problems
+    (problem,) = health_of(select(shown, "TCP 192.0.2.80:80")).problems
     assert problem.subject == f"dns web of {virtual.name}"
     assert kinds(select(shown, "VI_1")) == []

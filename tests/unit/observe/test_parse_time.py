@@ -10,7 +10,7 @@ from relevo.observe.parse_time import period
 MADRID = ZoneInfo("Europe/Madrid")
 
 
-def meant(since, until, now="2027-01-10 09:00"):
+def parse(since, until, now="2027-01-10 09:00"):
     times = period(since, until, datetime.fromisoformat(now).replace(tzinfo=MADRID).timestamp(), MADRID)
     return [datetime.fromtimestamp(at, MADRID).strftime("%d %H:%M:%S%z")[:14] for at in times]
 
@@ -32,15 +32,15 @@ def meant(since, until, now="2027-01-10 09:00"):
     ],
 )
 def test_value_covers_its_whole_day_minute_or_second(word, first, last):
-    assert meant(word, word) == [f"{first}+01", f"{last}+01"]
+    assert parse(word, word) == [f"{first}+01", f"{last}+01"]
 
 
 def test_unfinished_period_ends_today():
-    assert meant("3:00", "3:30", now="2027-01-10 03:15") == ["10 03:00:00+01", "10 03:30:59+01"]
+    assert parse("3:00", "3:30", now="2027-01-10 03:15") == ["10 03:00:00+01", "10 03:30:59+01"]
 
 
 def test_ambiguous_dst_time_covers_both_occurrences():
-    assert meant("2:30", "2:30", now="2027-10-31 09:00") == ["31 02:30:00+02", "31 02:30:59+01"]
+    assert parse("2:30", "2:30", now="2027-10-31 09:00") == ["31 02:30:00+02", "31 02:30:59+01"]
 
 
 @pytest.mark.parametrize(
@@ -53,4 +53,4 @@ def test_invalid_time_is_rejected_with_examples(word):
 
 def test_end_before_start_is_rejected():
     with pytest.raises(ValueError, match="the end 'yesterday' is before the start 'today'"):
-        meant("today", "yesterday")
+        parse("today", "yesterday")

@@ -2,12 +2,12 @@
 
 import re
 
-from relevo.cli.status_summary import MAX_PROBLEMS, verdict_lines
+from relevo.cli.status_summary import MAX_PROBLEMS, health_lines
 from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
-from relevo.observe.health import verdict
-from relevo.observe.problem_grouping import foremost
-from relevo.web.metrics import MOST_PROBLEMS, exposition
+from relevo.observe.health import health_of
+from relevo.observe.problem_grouping import truncate_fairly
+from relevo.web.metrics import MAX_PROBLEM_SERIES, exposition
 from tests.unit.observe.test_health import DOWN, NOW, STUCK, node, server, service
 
 SCRIPT = Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "VI_1", "status 1", since_at=NOW - 999)
@@ -15,7 +15,7 @@ SHARED = [service(server(1), server(2, port=port, **DOWN), port=port) for port i
 
 
 def test_services_are_grouped_by_failed_host():
-    other, shared = sorted(verdict(node(*SHARED, service(server(1), server(3, **DOWN)))).problems, key=lambda p: len(p.others))
+    other, shared = sorted(health_of(node(*SHARED, service(server(1), server(3, **DOWN)))).problems, key=lambda p: len(p.others))
     assert str(shared) == (
         "TCP 192.0.2.80:1000 is degraded (500 affected in total): the servers at 10.0.0.2 are down: TCP_CHECK: connection refused"
     )
@@ -30,14 +30,17 @@ def test_problem_metric_has_every_kind_and_stable_series():
 
     before = series(node(*SHARED[:200], mail=STUCK, conditions=(SCRIPT,)))
     assert {kind for kind, _ in before} == {"servers_down", "alerts_stuck", "notify_failed"}
-    assert len(before) == MOST_PROBLEMS + 2
+    assert len(before) == MAX_PROBLEM_SERIES + 2
     assert sorted(series(node(*SHARED, mail=STUCK, conditions=(SCRIPT,)))) == sorted(before)
 
 
 def test_many_problems_of_one_kind_do_not_hide_other_kinds():
     down = [service(server(1, address=f"10.1.{port >> 8}.{port & 255}", **DOWN), port=port) for port in range(1000)]
-    judged = verdict(node(*down, mail=STUCK, conditions=(SCRIPT,)))
-    assert [problem.kind for problem in foremost(judged.problems, 4)] == ["service_down"] * 2 + ["notify_failed", "alerts_stuck"]
-    lines = verdict_lines(judged, NOW, MAX_PROBLEMS)
+    result = health_of(node(*down, mail=STUCK, conditions=(SCRIPT,)))
+    assert [problem.kind for problem in truncate_fairly(result.problems, 4)] == ["service_down"] * 2 + [
+        "notify_failed",
+        "alerts_stuck",
+    ]
+    lines = health_lines(result, NOW, MAX_PROBLEMS)
     assert any("mails cannot be delivered" in line for line in lines)
     assert lines[-1] == "and 992 more: relevo status --problems"

@@ -11,7 +11,7 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.planes.interface import PickRefusal
+from relevo.planes.interface import RejectReason
 from relevo.planes.servers import address_number
 from relevo.planes.table import ServiceTable
 
@@ -28,7 +28,7 @@ def at(name):
     return Endpoint(f"10.0.0.{ord(name) - 64}", 80)
 
 
-def named(endpoint):
+def name_of(endpoint):
     return chr(64 + int(endpoint.address.rpartition(".")[2]))
 
 
@@ -42,7 +42,7 @@ class Table:
     def __init__(self, *servers, key=KEY, **changes):
         self.now = 0.0
         self.removed = []
-        self.table = ServiceTable(lambda gone: self.removed.append(named(gone.entry.endpoint)))
+        self.table = ServiceTable(lambda gone: self.removed.append(name_of(gone.entry.endpoint)))
         self.key = key
         assert self.apply(AddService(entry(key, **changes)), *(AddServer(key, s) for s in servers)) == []
 
@@ -71,13 +71,13 @@ class Table:
     def server(self, name):
         return self.service.find(at(name))
 
-    def open(self, client="198.51.100.1", **how):
-        return self.table.open(self.service, address_number(client), 40000, self.now, **how)
+    def open(self, client="198.51.100.1", **options):
+        return self.table.open(self.service, address_number(client), 40000, self.now, **options)
 
-    def pick(self, client="198.51.100.1", **how):
+    def pick(self, client="198.51.100.1", **options):
         """Return the name of the server that a new connection gets, or ``-`` if it is rejected."""
-        assignment = self.open(client, **how)
-        return "-" if isinstance(assignment, PickRefusal) else named(assignment.server.entry.endpoint)
+        assignment = self.open(client, **options)
+        return "-" if isinstance(assignment, RejectReason) else name_of(assignment.server.entry.endpoint)
 
-    def picks(self, *clients, **how):
-        return "".join(self.pick(client, **how) for client in clients)
+    def picks(self, *clients, **options):
+        return "".join(self.pick(client, **options) for client in clients)

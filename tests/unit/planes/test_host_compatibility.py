@@ -3,10 +3,10 @@
 import pytest
 from scripts.host_features import FEATURES, Way
 
-from relevo.host.network.host_network_survey import PacketRules
+from relevo.host.network.host_network_survey import HostNetworkSurvey
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, VirtualServer
 from relevo.planes.ebpf.local_ports import choose
-from relevo.planes.host_compatibility import lacking
+from relevo.planes.host_compatibility import host_limitations
 
 
 def served_by(forwarding, address="10.0.0.1"):
@@ -18,51 +18,57 @@ def served_by(forwarding, address="10.0.0.1"):
 @pytest.mark.parametrize(
     ("plane", "rules", "words"),
     [
-        ("ipvs", PacketRules(forwards=False), ["ip_forward"]),
-        ("ipvs", PacketRules(encrypts=True), ["IPsec"]),
-        ("ipvs", PacketRules(filters_forwarded=True, routes_by_mark=True), []),
-        ("ebpf", PacketRules(filters_forwarded=True, routes_by_mark=True), ["forward hook", "fwmark"]),
-        ("ebpf", PacketRules(forwards=False, encrypts=True), []),
-        ("ebpf", PacketRules(translates_sources=True, queues=True, encrypts_by_mark=True), ["MASQUERADE", "NFQUEUE", "VTI"]),
-        ("ebpf", PacketRules(filters_forwarded=True, encrypts=True), ["input interface lo", "forward hook"]),
-        ("ebpf", PacketRules(cloned_at=frozenset({"10.0.0.1"})), ["packet socket"]),
-        ("ebpf", PacketRules(polices_at=("eth0",)), ["ingress filters on eth0"]),
-        ("proxy", PacketRules(routes_by_mark=True), ["terminates", "fwmark"]),
-        ("ipvs", PacketRules(vrfs=("red",)), ["VRF red"]),
-        ("ebpf", PacketRules(vrfs=("red",)), ["VRF red"]),
-        ("proxy", PacketRules(vrfs=("red",)), ["VRF red", "terminates"]),
+        ("ipvs", HostNetworkSurvey(forwards=False), ["ip_forward"]),
+        ("ipvs", HostNetworkSurvey(encrypts=True), ["IPsec"]),
+        ("ipvs", HostNetworkSurvey(filters_forwarded=True, routes_by_mark=True), []),
+        ("ebpf", HostNetworkSurvey(filters_forwarded=True, routes_by_mark=True), ["forward hook", "fwmark"]),
+        ("ebpf", HostNetworkSurvey(forwards=False, encrypts=True), []),
+        (
+            "ebpf",
+            HostNetworkSurvey(translates_sources=True, uses_nfqueue=True, encrypts_by_mark=True),
+            ["MASQUERADE", "NFQUEUE", "VTI"],
+        ),
+        ("ebpf", HostNetworkSurvey(filters_forwarded=True, encrypts=True), ["input interface lo", "forward hook"]),
+        ("ebpf", HostNetworkSurvey(cloned_packet_addresses=frozenset({"10.0.0.1"})), ["packet socket"]),
+        ("ebpf", HostNetworkSurvey(tc_filter_interfaces=("eth0",)), ["ingress filters on eth0"]),
+        ("proxy", HostNetworkSurvey(routes_by_mark=True), ["terminates", "fwmark"]),
+        ("ipvs", HostNetworkSurvey(vrfs=("red",)), ["VRF red"]),
+        ("ebpf", HostNetworkSurvey(vrfs=("red",)), ["VRF red"]),
+        ("proxy", HostNetworkSurvey(vrfs=("red",)), ["VRF red", "terminates"]),
     ],
 )
 def test_limitations_depend_on_the_hosts_rules(plane, rules, words):
-    said = list(lacking(plane, rules))
-    assert len(said) == len(words)
-    assert all(word in text for word, text in zip(words, said, strict=True))
+    reported = list(host_limitations(plane, rules))
+    assert len(reported) == len(words)
+    assert all(word in text for word, text in zip(words, reported, strict=True))
 
 
 @pytest.mark.parametrize(
     ("address", "setting"), [("10.0.0.1", "net.ipv4.ip_forward"), ("fd00::1", "net.ipv6.conf.all.forwarding")]
 )
 def test_only_nat_servers_need_forwarding_for_their_ip_version(address, setting):
-    rules = PacketRules(forwards=False, forwards_ipv6=False)
-    assert list(lacking("ipvs", rules, served_by(Forwarding.DR, address))) == []
-    (said,) = lacking("ipvs", rules, served_by(Forwarding.NAT, address))
-    assert said.startswith(setting)
+    rules = HostNetworkSurvey(forwards=False, forwards_ipv6=False)
+    assert list(host_limitations("ipvs", rules, served_by(Forwarding.DR, address))) == []
+    (reported,) = host_limitations("ipvs", rules, served_by(Forwarding.NAT, address))
+    assert reported.startswith(setting)
 
 
-@pytest.mark.parametrize(("field", "word"), [("alone_at", "SO_REUSEPORT"), ("cloned_at", "packet socket")])
+@pytest.mark.parametrize(
+    ("field", "word"), [("no_reuseport_addresses", "SO_REUSEPORT"), ("cloned_packet_addresses", "packet socket")]
+)
 def test_local_server_with_unassignable_socket_is_reported(field, word):
-    assert list(lacking("ebpf", PacketRules(**{field: frozenset({"10.0.0.2"})}), served_by(Forwarding.NAT))) == []
-    rules = PacketRules(**{field: frozenset({"10.0.0.1"})})
-    (said,) = lacking("ebpf", rules, served_by(Forwarding.NAT))
-    assert "10.0.0.1" in said
-    assert word in said
-    assert list(lacking("ebpf", rules, served_by(Forwarding.DR))) == []
+    assert list(host_limitations("ebpf", HostNetworkSurvey(**{field: frozenset({"10.0.0.2"})}), served_by(Forwarding.NAT))) == []
+    rules = HostNetworkSurvey(**{field: frozenset({"10.0.0.1"})})
+    (reported,) = host_limitations("ebpf", rules, served_by(Forwarding.NAT))
+    assert "10.0.0.1" in reported
+    assert word in reported
+    assert list(host_limitations("ebpf", rules, served_by(Forwarding.DR))) == []
 
 
 def test_kernel_without_netfilter_hook_is_reported():
-    (said,) = lacking("ebpf", PacketRules(), problem="Linux 6.4 has it")
-    assert "firewall does not apply" in said
-    assert said.endswith("Linux 6.4 has it")
+    (reported,) = host_limitations("ebpf", HostNetworkSurvey(), problem="Linux 6.4 has it")
+    assert "firewall does not apply" in reported
+    assert reported.endswith("Linux 6.4 has it")
 
 
 def test_feature_table_has_unique_keys_and_covers_every_support_level():

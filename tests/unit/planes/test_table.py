@@ -5,19 +5,19 @@ from hypothesis import strategies as st
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService
 from relevo.planes import persistence
-from relevo.planes.interface import PickRefusal
+from relevo.planes.interface import RejectReason
 from relevo.planes.servers import address_number
 from relevo.planes.table import ServiceTable
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import fold
-from tests.unit.planes.tables import KEY, OTHER, Table, at, entry, named, server
+from tests.unit.planes.tables import KEY, OTHER, Table, at, entry, name_of, server
 
 ONE, TWO, THREE = "198.51.100.1", "198.51.100.2", "203.0.113.3"
 
 
 def counters(table):
     [state] = table.table.observe()
-    return {named(s.server.endpoint): (s.active, s.inactive, s.traffic.connections) for s in state.servers}
+    return {name_of(s.server.endpoint): (s.active, s.inactive, s.traffic.connections) for s in state.servers}
 
 
 # -- operations -------------------------------------------------------------------------------------------------------
@@ -25,7 +25,7 @@ def counters(table):
 
 def test_servers_are_held_newest_first_and_observed_in_the_order_added():
     table = Table(server("A"), server("B"), server("C"))
-    assert [named(s.entry.endpoint) for s in table.service.servers] == ["C", "B", "A"]
+    assert [name_of(s.entry.endpoint) for s in table.service.servers] == ["C", "B", "A"]
     assert list(counters(table)) == ["A", "B", "C"]
 
 
@@ -148,8 +148,8 @@ def test_edit_with_same_scheduler_keeps_round_robin_position():
 
 def test_no_destination_is_refused_and_counted():
     table = Table(server("A", 0))
-    assert table.open() is PickRefusal.NO_DESTINATION
-    assert table.open() is PickRefusal.NO_DESTINATION
+    assert table.open() is RejectReason.NO_DESTINATION
+    assert table.open() is RejectReason.NO_DESTINATION
     assert table.table.observe()[0].refused == {"no_destination": 2}
 
 
@@ -328,7 +328,7 @@ def test_a_template_lives_for_the_timeout_from_the_last_new_connection():
     table.table.close(table.open())
     table.now = 49.0
     assignment = table.open()
-    assert named(assignment.server.entry.endpoint) == "B"
+    assert name_of(assignment.server.entry.endpoint) == "B"
     table.table.close(assignment)
     table.now = 98.9
     assert table.pick() == "B"
@@ -369,7 +369,7 @@ def test_removing_a_server_drops_only_its_templates():
     table = persistent("A", "B")
     table.picks(ONE, TWO)
     table.delete("B")
-    assert [named(t.server.entry.endpoint) for t in table.service.templates.values()] == ["A"]
+    assert [name_of(t.server.entry.endpoint) for t in table.service.templates.values()] == ["A"]
     assert table.pick(ONE) == "A"
 
 
@@ -444,7 +444,7 @@ def test_counters_match_open_connections(scheduler, steps):
         table.now += pause
         if step in ("open", "udp"):
             assignment = table.open(f"198.51.100.{number}", active=step == "open")
-            assignments += [] if isinstance(assignment, PickRefusal) else [assignment]
+            assignments += [] if isinstance(assignment, RejectReason) else [assignment]
         elif step in ("half", "close") and assignments:
             getattr(table.table, "half_close" if step == "half" else "close")(assignments[number % len(assignments)])
             assignments = assignments[: number % len(assignments)] + assignments[number % len(assignments) + (step == "close") :]

@@ -7,8 +7,17 @@ import random
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.model.service_table import AddServer, AddService, DeleteService, EditServer, Flow, ServerEntry, ServiceEntry, Traced
-from relevo.planes.interface import PickRefusal
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteService,
+    EditServer,
+    Flow,
+    ServerEntry,
+    ServiceEntry,
+    TraceDecision,
+)
+from relevo.planes.interface import RejectReason
 from relevo.planes.memory import MemoryPlane
 from relevo.schedulers import SCHEDULERS
 from tests.scale import sized
@@ -18,38 +27,38 @@ PER_SERVICE = 100
 KEY = ServiceKey(Transport.TCP, Endpoint("192.0.2.80", 80))
 
 
-def entry(chance: random.Random, number: int) -> ServerEntry:
+def entry(rng: random.Random, number: int) -> ServerEntry:
     return ServerEntry(
-        endpoint=Endpoint(f"10.0.0.{number}", 80), weight=chance.choice((0, 1, 2, 5)), upper_threshold=chance.choice((0, 0, 6))
+        endpoint=Endpoint(f"10.0.0.{number}", 80), weight=rng.choice((0, 1, 2, 5)), upper_threshold=rng.choice((0, 0, 6))
     )
 
 
-async def run(chance: random.Random) -> dict[Traced, int]:
+async def run(rng: random.Random) -> dict[TraceDecision, int]:
     now = 1000.0
     plane = MemoryPlane(lambda: now)
-    seen = dict.fromkeys(Traced, 0)
+    seen = dict.fromkeys(TraceDecision, 0)
     for _ in range(CASES // PER_SERVICE):
-        scheduler, persistence = chance.choice(sorted(SCHEDULERS)), chance.choice((0, 0, 30))
+        scheduler, persistence = rng.choice(sorted(SCHEDULERS)), rng.choice((0, 0, 30))
         service = ServiceEntry(key=KEY, scheduler=scheduler, persistence_timeout_s=persistence, persistence_granularity=30)
-        await plane.apply([AddService(service), *(AddServer(KEY, entry(chance, i)) for i in range(chance.randint(0, 4)))])
+        await plane.apply([AddService(service), *(AddServer(KEY, entry(rng, i)) for i in range(rng.randint(0, 4)))])
         handles: dict[Endpoint, int] = {}
         for _ in range(PER_SERVICE):
-            now += chance.random() * 5
-            client = Endpoint(f"198.51.100.{chance.randint(1, 20)}", chance.randint(1024, 1030))
-            if chance.random() < 0.05 and plane.table.services[KEY].servers:
-                changed = chance.choice(plane.table.services[KEY].servers).entry
-                await plane.apply([EditServer(KEY, entry(chance, int(changed.endpoint.address.rpartition(".")[2])))])
+            now += rng.random() * 5
+            client = Endpoint(f"198.51.100.{rng.randint(1, 20)}", rng.randint(1024, 1030))
+            if rng.random() < 0.05 and plane.table.services[KEY].servers:
+                changed = rng.choice(plane.table.services[KEY].servers).entry
+                await plane.apply([EditServer(KEY, entry(rng, int(changed.endpoint.address.rpartition(".")[2])))])
             found = await plane.trace(Flow(client, KEY.endpoint))
             seen[found.by] += 1
-            if client in handles and found.by is Traced.CONNECTION:
+            if client in handles and found.by is TraceDecision.CONNECTION:
                 assert found.server == plane._open[handles[client]][0].server.entry.endpoint
                 plane.disconnect(handles.pop(client))
                 continue
-            went = plane.connect(KEY, client)
-            if isinstance(went, PickRefusal):
-                assert (found.by, found.server) == (Traced.NO_SERVER, None)
+            result = plane.connect(KEY, client)
+            if isinstance(result, RejectReason):
+                assert (found.by, found.server) == (TraceDecision.NO_SERVER, None)
             else:
-                handles[client], endpoint = went
+                handles[client], endpoint = result
                 assert found.server == endpoint, found
         for handle in handles.values():
             plane.disconnect(handle)
@@ -59,11 +68,15 @@ async def run(chance: random.Random) -> dict[Traced, int]:
 
 def test_trace_matches_actual_server_in_random_cases() -> None:
     seen = asyncio.run(run(random.Random(15)))
-    assert min(seen[each] for each in (Traced.CONNECTION, Traced.TEMPLATE, Traced.SCHEDULER, Traced.NO_SERVER)) > CASES // 100, (
-        seen
-    )
+    assert (
+        min(
+            seen[each]
+            for each in (TraceDecision.CONNECTION, TraceDecision.TEMPLATE, TraceDecision.SCHEDULER, TraceDecision.NO_SERVER)
+        )
+        > CASES // 100
+    ), seen
 
 
 def test_trace_reports_no_service() -> None:
     flow = Flow(Endpoint("198.51.100.1", 1), KEY.endpoint)
-    assert asyncio.run(MemoryPlane().trace(flow)).by is Traced.NO_SERVICE
+    assert asyncio.run(MemoryPlane().trace(flow)).by is TraceDecision.NO_SERVICE

@@ -17,10 +17,10 @@ from relevo.model import (
 from relevo.planes import registry
 from relevo.planes.ebpf.requirements import capabilities_of_ebpf
 from relevo.planes.interface import Capabilities
-from relevo.planes.unsupported_features import shortcomings
-from relevo.planes.user_space import capabilities_of_user_space
+from relevo.planes.unsupported_features import unsupported_features
+from relevo.planes.user_space import user_space_capabilities
 
-PLANE = capabilities_of_user_space("proxy")
+PLANE = user_space_capabilities("proxy")
 NAME = "[192.0.2.1]:tcp:80"
 
 
@@ -35,11 +35,13 @@ def configuration(*, port=80, protocol=Protocol.TCP, forwarding=(), daemon=None,
 @pytest.mark.parametrize("scheduler", ["rr", "wrr", "lc", "wlc", "sed", "nq", "fo", "ovf", "sh", "mh"])
 def test_supported_configuration_has_no_unsupported_features(scheduler):
     for protocol in (Protocol.TCP, Protocol.UDP):
-        assert shortcomings(configuration(scheduler=scheduler, protocol=protocol, forwarding=(Forwarding.NAT,)), PLANE) == []
+        assert (
+            unsupported_features(configuration(scheduler=scheduler, protocol=protocol, forwarding=(Forwarding.NAT,)), PLANE) == []
+        )
 
 
 def test_empty_configuration_has_no_unsupported_features():
-    assert shortcomings(Configuration(), PLANE) == []
+    assert unsupported_features(Configuration(), PLANE) == []
 
 
 @pytest.mark.parametrize(
@@ -71,20 +73,20 @@ def test_empty_configuration_has_no_unsupported_features():
     ],
 )
 def test_each_unsupported_feature_is_reported_once_with_keyword_and_hint(changes, keyword, messages):
-    found = shortcomings(configuration(**changes), PLANE)
+    found = unsupported_features(configuration(**changes), PLANE)
     assert [item.keyword for item in found] == [keyword] * len(messages)
     assert all(item.message.startswith(message) and item.hint for item, message in zip(found, messages, strict=True))
 
 
 @pytest.mark.parametrize(("forwarding", "expected"), [(Forwarding.NAT, 1), (Forwarding.DR, 0), (Forwarding.FULLNAT, 1)])
 def test_ops_with_nat_is_reported(forwarding, expected):
-    asked = configuration(protocol=Protocol.UDP, one_packet=True, forwarding=(forwarding,))
-    found = shortcomings(asked, capabilities_of_ebpf())
+    configured = configuration(protocol=Protocol.UDP, one_packet=True, forwarding=(forwarding,))
+    found = unsupported_features(configured, capabilities_of_ebpf())
     assert [each.keyword for each in found] == ["ops"] * expected
 
 
 def test_unsupported_protocol_is_reported():
-    able = Capabilities(
+    capabilities = Capabilities(
         name="tiny",
         transports=frozenset({Protocol.TCP}),
         schedulers=frozenset({"wlc"}),
@@ -93,10 +95,10 @@ def test_unsupported_protocol_is_reported():
         marks=True,
         one_packet=True,
         tunnels=frozenset(TunnelKind),
-        keeps_connections=True,
+        connection_sync=True,
     )
-    asked = configuration(protocol=Protocol.UDP, port=0, daemon=SyncDaemon(interface="eth0"))
-    [found] = shortcomings(asked, able)
+    configured = configuration(protocol=Protocol.UDP, port=0, daemon=SyncDaemon(interface="eth0"))
+    [found] = unsupported_features(configured, capabilities)
     assert found.keyword == "protocol"
     assert found.message == "[192.0.2.1]:udp:0: data plane 'tiny' does not support UDP: the virtual server is ignored"
 
@@ -116,30 +118,32 @@ def test_unsupported_tunnel_is_reported(tunnel, formatted):
     expected = (
         [f"{NAME}: data plane 'ebpf' does not support tunnel type {formatted}: its servers are ignored"] if formatted else []
     )
-    assert [each.message for each in shortcomings(Configuration(virtual_servers=(service,)), capabilities_of_ebpf())] == expected
+    assert [
+        each.message for each in unsupported_features(Configuration(virtual_servers=(service,)), capabilities_of_ebpf())
+    ] == expected
 
 
 def test_discovered_server_template_is_checked_before_discovery():
     routed = RealServer(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.DR)
     wrapped = RealServer(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.TUN, tunnel=Tunnel(TunnelKind.GRE))
-    [lacking] = shortcomings(configuration(discovered=routed), PLANE)
-    assert lacking.message == f"{NAME}: data plane 'proxy' does not support lb_kind DR: it terminates connections"
-    [lacking] = shortcomings(configuration(discovered=wrapped), capabilities_of_ebpf())
-    assert "does not support tunnel type" in lacking.message
+    [feature] = unsupported_features(configuration(discovered=routed), PLANE)
+    assert feature.message == f"{NAME}: data plane 'proxy' does not support lb_kind DR: it terminates connections"
+    [feature] = unsupported_features(configuration(discovered=wrapped), capabilities_of_ebpf())
+    assert "does not support tunnel type" in feature.message
 
 
 def test_plane_selection_considers_discovered_servers():
     proxied = RealServer(endpoint=Endpoint("10.0.0.1", 80), proxy_protocol=1)
     translated = RealServer(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT)
-    assert registry._unfit_for_packets(configuration(discovered=proxied)) == "the PROXY protocol requires a proxy"
-    assert registry._unfit_for_ipvs(configuration(discovered=translated)) == "ipvs does not support lb_kind FULLNAT"
+    assert registry._proxy_required_reason(configuration(discovered=proxied)) == "the PROXY protocol requires a proxy"
+    assert registry._ipvs_unsuitable_reason(configuration(discovered=translated)) == "ipvs does not support lb_kind FULLNAT"
 
 
 def test_access_lists_require_the_ebpf_plane():
-    asked = Configuration(global_defs=GlobalDefs(deny_file="/denied"))
-    assert shortcomings(asked, capabilities_of_ebpf()) == []
-    [lacking] = shortcomings(asked, PLANE)
-    assert (lacking.keyword, lacking.message) == (
+    configured = Configuration(global_defs=GlobalDefs(deny_file="/denied"))
+    assert unsupported_features(configured, capabilities_of_ebpf()) == []
+    [feature] = unsupported_features(configured, PLANE)
+    assert (feature.keyword, feature.message) == (
         "deny_file",
         "data plane 'proxy' does not support deny and allow lists: deny_file has no effect",
     )
@@ -152,14 +156,14 @@ def test_cross_version_loopback_server_selects_proxy_unless_another_service_need
         real_servers=(RealServer(endpoint=Endpoint("127.0.0.1", 80), forwarding=Forwarding.FULLNAT),),
     )
     alone = Configuration(virtual_servers=(front,))
-    assert (registry.choose(alone).name, shortcomings(alone, PLANE)) == ("proxy", [])
-    beside = Configuration(virtual_servers=(front, *configuration(forwarding=(Forwarding.DR,)).virtual_servers))
-    assert registry._unfit_for_packets(beside) == ""
-    assert shortcomings(beside, capabilities_of_ebpf()) == []
-    lacking, _ = shortcomings(beside, registry.capabilities("ipvs"))
-    assert lacking.message.startswith("[2001:db8::1]:tcp:80: data plane 'ipvs' does not translate between IPv4 and IPv6")
+    assert (registry.choose(alone).name, unsupported_features(alone, PLANE)) == ("proxy", [])
+    with_dr = Configuration(virtual_servers=(front, *configuration(forwarding=(Forwarding.DR,)).virtual_servers))
+    assert registry._proxy_required_reason(with_dr) == ""
+    assert unsupported_features(with_dr, capabilities_of_ebpf()) == []
+    feature, _ = unsupported_features(with_dr, registry.capabilities("ipvs"))
+    assert feature.message.startswith("[2001:db8::1]:tcp:80: data plane 'ipvs' does not translate between IPv4 and IPv6")
 
 
 def test_ipvs_ignores_fullnat_servers():
-    [lacking] = shortcomings(configuration(forwarding=[Forwarding.FULLNAT]), registry.capabilities("ipvs"))
-    assert lacking.message == f"{NAME}: data plane 'ipvs' does not support lb_kind FULLNAT: its servers are ignored"
+    [feature] = unsupported_features(configuration(forwarding=[Forwarding.FULLNAT]), registry.capabilities("ipvs"))
+    assert feature.message == f"{NAME}: data plane 'ipvs' does not support lb_kind FULLNAT: its servers are ignored"

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.conftest import program
 
 DAY: float = 86400.0
-AUTHORITY = """
+CA_CONFIG = """
 [ca]
 default_ca = here
 [here]
@@ -25,18 +25,18 @@ commonName = supplied
 """
 
 
-def self_signed(folder: Path, name: str = "localhost", *, begins_s: float = 0.0, ends_s: float = 2 * DAY) -> tuple[str, str]:
-    """Make a certificate and its key in ``folder``; return their paths. Skips the test where openssl is missing.
+def self_signed(directory: Path, name: str = "localhost", *, begins_s: float = 0.0, ends_s: float = 2 * DAY) -> tuple[str, str]:
+    """Make a certificate and its key in ``directory``; return their paths. Skips the test where openssl is missing.
 
     It is valid from ``begins_s`` to ``ends_s`` seconds from now.
     """
-    openssl, certificate, key = program("openssl"), folder / "certificate.pem", folder / "key.pem"
-    (folder / "ca.cnf").write_text(AUTHORITY.format(folder=folder))
-    (folder / "index").write_text("")
+    openssl, certificate, key = program("openssl"), directory / "certificate.pem", directory / "key.pem"
+    (directory / "ca.cnf").write_text(CA_CONFIG.format(folder=directory))
+    (directory / "index").write_text("")
     request = [openssl, "req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", str(key)]
-    request += ["-out", str(folder / "request"), "-subj", f"/CN={name}", "-addext", f"subjectAltName=IP:127.0.0.1,DNS:{name}"]
-    signing = [openssl, "ca", "-batch", "-selfsign", "-notext", "-config", str(folder / "ca.cnf"), "-keyfile", str(key)]
-    signing += ["-in", str(folder / "request"), "-out", str(certificate)]
+    request += ["-out", str(directory / "request"), "-subj", f"/CN={name}", "-addext", f"subjectAltName=IP:127.0.0.1,DNS:{name}"]
+    signing = [openssl, "ca", "-batch", "-selfsign", "-notext", "-config", str(directory / "ca.cnf"), "-keyfile", str(key)]
+    signing += ["-in", str(directory / "request"), "-out", str(certificate)]
     signing += ["-startdate", _stamp(begins_s), "-enddate", _stamp(ends_s)]
     for command in (request, signing):
         subprocess.run(command, check=True, capture_output=True, timeout=60)

@@ -57,7 +57,7 @@ def read_request(sock: socket.socket) -> bytes:
     return bytes(request)
 
 
-def answering(raw: bytes) -> Callable[[socket.socket], None]:
+def responding(raw: bytes) -> Callable[[socket.socket], None]:
     """Read a request, send ``raw``, and close."""
 
     def handle(sock: socket.socket) -> None:

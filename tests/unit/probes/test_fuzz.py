@@ -18,7 +18,7 @@ import pytest
 from relevo.fsm.check import Result
 from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, SmtpCheck, UdpCheck
-from relevo.probes.probe_protocol import READ_SIZE, Exchange, Transport, begin
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, Transport, create_exchange
 from relevo.wire import dns
 from tests.scale import sized
 from tests.unit.probes.misbehaving_servers import TIMING, http
@@ -51,12 +51,12 @@ KINDS: dict[str, tuple[NetworkCheck, list[bytes]]] = {
 }
 
 
-def answer(exchange: Exchange[NetworkCheck], reply: bytes, chance: random.Random) -> str:
+def feed_reply(exchange: Exchange[NetworkCheck], reply: bytes, rng: random.Random) -> str:
     """Feed a reply to an exchange in pieces, then end the stream; return the outcome."""
     step, left = exchange.opened(), reply
-    stream = exchange.opening.transport is Transport.STREAM
+    stream = exchange.socket_options.transport is Transport.STREAM
     while isinstance(step, bytes) and left:
-        size = chance.choice((1, 7, 100, READ_SIZE)) if stream else len(left)
+        size = rng.choice((1, 7, 100, READ_SIZE)) if stream else len(left)
         step, left = exchange.received(left[:size]), left[size:]
     if isinstance(step, bytes):
         step = exchange.closed() if stream else exchange.expired()
@@ -75,11 +75,11 @@ def test_every_reply_has_a_result(kind: str, monkeypatch: pytest.MonkeyPatch) ->
     outcomes: Counter[str] = Counter()
     before = 0
     for first in range(0, COUNT, BATCH):
-        begun = time.process_time()
+        started = time.process_time()
         for number in range(first, min(first + BATCH, COUNT)):
-            chance = random.Random(f"{SEED} {number}")
-            outcomes[answer(begin(check), corrupted(chance, seeds), chance)] += 1
-        assert time.process_time() - begun < BATCH_S
+            rng = random.Random(f"{SEED} {number}")
+            outcomes[feed_reply(create_exchange(check), corrupted(rng, seeds), rng)] += 1
+        assert time.process_time() - started < BATCH_S
         before = before or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < PEAK_KB
     print(f"{kind}: {dict(outcomes)}")  # noqa: T201

@@ -19,10 +19,10 @@ from hypothesis import strategies as st
 from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint, HttpCheck, Url
 from relevo.probes import Engine, run_probe
-from relevo.probes.http import MAX_BODY, Page, judge
+from relevo.probes.http import MAX_BODY, ProbeResponse, check_response
 from relevo.probes.probe_protocol import READ_SIZE
 from tests.unit.probes.certificates import self_signed
-from tests.unit.probes.misbehaving_servers import ADDRESS, answering, forever, http, read_request, server
+from tests.unit.probes.misbehaving_servers import ADDRESS, forever, http, read_request, responding, server
 from tests.unit.reasons import because
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
@@ -31,18 +31,18 @@ SLACK_S = 1.0
 
 
 def probe(check: HttpCheck) -> Result:
-    begun = time.monotonic()
+    started = time.monotonic()
     result = asyncio.run(run_probe(check))
-    assert time.monotonic() - begun < check.connect_timeout_s * len(check.urls) + SLACK_S
+    assert time.monotonic() - started < check.connect_timeout_s * len(check.urls) + SLACK_S
     return result
 
 
-def ask(raw: bytes, *urls: Url, **more: object) -> Result:
-    with server(answering(raw)) as target:
+def probe_response(raw: bytes, *urls: Url, **more: object) -> Result:
+    with server(responding(raw)) as target:
         return probe(http(target, *urls, **more))  # type: ignore[arg-type]
 
 
-def memory_of(check: HttpCheck) -> tuple[Result, int]:
+def probe_with_memory(check: HttpCheck) -> tuple[Result, int]:
     """Probe in a separate process; return the result and its memory growth in bytes."""
     reader, writer = os.pipe()
     pid = os.fork()
@@ -67,16 +67,16 @@ def memory_of(check: HttpCheck) -> tuple[Result, int]:
 
 
 def test_a_page_with_status_200_passes() -> None:
-    assert ask(OK) == Result(detail="status 200")
+    assert probe_response(OK) == Result(detail="status 200")
 
 
 def test_shoutcast_response_passes() -> None:
-    assert ask(b"ICY 200 OK\r\nicy-name: radio\r\n\r\nmusic") == Result(detail="status 200")
+    assert probe_response(b"ICY 200 OK\r\nicy-name: radio\r\n\r\nmusic") == Result(detail="status 200")
 
 
 def test_a_page_with_the_right_digest_passes_and_with_a_wrong_one_fails() -> None:
-    assert ask(OK, Url(path="/", digest=HELLO)).passed
-    wrong = ask(OK, Url(path="/x", digest="0" * 32))
+    assert probe_response(OK, Url(path="/", digest=HELLO)).passed
+    wrong = probe_response(OK, Url(path="/x", digest="0" * 32))
     assert wrong == Result(Failure.DIGEST, f"{HELLO} for /x, expected {'0' * 32}")
 
 
@@ -97,7 +97,7 @@ def test_a_page_with_the_right_digest_passes_and_with_a_wrong_one_fails() -> Non
     ],
 )
 def test_status_codes_are_compared_with_their_ranges(status: int, codes: tuple[tuple[int, int], ...], passes: bool) -> None:
-    result = ask(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % status, Url(path="/p", status_codes=codes))
+    result = probe_response(b"HTTP/1.1 %d X\r\nContent-Length: 0\r\n\r\n" % status, Url(path="/p", status_codes=codes))
     assert result.passed is passes
     if not passes:
         assert result.failure is Failure.STATUS
@@ -105,39 +105,39 @@ def test_status_codes_are_compared_with_their_ranges(status: int, codes: tuple[t
 
 def test_wrong_status_reports_expected_codes() -> None:
     url = Url(path="/p", status_codes=((200, 299), (404, 404)))
-    assert str(ask(b"HTTP/1.0 503 Busy\r\n\r\n", url).reason) == "status: 503 for /p, expected 200-299 404"
+    assert str(probe_response(b"HTTP/1.0 503 Busy\r\n\r\n", url).reason) == "status: 503 for /p, expected 200-299 404"
 
 
 def test_digest_alone_accepts_any_status_unless_status_code_is_set() -> None:
     missing = b"HTTP/1.0 404 Not Found\r\n\r\nhello"
-    assert ask(missing, Url(path="/", digest=HELLO)).passed
-    assert ask(missing, Url(path="/", digest=HELLO, status_codes=((200, 200),))).failure is Failure.STATUS
+    assert probe_response(missing, Url(path="/", digest=HELLO)).passed
+    assert probe_response(missing, Url(path="/", digest=HELLO, status_codes=((200, 200),))).failure is Failure.STATUS
 
 
 @given(st.integers(100, 999), st.lists(st.tuples(st.integers(100, 999), st.integers(100, 999)), min_size=1, max_size=4))
 def test_a_status_passes_exactly_if_some_range_has_it(status: int, ranges: list[tuple[int, int]]) -> None:
     url = Url(path="/", status_codes=tuple(ranges))
-    assert judge(url, Page(status)).passed == any(status in range(low, high + 1) for low, high in ranges)
+    assert check_response(url, ProbeResponse(status)).passed == any(status in range(low, high + 1) for low, high in ranges)
 
 
 def test_chunked_body_is_decoded_for_digest() -> None:
     chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3;x=y\r\nllo\r\n0\r\nA: b\r\n\r\n"
-    assert ask(chunked, Url(path="/", digest=HELLO)).passed
+    assert probe_response(chunked, Url(path="/", digest=HELLO)).passed
 
 
 def test_a_body_that_ends_with_the_connection_is_read_to_its_end() -> None:
-    assert ask(b"HTTP/1.0 200 OK\r\n\r\nhello", Url(path="/", digest=HELLO)).passed
+    assert probe_response(b"HTTP/1.0 200 OK\r\n\r\nhello", Url(path="/", digest=HELLO)).passed
 
 
 def test_interim_responses_are_skipped() -> None:
-    assert ask(
+    assert probe_response(
         b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n" + OK, Url(path="/", digest=HELLO)
     ).passed
 
 
 def test_response_without_body_has_empty_digest() -> None:
     empty = hashlib.md5(b"").hexdigest()
-    assert ask(b"HTTP/1.1 204 No Content\r\n\r\n", Url(path="/", digest=empty)).passed
+    assert probe_response(b"HTTP/1.1 204 No Content\r\n\r\n", Url(path="/", digest=empty)).passed
 
 
 def test_all_urls_must_pass_and_first_failure_is_reported() -> None:
@@ -191,7 +191,7 @@ def test_bindto_sets_source_address() -> None:
 
     def handle(sock: socket.socket) -> None:
         seen.append(sock.getpeername()[0])
-        answering(OK)(sock)
+        responding(OK)(sock)
 
     with server(handle) as target:
         assert probe(http(target, bind=Endpoint("127.0.44.5"))).passed
@@ -220,13 +220,13 @@ def test_bindto_sets_source_address() -> None:
     ],
 )
 def test_malformed_response_with_status_line_passes_with_its_body(raw: bytes) -> None:
-    assert ask(raw).passed
-    assert ask(raw, Url(path="/", digest=HELLO)).passed
+    assert probe_response(raw).passed
+    assert probe_response(raw, Url(path="/", digest=HELLO)).passed
 
 
 def test_response_truncated_in_headers_still_has_status() -> None:
-    assert ask(b"HTTP/1.0 200 OK\r\n").passed
-    assert ask(b"HTTP/1.0 503 Busy\r\nServer").failure is Failure.STATUS
+    assert probe_response(b"HTTP/1.0 200 OK\r\n").passed
+    assert probe_response(b"HTTP/1.0 503 Busy\r\nServer").failure is Failure.STATUS
 
 
 def test_response_in_single_bytes_passes() -> None:
@@ -241,7 +241,7 @@ def test_response_in_single_bytes_passes() -> None:
 
 
 def test_four_digit_status_is_rejected() -> None:
-    assert not ask(b"HTTP/1.1 2000 OK\r\n\r\nhello").passed
+    assert not probe_response(b"HTTP/1.1 2000 OK\r\n\r\nhello").passed
 
 
 # -- responses that fail --------------------------------------------------------------------------------------------------
@@ -263,7 +263,7 @@ def test_four_digit_status_is_rejected() -> None:
     ],
 )
 def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
-    assert ask(raw) == Result(Failure.PROTOCOL, detail)
+    assert probe_response(raw) == Result(Failure.PROTOCOL, detail)
 
 
 @pytest.mark.parametrize(
@@ -277,15 +277,15 @@ def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
     ids=["short", "truncated chunk", "invalid chunk size", "endless chunk size"],
 )
 def test_invalid_body_framing_fails_digest_check(raw: bytes) -> None:
-    assert ask(raw, Url(path="/", digest=HELLO)) == Result(Failure.PROTOCOL, "invalid body framing")
-    assert ask(raw).passed  # the check has no digest
+    assert probe_response(raw, Url(path="/", digest=HELLO)) == Result(Failure.PROTOCOL, "invalid body framing")
+    assert probe_response(raw).passed  # the check has no digest
 
 
 @settings(max_examples=60)
 @given(st.binary(max_size=300))
 def test_garbage_never_breaks_the_probe(raw: bytes) -> None:
     for front in (b"", b"HTTP/1.1 200 OK\r\n"):
-        result = ask(front + raw, Url(path="/", digest=HELLO), timeout_s=1.0)
+        result = probe_response(front + raw, Url(path="/", digest=HELLO), timeout_s=1.0)
         assert result.failure in (None, Failure.PROTOCOL, Failure.DIGEST, Failure.STATUS, Failure.RESET)
 
 
@@ -316,9 +316,9 @@ def test_a_server_that_resets_fails_with_reset() -> None:
 )
 def test_timeout_covers_whole_probe(handle: Callable[[socket.socket], None]) -> None:
     with server(handle) as target:
-        begun = time.monotonic()
+        started = time.monotonic()
         result = asyncio.run(run_probe(http(target, timeout_s=0.3)))
-        assert time.monotonic() - begun < 0.8
+        assert time.monotonic() - started < 0.8
     assert result == Result(Failure.TIMEOUT, because("no response within 0.3 s"))
 
 
@@ -329,7 +329,7 @@ def test_slow_body_times_out_only_if_it_is_read() -> None:
     assert result.failure is Failure.TIMEOUT
 
 
-# -- endless responses - --------------------------------------------------------------------------------------------------
+# -- endless responses ----------------------------------------------------------------------------------------------------
 
 DIGESTED = Url(path="/", digest=HELLO)
 BIG = b"x" * (1 << 20)
@@ -346,21 +346,21 @@ BIG = b"x" * (1 << 20)
 )
 def test_endless_headers_fail_as_too_large(front: bytes, again: bytes) -> None:
     with server(forever(front, again)) as target:
-        result, grown = memory_of(http(target, timeout_s=5.0))
+        result, grown = probe_with_memory(http(target, timeout_s=5.0))
     assert result == Result(Failure.TOO_LARGE, "more than 65536 bytes of headers")
     assert grown < 16 << 20
 
 
 def test_endless_non_http_data_fails_early() -> None:
     with server(forever(b"", b"nonsense" * 1000)) as target:
-        result, grown = memory_of(http(target, timeout_s=5.0))
+        result, grown = probe_with_memory(http(target, timeout_s=5.0))
     assert result == Result(Failure.PROTOCOL, f"the response begins with {'nonsense' * 5!r}")
     assert grown < 16 << 20
 
 
 def test_a_body_of_a_gigabyte_is_not_read_without_a_digest() -> None:
     with server(forever(b"HTTP/1.1 200 OK\r\nContent-Length: 1073741824\r\n\r\n", BIG)) as target:
-        result, grown = memory_of(http(target, timeout_s=5.0))
+        result, grown = probe_with_memory(http(target, timeout_s=5.0))
     assert result.passed
     assert grown < 16 << 20
 
@@ -377,7 +377,7 @@ def test_a_body_of_a_gigabyte_is_not_read_without_a_digest() -> None:
 )
 def test_gigabyte_body_with_digest_fails_as_too_large_in_bounded_memory(front: bytes, again: bytes) -> None:
     with server(forever(front, again)) as target:
-        result, grown = memory_of(http(target, DIGESTED, timeout_s=60.0))
+        result, grown = probe_with_memory(http(target, DIGESTED, timeout_s=60.0))
     assert result == Result(Failure.TOO_LARGE, f"more than {MAX_BODY} bytes")
     assert grown < 16 << 20
 
@@ -391,7 +391,7 @@ def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
     async def work() -> list[str]:
         order: list[str] = []
         engine: Engine[str] = Engine(lambda results: order.extend(key for key, _ in results))
-        with server(answering(body)) as endless, server(answering(OK)) as quick:
+        with server(responding(body)) as endless, server(responding(OK)) as quick:
             engine.start("endless", http(endless, page))
             engine.start("quick", http(quick, Url(path="/", digest=HELLO)))
             async with asyncio.timeout(10.0):
@@ -408,7 +408,7 @@ def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
 def test_endless_interim_responses_use_little_memory(page: Url, failure: Failure) -> None:
     interim = b"HTTP/1.1 103 Early Hints\r\n" + b"Link: %s\r\n" % (b"x" * 30_000) + b"\r\n"
     with server(forever(b"", interim)) as target:
-        result, grown = memory_of(http(target, page, timeout_s=1.0))
+        result, grown = probe_with_memory(http(target, page, timeout_s=1.0))
     assert result.failure is failure
     assert grown < 16 << 20
 
@@ -424,7 +424,7 @@ def tls(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
     return context
 
 
-def secured(tls: ssl.SSLContext, handle: Callable[[socket.socket], None]) -> Callable[[socket.socket], None]:
+def with_tls(tls: ssl.SSLContext, handle: Callable[[socket.socket], None]) -> Callable[[socket.socket], None]:
     def serve(sock: socket.socket) -> None:
         with tls.wrap_socket(sock, server_side=True) as encrypted:
             handle(encrypted)
@@ -433,7 +433,7 @@ def secured(tls: ssl.SSLContext, handle: Callable[[socket.socket], None]) -> Cal
 
 
 def test_a_self_signed_server_passes_over_tls(tls: ssl.SSLContext) -> None:
-    with server(secured(tls, answering(OK))) as target:
+    with server(with_tls(tls, responding(OK))) as target:
         check = http(target, Url(path="/", digest=HELLO, status_codes=((200, 200),)), tls=True)
         assert probe(check).detail == "status 200"
         assert check.name == "SSL_GET"
@@ -442,7 +442,7 @@ def test_a_self_signed_server_passes_over_tls(tls: ssl.SSLContext) -> None:
 def test_sni_is_sent_only_with_enable_sni(tls: ssl.SSLContext) -> None:
     names: list[str | None] = []
     tls.sni_callback = lambda sock, name, context: names.append(name)  # type: ignore[assignment]
-    with server(secured(tls, answering(OK))) as target:
+    with server(with_tls(tls, responding(OK))) as target:
         assert probe(http(target, tls=True, virtualhost="www.example.com")).passed
         assert probe(http(target, tls=True, virtualhost="www.example.com", enable_sni=True)).passed
         assert probe(http(target, Url(path="/", virtualhost="page.example.com"), tls=True, enable_sni=True)).passed
@@ -463,7 +463,7 @@ def test_a_plain_server_fails_a_check_over_tls() -> None:
 
 
 def test_a_server_over_tls_fails_a_plain_check(tls: ssl.SSLContext) -> None:
-    with server(secured(tls, answering(OK))) as target:
+    with server(with_tls(tls, responding(OK))) as target:
         assert probe(http(target)).failure in (Failure.PROTOCOL, Failure.RESET)
 
 
@@ -478,8 +478,8 @@ def test_disconnect_during_handshake_fails() -> None:
 
 
 def test_endless_headers_over_tls_fail_as_too_large(tls: ssl.SSLContext) -> None:
-    with server(secured(tls, forever(b"HTTP/1.1 200 OK\r\n", b"X-Header: value\r\n" * 1000))) as target:
-        result, grown = memory_of(http(target, tls=True, timeout_s=5.0))
+    with server(with_tls(tls, forever(b"HTTP/1.1 200 OK\r\n", b"X-Header: value\r\n" * 1000))) as target:
+        result, grown = probe_with_memory(http(target, tls=True, timeout_s=5.0))
     assert result.failure is Failure.TOO_LARGE
     assert grown < 16 << 20
 
@@ -490,10 +490,10 @@ def test_probes_of_every_outcome_leave_no_descriptor_open(tls: ssl.SSLContext) -
             await asyncio.gather(*(run_probe(check) for check in targets))
 
     with (
-        server(answering(OK)) as good,
-        server(answering(b"no http")) as odd,
+        server(responding(OK)) as good,
+        server(responding(b"no http")) as odd,
         server(lambda sock: time.sleep(0.2)) as slow,
-        server(secured(tls, answering(OK))) as secure,
+        server(with_tls(tls, responding(OK))) as secure,
     ):
         checks = [http(good), http(odd), http(slow, timeout_s=0.02), http(secure, tls=True), http(secure)]
         checks.append(http(good, tls=True, timeout_s=0.05))

@@ -24,29 +24,29 @@ def smtp(target: Endpoint) -> SmtpCheck:
 @pytest.mark.parametrize(("check", "then"), [(tcp, b""), (http, b"GET / HTTP"), (smtp, b"")])
 def test_header_is_sent_first_with_probe_address(check: object, then: bytes, version: int) -> None:
     seen: list[bytes] = []
-    heard = threading.Event()
+    received = threading.Event()
 
     def handle(sock: socket.socket) -> None:
-        wanted = header(version, Endpoint(*sock.getpeername()), Endpoint(*sock.getsockname())) + then
+        expected = header(version, Endpoint(*sock.getpeername()), Endpoint(*sock.getsockname())) + then
         data = b""
-        while len(data) < len(wanted) and (chunk := sock.recv(len(wanted) - len(data))):
+        while len(data) < len(expected) and (chunk := sock.recv(len(expected) - len(data))):
             data += chunk
-        seen.append(data.removeprefix(wanted))
-        heard.set()
+        seen.append(data.removeprefix(expected))
+        received.set()
 
     with server(handle) as target:
-        asked: NetworkCheck = check(target)  # type: ignore[operator]
-        asyncio.run(run_probe(replace(asked, proxy_protocol=version)))
-        assert heard.wait(10)
+        base_check: NetworkCheck = check(target)  # type: ignore[operator]
+        asyncio.run(run_probe(replace(base_check, proxy_protocol=version)))
+        assert received.wait(10)
     assert seen == [b""]
 
 
 def test_datagram_has_header_and_payload() -> None:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
-        asked.bind((ADDRESS, 0))
-        asked.settimeout(10)
-        target = Endpoint(*asked.getsockname())
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
+        listener.bind((ADDRESS, 0))
+        listener.settimeout(10)
+        target = Endpoint(*listener.getsockname())
         check = UdpCheck(timing=TIMING, connect=target, connect_timeout_s=0.1, payload=b"payload", proxy_protocol=2)
         asyncio.run(run_probe(check))
-        data, sender = asked.recvfrom(1000)
+        data, sender = listener.recvfrom(1000)
         assert data == header(2, Endpoint(*sender), target, stream=False) + b"payload"

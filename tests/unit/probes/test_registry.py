@@ -2,9 +2,9 @@
 
 from typing import get_args
 
-from relevo.model.checks import AskedCheck
-from relevo.probes import kinds
+from relevo.model.checks import ProbeCheck
+from relevo.probes import supported_checks
 
 
 def test_every_network_check_has_an_exchange():
-    assert kinds() == set(get_args(AskedCheck))
+    assert supported_checks() == set(get_args(ProbeCheck))

@@ -20,8 +20,8 @@ from relevo.fsm.check import Failure, Result, Weight
 from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, PingCheck, SmtpCheck, UdpCheck
 from relevo.probes import run_probe
-from relevo.probes.probe_protocol import Exchange, begin
-from tests.unit.probes.misbehaving_servers import ADDRESS, TIMING, answering, http, server
+from relevo.probes.probe_protocol import Exchange, create_exchange
+from tests.unit.probes.misbehaving_servers import ADDRESS, TIMING, http, responding, server
 from tests.unit.reasons import because
 
 LIMIT_S = 0.5
@@ -29,9 +29,9 @@ HELLO = b"HTTP/1.0 200 OK\r\n\r\nHello, world. There are 3 of you.\n"
 
 
 def probe(check: NetworkCheck) -> Result:
-    begun = time.monotonic()
+    started = time.monotonic()
     result = asyncio.run(run_probe(check))
-    assert time.monotonic() - begun < check.connect_timeout_s + 1.0
+    assert time.monotonic() - started < check.connect_timeout_s + 1.0
     return result
 
 
@@ -42,7 +42,7 @@ def smtp(target: Endpoint, **more: object) -> SmtpCheck:
     return SmtpCheck(timing=TIMING, connect=target, connect_timeout_s=LIMIT_S, **more)  # type: ignore[arg-type]
 
 
-def saying(*answers: bytes) -> Callable[[socket.socket], None]:
+def replying(*answers: bytes) -> Callable[[socket.socket], None]:
     """Send the first reply immediately, and each further one after reading a line."""
 
     def handle(sock: socket.socket) -> None:
@@ -69,18 +69,18 @@ def test_a_real_mail_server_passes() -> None:
 
 
 def test_helo_uses_configured_name() -> None:
-    heard: list[bytes] = []
+    commands: list[bytes] = []
 
     def handle(sock: socket.socket) -> None:
         sock.sendall(b"220 here\r\n")
-        heard.append(sock.recv(100))
+        commands.append(sock.recv(100))
         sock.sendall(b"250 fine\r\n")
-        heard.append(sock.recv(100))
+        commands.append(sock.recv(100))
         sock.sendall(b"221 bye\r\n")
 
     with server(handle) as target:
         assert probe(smtp(target, helo_name="director.example")).passed
-    assert heard == [b"HELO director.example\r\n", b"QUIT\r\n"]
+    assert commands == [b"HELO director.example\r\n", b"QUIT\r\n"]
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_helo_uses_configured_name() -> None:
     ],
 )
 def test_valid_smtp_replies_pass(answers: tuple[bytes, ...]) -> None:
-    with server(saying(*answers)) as target:
+    with server(replying(*answers)) as target:
         assert probe(smtp(target)).passed
 
 
@@ -120,7 +120,7 @@ def test_disconnect_after_quit_passes() -> None:
     ],
 )
 def test_invalid_smtp_replies_fail(answers: tuple[bytes, ...], failure: Failure, detail: str) -> None:
-    with server(saying(*answers)) as target:
+    with server(replying(*answers)) as target:
         assert probe(smtp(target)) == Result(failure, because(detail))
 
 
@@ -172,17 +172,17 @@ def response(data: bytes, code: int = 0) -> bytes:
 
 
 def test_dns_check_sends_configured_query_and_passes() -> None:
-    asked: list[tuple[bytes, int, int, int]] = []
+    queries: list[tuple[bytes, int, int, int]] = []
 
     def answer(data: bytes) -> list[bytes]:
         query = DNS(data)
-        asked.append((query.qd[0].qname, query.qd[0].qtype, query.qd[0].qclass, query.rd))
+        queries.append((query.qd[0].qname, query.qd[0].qtype, query.qd[0].qclass, query.rd))
         return [response(data)]
 
     with datagrams(answer) as target:
         assert probe(dns_check(target, domain="www.example.org", record_type=15)) == Result()
         assert probe(dns_check(target)) == Result()
-    assert asked == [(b"www.example.org.", 15, 1, 1), (b".", 6, 1, 1)]
+    assert queries == [(b"www.example.org.", 15, 1, 1), (b".", 6, 1, 1)]
 
 
 @pytest.mark.parametrize(("code", "name"), [(2, "SERVFAIL"), (5, "REFUSED"), (9, "9")])
@@ -267,7 +267,7 @@ def test_ping_of_reachable_host_passes(address: str) -> None:
 
 
 def test_echo_reply_to_another_request_is_ignored() -> None:
-    exchange = begin(ping(ADDRESS))
+    exchange = create_exchange(ping(ADDRESS))
     request = exchange.opened()
     assert isinstance(request, bytes)
     for wrong in (b"", b"\0" * 8, request, b"\0" + request[1:-1], b"\3" + request[1:]):
@@ -275,7 +275,7 @@ def test_echo_reply_to_another_request_is_ignored() -> None:
     assert exchange.received(b"\0" + request[1:]) == Result()
 
 
-# -- regex ------- --------------------------------------------------------------------------------------------------------
+# -- regex ----------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -296,23 +296,23 @@ def test_echo_reply_to_another_request_is_ignored() -> None:
     ],
 )
 def test_regex_is_matched_against_body(more: dict[str, object], detail: str | None) -> None:
-    with server(answering(HELLO)) as target:
+    with server(responding(HELLO)) as target:
         result = probe(http(target, Url(path="/", **more)))  # type: ignore[arg-type]
     assert result == (Result(detail="status 200") if detail is None else Result(Failure.REGEX, detail))
 
 
 def test_catastrophic_backtracking_is_aborted() -> None:
     page = b"HTTP/1.0 200 OK\r\n\r\n" + b"a" * 5000 + b"b"
-    with server(answering(page)) as target:
-        begun = time.process_time()
+    with server(responding(page)) as target:
+        started = time.process_time()
         result = probe(http(target, Url(path="/", regex="^(a+)+c"), timeout_s=5.0))
-        took_s = time.process_time() - begun
+        took_s = time.process_time() - started
     assert (result.failure, took_s < 2.0) == (Failure.REGEX, True), result
     assert "search aborted" in result.detail
 
 
 def test_status_is_checked_before_regex() -> None:
-    with server(answering(HELLO.replace(b"200 OK", b"500 No"))) as target:
+    with server(responding(HELLO.replace(b"200 OK", b"500 No"))) as target:
         assert probe(http(target, Url(path="/", regex="world"))).failure is Failure.STATUS
 
 
@@ -323,18 +323,18 @@ def agent(target: Endpoint, **more: object) -> AgentCheck:
     return AgentCheck(timing=TIMING, connect=target, connect_timeout_s=LIMIT_S, **more)  # type: ignore[arg-type]
 
 
-def share(percent: int, said: str) -> Result:
-    return Result(detail=said, weight=Weight(percent, percent=True))
+def weighted(percent: int, detail: str) -> Result:
+    return Result(detail=detail, weight=Weight(percent, percent=True))
 
 
 @pytest.mark.parametrize(
     ("line", "result"),
     [
-        (b"75%\n", share(75, "75%")),
-        (b"up 0%\r\n", share(0, "up 0%")),
+        (b"75%\n", weighted(75, "75%")),
+        (b"up 0%\r\n", weighted(0, "up 0%")),
         (b"ready,up\n", Result(detail="ready,up")),
-        (b"drain\t80%", share(0, "drain\t80%".replace("\t", "?"))),
-        (b"UP maxconn:30 120%\n", share(120, "UP maxconn:30 120%")),
+        (b"drain\t80%", weighted(0, "drain\t80%".replace("\t", "?"))),
+        (b"UP maxconn:30 120%\n", weighted(120, "UP maxconn:30 120%")),
         (b"down\n", Result(Failure.AGENT, "down")),
         (b"up 50% stopped # out of disk\n", Result(Failure.AGENT, "up 50% stopped # out of disk")),
         (b"fail\n", Result(Failure.AGENT, "fail")),
@@ -374,13 +374,13 @@ EXCHANGES = [
 )
 @settings(max_examples=200, deadline=None)
 def test_no_reply_breaks_an_exchange(check: NetworkCheck, pieces: list[bytes]) -> None:
-    exchange: Exchange[NetworkCheck] = begin(check)
+    exchange: Exchange[NetworkCheck] = create_exchange(check)
     step = exchange.opened()
     for piece in pieces:
         if not isinstance(step, bytes):
             break
         step = exchange.received(piece)
-    if isinstance(step, bytes) and exchange.opening.transport.value == "TCP":
+    if isinstance(step, bytes) and exchange.socket_options.transport.value == "TCP":
         step = exchange.closed()
     assert isinstance(step, bytes | Result)
     assert isinstance(exchange.expired(), Result)

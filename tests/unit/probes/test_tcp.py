@@ -15,7 +15,7 @@ import pytest
 from relevo.fsm.check import Failure, Result
 from relevo.model import Endpoint
 from relevo.probes import Engine, engine, probe_socket, run_probe
-from relevo.probes.probe_socket import failed
+from relevo.probes.probe_socket import connection_error_result
 from tests.unit.probes.misbehaving_servers import ADDRESS, http, server, tcp
 from tests.unit.reasons import because
 
@@ -50,9 +50,9 @@ def test_unresponsive_server_times_out() -> None:
         for filler in (one, two):
             filler.setblocking(False)
             filler.connect_ex(listener.getsockname())
-        begun = time.monotonic()
+        started = time.monotonic()
         result = probe(tcp(Endpoint(*listener.getsockname()), 0.2))
-        assert 0.2 <= time.monotonic() - begun < 1.0
+        assert 0.2 <= time.monotonic() - started < 1.0
     assert result == Result(Failure.TIMEOUT, because("no response within 0.2 s"))
     assert str(result.reason) == "timeout: no response within 0.2 s"
 
@@ -60,7 +60,7 @@ def test_unresponsive_server_times_out() -> None:
 @pytest.mark.parametrize("answers", [True, False])
 def test_process_stall_does_not_fail_servers(answers: bool) -> None:
     """With more probes than one poll handles. An unresponsive server still fails, after one more timeout."""
-    number = engine.BATCH + 1
+    number = engine.MAX_EVENTS + 1
 
     async def work(target: Endpoint) -> list[Result]:
         done: list[tuple[int, Result]] = []
@@ -140,7 +140,7 @@ def test_bindto_without_port_shares_local_ports_between_servers(monkeypatch: pyt
 
 def test_missing_bindto_address_is_reported_as_not_run() -> None:
     result = probe(tcp(Endpoint(ADDRESS, 1), bind=Endpoint("192.0.2.77")))
-    assert result == Result.not_asked("no free local port, or the source address is not on this node")
+    assert result == Result.not_run("no free local port, or the source address is not on this node")
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS], ids=errno.errorcode.get)
@@ -179,13 +179,13 @@ def test_half_open_probe_hides_check_from_servers_that_ban_clients(lone_host: No
     ids=repr,
 )
 def test_errno_maps_to_failure_kind(error: OSError, failure: Failure) -> None:
-    assert failed(error).failure is failure
+    assert connection_error_result(error).failure is failure
 
 
 def test_tls_error_is_reported_by_its_reason() -> None:
     error = ssl.SSLError(1, "[SSL: WRONG_VERSION_NUMBER] wrong version number")
     error.reason = "WRONG_VERSION_NUMBER"  # as the library sets it
-    assert failed(error) == Result(Failure.TLS, "WRONG_VERSION_NUMBER")
+    assert connection_error_result(error) == Result(Failure.TLS, "WRONG_VERSION_NUMBER")
 
 
 def test_an_unreachable_network_differs_from_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,10 +26,10 @@ from relevo.probes.tls import TlsContexts
 from relevo.wire.certificate import decode
 from tests.conftest import program
 from tests.unit.probes.certificates import DAY, self_signed
-from tests.unit.probes.misbehaving_servers import ADDRESS, answering, http, server
-from tests.unit.probes.test_http import OK, secured
+from tests.unit.probes.misbehaving_servers import ADDRESS, http, responding, server
+from tests.unit.probes.test_http import OK, with_tls
 
-OF_SERVERS: Final = {
+VALIDITY_PERIODS: Final = {
     "valid": (-DAY, 80 * DAY),
     "five days left": (-85 * DAY, 5 * DAY),
     "expired": (-90 * DAY, -DAY),
@@ -46,27 +46,27 @@ def contexts(**named: str) -> TlsContexts:
     return TlsContexts(read_tls_files(Configuration(tls=TlsClient(**named))))
 
 
-def ask(serving: ssl.SSLContext, tls: TlsContexts, **more: object) -> Result:
-    with server(secured(serving, answering(OK))) as target:
+def probe_tls(serving: ssl.SSLContext, tls: TlsContexts, **more: object) -> Result:
+    with server(with_tls(serving, responding(OK))) as target:
         check: HttpCheck = http(target, tls=True, **more)  # type: ignore[arg-type]
         return asyncio.run(run_probe(check, tls))
 
 
-def serving(files: tuple[str, str], *, wants: str = "") -> ssl.SSLContext:
-    """Return a server context with this certificate. If ``wants`` is set, it requires a client certificate from that CA."""
+def serving(files: tuple[str, str], *, client_ca: str = "") -> ssl.SSLContext:
+    """Return a server context with this certificate. If ``client_ca`` is set, it requires a client certificate from that CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*files)
-    if wants:
+    if client_ca:
         context.verify_mode = ssl.CERT_REQUIRED
-        context.load_verify_locations(wants)
+        context.load_verify_locations(client_ca)
     return context
 
 
 def test_certificate_from_ca_passes_if_name_matches(files: tuple[str, str]) -> None:
     tls = contexts(authorities=files[0])
-    assert ask(serving(files), tls, verify=True).passed
-    assert ask(serving(files), tls, verify=True, virtualhost="localhost").passed
-    wrong = ask(serving(files), tls, verify=True, virtualhost="www.example.com")
+    assert probe_tls(serving(files), tls, verify=True).passed
+    assert probe_tls(serving(files), tls, verify=True, virtualhost="localhost").passed
+    wrong = probe_tls(serving(files), tls, verify=True, virtualhost="www.example.com")
     assert wrong.failure is Failure.TLS
     assert "www.example.com" in wrong.detail
 
@@ -84,14 +84,14 @@ def test_utf_16_files_are_read_or_reported(files: tuple[str, str], tmp_path: Pat
 def test_certificate_from_other_ca_fails_only_with_verify(files: tuple[str, str], tmp_path: Path) -> None:
     tls = contexts(authorities=files[0])
     other = serving(self_signed(tmp_path))
-    assert ask(other, tls, verify=True) == Result(Failure.TLS, "certificate: self-signed certificate")
-    assert ask(other, tls, verify=False).passed
+    assert probe_tls(other, tls, verify=True) == Result(Failure.TLS, "certificate: self-signed certificate")
+    assert probe_tls(other, tls, verify=False).passed
 
 
 def test_client_certificate_is_sent_when_required(files: tuple[str, str]) -> None:
-    picky = serving(files, wants=files[0])
-    assert ask(picky, contexts(certificate=files[0], key=files[1])).passed
-    assert ask(picky, contexts()).failure in (Failure.TLS, Failure.RESET)
+    strict_server = serving(files, client_ca=files[0])
+    assert probe_tls(strict_server, contexts(certificate=files[0], key=files[1])).passed
+    assert probe_tls(strict_server, contexts()).failure in (Failure.TLS, Failure.RESET)
 
 
 def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> None:
@@ -107,12 +107,12 @@ def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> Non
         try:
             async with asyncio.timeout(20):
                 await apache.stdout.readuntil(b"ACCEPT")
-                asked = asyncio.create_task(run_probe(http(target, tls=True, timeout_s=5.0)))
+                probing = asyncio.create_task(run_probe(http(target, tls=True, timeout_s=5.0)))
                 await apache.stdout.readuntil(b"\r\n\r\n")
                 apache.stdin.write(b"R\n")  # requests a renegotiation with a client certificate
                 await apache.stdout.readuntil(b"ClientHello")
                 apache.stdin.write(b"HTTP/1.0 200 OK\r\n\r\n")
-                return await asked
+                return await probing
         finally:
             apache.kill()
             await apache.wait()
@@ -124,8 +124,8 @@ def test_the_key_may_have_a_password_and_be_in_the_same_file(files: tuple[str, s
     both, command = tmp_path / "both.pem", [program("openssl"), "pkey", "-in", files[1], "-aes256", "-passout", "pass:sesame"]
     key = subprocess.run(command, check=True, capture_output=True, timeout=60).stdout
     both.write_bytes(Path(files[0]).read_bytes() + key)
-    picky = serving(files, wants=files[0])
-    assert ask(picky, contexts(certificate=str(both), password="sesame")).passed
+    strict_server = serving(files, client_ca=files[0])
+    assert probe_tls(strict_server, contexts(certificate=str(both), password="sesame")).passed
     wrong = contexts(certificate=str(both), password="other")
     assert [problem.partition(":")[0] for problem in wrong.problems] == ["cannot load certificate"]
     assert "sesame" not in repr(TlsClient(password="sesame")) + repr(TlsFiles(password="sesame"))
@@ -137,7 +137,7 @@ def test_unusable_files_are_reported_and_checks_still_pass(files: tuple[str, str
     if content is not None:
         broken.write_bytes(content)
     tls = contexts(authorities=str(broken), certificate=str(broken))
-    assert ask(serving(files), tls, verify=True).passed
+    assert probe_tls(serving(files), tls, verify=True).passed
     assert tls.problems
 
 
@@ -158,7 +158,7 @@ def test_non_ascii_comments_in_ca_bundle_are_ignored(files: tuple[str, str], tmp
     bundle.write_bytes("# Főtanúsítvány\n".encode() + b"# \xff\n" + Path(files[0]).read_bytes())
     tls = contexts(authorities=str(bundle))
     assert tls.problems == []
-    assert ask(serving(files), tls, verify=True, virtualhost="localhost").passed
+    assert probe_tls(serving(files), tls, verify=True, virtualhost="localhost").passed
 
 
 def test_der_file_and_non_regular_file_are_reported(files: tuple[str, str], tmp_path: Path) -> None:
@@ -173,13 +173,13 @@ def test_der_file_and_non_regular_file_are_reported(files: tuple[str, str], tmp_
 
 @pytest.mark.parametrize("host", ["localhost:8443", "localhost.", "127.0.0.1", "127.0.0.1:443"])
 def test_a_certificate_is_compared_with_the_name_in_the_host_header(files: tuple[str, str], host: str) -> None:
-    assert ask(serving(files), contexts(authorities=files[0]), verify=True, virtualhost=host).passed
+    assert probe_tls(serving(files), contexts(authorities=files[0]), verify=True, virtualhost=host).passed
 
 
-@pytest.mark.parametrize("what", OF_SERVERS)
+@pytest.mark.parametrize("what", VALIDITY_PERIODS)
 def test_check_records_certificate_validity_and_still_passes(tmp_path: Path, what: str) -> None:
-    begins_s, ends_s = OF_SERVERS[what]
-    result = ask(serving(self_signed(tmp_path, begins_s=begins_s, ends_s=ends_s)), TlsContexts())
+    begins_s, ends_s = VALIDITY_PERIODS[what]
+    result = probe_tls(serving(self_signed(tmp_path, begins_s=begins_s, ends_s=ends_s)), TlsContexts())
     assert result.passed
     assert result.certificate is not None
     assert result.certificate.name == "localhost"
@@ -197,7 +197,7 @@ def test_earliest_expiring_certificate_of_several_urls_is_reported(tmp_path: Pat
         sock.context = contexts[name]
 
     contexts["one"].sni_callback = choose  # type: ignore[assignment]
-    with server(secured(contexts["one"], answering(OK))) as target:
+    with server(with_tls(contexts["one"], responding(OK))) as target:
         result = asyncio.run(
             run_probe(http(target, *(Url(path="/", virtualhost=name) for name in contexts), tls=True, enable_sni=True))
         )
@@ -208,10 +208,10 @@ def test_earliest_expiring_certificate_of_several_urls_is_reported(tmp_path: Pat
 def test_repeated_certificate_is_parsed_once(files: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[bytes] = []
     monkeypatch.setattr(tls, "decode", lambda data: read.append(data) or decode(data))
-    found = [ask(serving(files), TlsContexts()).certificate for _ in range(3)]
+    found = [probe_tls(serving(files), TlsContexts()).certificate for _ in range(3)]
     assert found[0] is found[1] is found[2] is not None
     assert len(read) <= 1
-    assert tls.read_once(b"no certificate") is None
+    assert tls.parse_certificate(b"no certificate") is None
 
 
 def test_local_certificates_are_identified_by_file_name(files: tuple[str, str], tmp_path: Path) -> None:
@@ -222,7 +222,7 @@ def test_local_certificates_are_identified_by_file_name(files: tuple[str, str], 
     bundle.write_bytes(b"".join(Path(each).read_bytes() for each in (old, new, files[0])))
     found = read_tls_files(Configuration(tls=TlsClient(authorities=str(bundle), certificate=old))).certificates
     assert [(each.name, round((each.ends_at - time.time()) / DAY)) for each in found] == [(old, -1), (str(bundle), 9)]
-    shown = read_files(Web(certificate=files[0], key=files[1])).certificate
-    assert shown is not None
-    assert shown.name == files[0]
+    web_certificate = read_files(Web(certificate=files[0], key=files[1])).certificate
+    assert web_certificate is not None
+    assert web_certificate.name == files[0]
     assert read_files(Web()).certificate is None

@@ -14,11 +14,11 @@ class Backend:
     overloaded: bool = False
 
     @property
-    def place(self):
+    def hash_key(self):
         return ord(self.name), 80
 
 
-class Fleet:
+class Pool:
     """A scheduler and its servers, newest first. ``add`` updates the scheduler, as a data plane does."""
 
     def __init__(self, scheduler, *weights, flags=()):

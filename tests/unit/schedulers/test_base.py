@@ -7,15 +7,15 @@ from hypothesis import strategies as st
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 from relevo.schedulers.maglev_hash import MaglevHash
-from tests.unit.schedulers.fake_servers import Backend, Fleet
+from tests.unit.schedulers.fake_servers import Backend, Pool
 
 
 @pytest.fixture(autouse=True, scope="module")
 def small_tables():
     """Use the kernel's smallest Maglev table, which is fast to build."""
-    former, MaglevHash.size = MaglevHash.size, 251
+    previous, MaglevHash.size = MaglevHash.size, 251
     yield
-    MaglevHash.size = former
+    MaglevHash.size = previous
 
 
 @pytest.mark.parametrize(
@@ -27,33 +27,33 @@ def test_weight_0_and_overload_exclude_a_server(weight, overloaded, expected):
 
 @pytest.mark.parametrize("scheduler", SCHEDULERS)
 def test_without_servers_none_is_picked(scheduler):
-    fleet = Fleet(scheduler)
-    assert fleet.pick() == "-"
-    fleet.add("A")
-    fleet.remove("A")
-    assert fleet.pick() == "-"
+    pool = Pool(scheduler)
+    assert pool.pick() == "-"
+    pool.add("A")
+    pool.remove("A")
+    assert pool.pick() == "-"
 
 
 @pytest.mark.parametrize("scheduler", SCHEDULERS)
 def test_no_server_is_picked_if_all_have_weight_0_or_are_overloaded(scheduler):
-    fleet = Fleet(scheduler, 0, 2, 1)
-    fleet["B"].overloaded = fleet["C"].overloaded = True
-    assert fleet.picks(5) == "-----"
-    fleet["B"].overloaded = False
-    assert "B" in {fleet.pick(client) for client in range(100)}
+    pool = Pool(scheduler, 0, 2, 1)
+    pool["B"].overloaded = pool["C"].overloaded = True
+    assert pool.picks(5) == "-----"
+    pool["B"].overloaded = False
+    assert "B" in {pool.pick(client) for client in range(100)}
 
 
 @pytest.mark.parametrize("scheduler", SCHEDULERS)
 def test_a_single_server_gets_everything(scheduler):
-    assert Fleet(scheduler, 3).picks(4) == "AAAA"
+    assert Pool(scheduler, 3).picks(4) == "AAAA"
 
 
 @pytest.mark.parametrize("scheduler", SCHEDULERS)
 def test_a_removed_server_is_never_picked_again(scheduler):
-    fleet = Fleet(scheduler, 1, 2, 3)
-    fleet.picks(5)
-    fleet.remove("C")
-    assert set(fleet.picks(12)) <= {"A", "B"}
+    pool = Pool(scheduler, 1, 2, 3)
+    pool.picks(5)
+    pool.remove("C")
+    assert set(pool.picks(12)) <= {"A", "B"}
 
 
 STEPS = st.lists(
@@ -64,27 +64,27 @@ STEPS = st.lists(
 
 @given(st.sampled_from(sorted(SCHEDULERS)), STEPS)
 def test_only_an_eligible_server_is_picked_after_any_changes(scheduler, steps):
-    fleet = Fleet(scheduler, flags=("sh-fallback", "mh-fallback"))
+    pool = Pool(scheduler, flags=("sh-fallback", "mh-fallback"))
     for step, number, weight in steps:
         name = "ABCDEFGH"[number]
-        present = any(server.name == name for server in fleet.servers)
+        present = any(server.name == name for server in pool.servers)
         if step == "add" and not present:
-            fleet.add(name, weight)
+            pool.add(name, weight)
         elif step == "edit" and present:
-            fleet.edit(name, weight)
+            pool.edit(name, weight)
         elif step == "remove" and present:
-            fleet.remove(name)
+            pool.remove(name)
         elif step == "load" and present:
-            fleet[name].overloaded = not fleet[name].overloaded
+            pool[name].overloaded = not pool[name].overloaded
         else:
-            picked = fleet.pick(number * 7919, weight)
-            assert (picked != "-") is any(map(eligible, fleet.servers))
-            assert picked == "-" or eligible(fleet[picked])
+            picked = pool.pick(number * 7919, weight)
+            assert (picked != "-") is any(map(eligible, pool.servers))
+            assert picked == "-" or eligible(pool[picked])
 
 
 @pytest.mark.parametrize("scheduler", [name for name, kind in SCHEDULERS.items() if not kind.counts_connections])
 def test_scheduler_without_counts_connections_does_not_read_the_counters(scheduler):
-    fleet = Fleet(scheduler, 1, 2, 3)
-    for server in fleet.servers:
+    pool = Pool(scheduler, 1, 2, 3)
+    for server in pool.servers:
         server.active = server.inactive = None
-    assert "-" not in fleet.picks(12)
+    assert "-" not in pool.picks(12)

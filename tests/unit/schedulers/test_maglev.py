@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from relevo.schedulers import maglev
-from tests.unit.schedulers.fake_servers import Fleet
+from tests.unit.schedulers.fake_servers import Pool
 
 NEWEST_FIRST = [(int(ip_address(a)), 80) for a in ("10.2.2.13", "10.2.2.12", "10.2.1.11")]
 """C, B and A, in the kernel's order."""
@@ -35,28 +35,28 @@ def test_table_matches_the_kernel():
 def test_client_slots_match_the_kernel(client, slot, server, slot_with_port, server_with_port):
     table = maglev.fill(NEWEST_FIRST, [3, 2, 1], maglev.KERNEL_SIZE)
     number = int(ip_address(client))
-    without_port = maglev.hashed(maglev.KEY_1, number) % maglev.KERNEL_SIZE
-    with_port = maglev.hashed(maglev.KEY_1, number + 40_000) % maglev.KERNEL_SIZE
+    without_port = maglev.kernel_hash(maglev.KEY_1, number) % maglev.KERNEL_SIZE
+    with_port = maglev.kernel_hash(maglev.KEY_1, number + 40_000) % maglev.KERNEL_SIZE
     assert (without_port, "CBA"[table[without_port]]) == (slot, server)
     assert (with_port, "CBA"[table[with_port]]) == (slot_with_port, server_with_port)
 
 
 def test_removing_one_of_a_hundred_servers_moves_few_other_clients_and_the_load_is_even():
-    places = [(int(ip_address(f"10.0.0.{n}")), 80) for n in range(1, 101)]
-    before = maglev.fill(places, [1] * 100)
+    hash_keys = [(int(ip_address(f"10.0.0.{n}")), 80) for n in range(1, 101)]
+    before = maglev.fill(hash_keys, [1] * 100)
     share = maglev.DEFAULT_SIZE / 100
     assert max(abs(before.count(server) - share) for server in range(100)) / share <= 0.01
-    for leaver in (0, 50, 99):
-        after = maglev.fill(places[:leaver] + places[leaver + 1 :], [1] * 99)
-        named = [server + (server >= leaver) for server in after]
-        needless = sum(a != b and a != leaver for a, b in zip(before, named, strict=True))
-        assert needless / maglev.DEFAULT_SIZE <= 0.006
+    for removed in (0, 50, 99):
+        after = maglev.fill(hash_keys[:removed] + hash_keys[removed + 1 :], [1] * 99)
+        named = [server + (server >= removed) for server in after]
+        moved = sum(a != b and a != removed for a, b in zip(before, named, strict=True))
+        assert moved / maglev.DEFAULT_SIZE <= 0.006
 
 
 def test_a_quiesced_server_keeps_its_slots():
     weights = [3, 2, 1]
     assert maglev.fill(NEWEST_FIRST, weights) == maglev.fill(NEWEST_FIRST, weights)
-    assert maglev.turns([0, 0]) == [0, 0]
+    assert maglev.slots_per_turn([0, 0]) == [0, 0]
     assert set(maglev.fill(NEWEST_FIRST, [0, 0, 0], 251)) == {-1}
 
 
@@ -64,13 +64,13 @@ def test_a_quiesced_server_keeps_its_slots():
     ("weights", "expected"), [([1, 2, 3], [1, 2, 3]), ([100, 200], [1, 2]), ([1, 64], [1, 32]), ([1, 65535], [1, 63])]
 )
 def test_slots_per_turn_are_weights_scaled_to_at_most_63(weights, expected):
-    assert maglev.turns(weights) == expected
+    assert maglev.slots_per_turn(weights) == expected
 
 
 def test_mh_fallback_without_an_eligible_server_does_not_search(monkeypatch):
-    fleet = Fleet("mh", 1, 1, flags=("mh-fallback",))
-    fleet.edit("A", 0)
-    fleet["B"].overloaded = True
+    pool = Pool("mh", 1, 1, flags=("mh-fallback",))
+    pool.edit("A", 0)
+    pool["B"].overloaded = True
     hashes = []
-    monkeypatch.setattr(maglev, "hashed", lambda key, value: hashes.append(value) or value)
-    assert (fleet.pick(7), len(hashes)) == ("-", 1)
+    monkeypatch.setattr(maglev, "kernel_hash", lambda key, value: hashes.append(value) or value)
+    assert (pool.pick(7), len(hashes)) == ("-", 1)

@@ -87,7 +87,7 @@ def test_that_shares_words_with_the_change_is_most_similar(project: Path, monkey
     monkeypatch.chdir(project)
     Path("tests/unit/test_ports.py").write_text(f"{TEST}\n\ndef test_the_one_before() -> None:\n    assert preceding(81) == 80\n")
     for line, test in ((2, "test_the_next_one"), (6, "test_the_one_before")):
-        assert run_changed.likeness_of({"src/relevo/wire/ports.py": {line}}) == {"tests/unit/test_ports.py": {test: 1.0}}
+        assert run_changed.similarity_of({"src/relevo/wire/ports.py": {line}}) == {"tests/unit/test_ports.py": {test: 1.0}}
 
 
 MODULE = """\
@@ -113,14 +113,14 @@ def test_changed_line_is_detected_in_a_forked_process(
     monkeypatch.chdir(tmp_path)
     Path("src").mkdir()
     Path("src/signs.py").write_text(MODULE)
-    witness = run_changed.Witness({"src/signs.py": {line}})
-    spec: Any = witness.find_spec("signs", [str(tmp_path / "src")])
+    coverage = run_changed.ChangeCoverage({"src/signs.py": {line}})
+    spec: Any = coverage.find_spec("signs", [str(tmp_path / "src")])
     signs = module_from_spec(spec)
     spec.loader.exec_module(signs)
 
     def runs_it(number: int) -> bool:
         os.waitpid(fork(lambda: signs.sign(number), "sign", []), 0)
-        return witness.has_run()
+        return coverage.has_run()
 
     assert [number for number in (9, -1, 1) if runs_it(number)] == running
     assert (signs.sign.__doc__, signs.sign(-1)) == ("Say which.", "negative")
@@ -134,10 +134,10 @@ def test_tests_that_execute_the_change_get_more_time_than_nearer_ones(monkeypatc
         for file in ("near", "far")
         for case in range(100)
     ]
-    witness: Any = SimpleNamespace(has_run=lambda: ran[-1:] == ["far"])
+    coverage: Any = SimpleNamespace(has_run=lambda: ran[-1:] == ["far"])
     session: Any = SimpleNamespace(items=items, testsfailed=0, shouldfail=False)
     monkeypatch.setattr(run_changed, "time", SimpleNamespace(monotonic=lambda: len(ran) / 10))
-    turns = run_changed.Turns(witness, {}, ends_at=6.0)
-    turns.pytest_runtestloop(session)
-    assert (ran[0], len(ran), turns.left_out) == ("near", 60, 140)
+    runner = run_changed.TimeSlicedRunner(coverage, {}, ends_at=6.0)
+    runner.pytest_runtestloop(session)
+    assert (ran[0], len(ran), runner.not_run) == ("near", 60, 140)
     assert ran.count("far") > 2 * ran.count("near")

@@ -21,11 +21,11 @@ def load() -> Any:
     return module
 
 
-parts = load()
+check_sbom = load()
 
 
-def part(name: str, version: str, *said: dict[str, Any]) -> dict[str, Any]:
-    return {"name": name, "version": version, "licenses": list(said)}
+def component(name: str, version: str, *licences: dict[str, Any]) -> dict[str, Any]:
+    return {"name": name, "version": version, "licenses": list(licences)}
 
 
 MIT = {"license": {"id": "MIT"}}
@@ -45,21 +45,21 @@ MIT = {"license": {"id": "MIT"}}
     ],
 )
 def test_licence_expression_must_offer_an_allowed_choice(expression: str, expected: bool) -> None:
-    assert parts.allowed(expression) is expected
+    assert check_sbom.allowed(expression) is expected
 
 
 def test_unlocked_unlisted_and_unlicensed_components_are_reported() -> None:
     listed = {
         "components": [
-            part("relevo", "0.1.0", {"license": {"id": "Apache-2.0"}}),
-            part("Some_Part", "1.0", MIT),
-            part("other", "2.1", MIT),
-            part("third", "3.0", {"license": {"name": "License :: Other/Proprietary License"}}),
-            part("fourth", "4.0"),
+            component("relevo", "0.1.0", {"license": {"id": "Apache-2.0"}}),
+            component("Some_Part", "1.0", MIT),
+            component("other", "2.1", MIT),
+            component("third", "3.0", {"license": {"name": "License :: Other/Proprietary License"}}),
+            component("fourth", "4.0"),
         ]
     }
     locked = "some-part==1.0 \\\n    --hash=sha256:00\nother==2.0\nthird==3.0\nfourth==4.0\nfifth==5.0\n"
-    assert parts.problems(listed, locked) == [
+    assert check_sbom.problems(listed, locked) == [
         "other 2.1 is not locked: packaging/lock",
         "third: no licence that is allowed: License :: Other/Proprietary License",
         "fourth: no licence that is allowed: none named",

@@ -10,8 +10,8 @@ from relevo.model.bgp import BgpRoute
 from relevo.speakers.bird import Bird
 
 ONE, OTHER = BgpRoute("192.0.2.1/32", ((64500, 1),)), BgpRoute("192.0.2.2/32")
-NETWORK, SIXTH = BgpRoute("192.0.2.0/24"), BgpRoute("2001:db8::80/128")
-ALL = frozenset((ONE, OTHER, NETWORK, SIXTH))
+NETWORK, IPV6_ROUTE = BgpRoute("192.0.2.0/24"), BgpRoute("2001:db8::80/128")
+ALL = frozenset((ONE, OTHER, NETWORK, IPV6_ROUTE))
 SWITCH = re.compile(r"protocol static (\S+) \{ (disabled; )?roa[46] \{ table (relevo[46])_off; \}; route +(\S+) max \d+ as (.)")
 SHUTDOWN = " (65535,0)"
 
@@ -19,16 +19,16 @@ SHUTDOWN = " (65535,0)"
 class FakeBird:
     """Reads our ``file`` and tracks whether each protocol is up. While ``broken``, it rejects every configuration.
 
-    ``administrators`` is the administrator's configuration on disk, and ``applied`` is the version in use.
+    ``admin_config`` is the administrator's configuration on disk, and ``applied`` is the version in use.
     """
 
     def __init__(self, file):
         self.file = file
         self.broken = False
         self.includes = True
-        self.administrators = self.applied = "previous"
+        self.admin_config = self.applied = "previous"
         self.unconfirmed = False
-        self.former = None
+        self.previous = None
         self.loads = 0
         self.loaded = "Last reconfiguration on 0"
         self.text = ""
@@ -37,26 +37,26 @@ class FakeBird:
     async def serve(self, reader, writer):
         writer.write(b"0001 BIRD 2.0.12 ready.\n")
         while command := (await reader.readline()).decode().strip():
-            writer.write(f"{self.answer(command)}\n".encode())
+            writer.write(f"{self.reply(command)}\n".encode())
         writer.close()
 
-    def answer(self, command):
+    def reply(self, command):
         match command.split():
             case ["configure", *what] if what not in (["status"], ["undo"]):
-                self.former = None if what != ["check"] else self.former
+                self.previous = None if what != ["check"] else self.previous
                 if self.broken:
                     return "8002 bird.conf:7:0 syntax error, unexpected END"
                 if what != ["check"]:
-                    self.former = self.text, self.applied, self.loaded
+                    self.previous = self.text, self.applied, self.loaded
                     self.loads += 1
                     self.unconfirmed = what == ["timeout"]
                     text = self.file.read_text() if self.includes and self.file.exists() else ""
-                    applied = self.applied if what == ["soft"] else self.administrators
+                    applied = self.applied if what == ["soft"] else self.admin_config
                     self._use(text, applied, f"Last reconfiguration on {self.loads}")
                 return "0003 Reconfigured"
             case ["configure", "undo"]:
                 self.unconfirmed = False
-                self._use(*self.former)
+                self._use(*self.previous)
             case ["configure", "status"] if self.unconfirmed:
                 return "0003-Daemon is up and running\n0022-Configuration unconfirmed, undo in 5.000 s\n0000 "
             case ["enable" | "disable" as verb, name]:
@@ -75,8 +75,8 @@ class FakeBird:
                 return f"{''.join(self._routes(name))}0000 "
         return "0000 "
 
-    def _use(self, text, administrators, loaded):
-        self.text, self.applied, self.loaded = text, administrators, loaded
+    def _use(self, text, admin_config, loaded):
+        self.text, self.applied, self.loaded = text, admin_config, loaded
         self.up = {name: not disabled for name, disabled, _, _, _ in SWITCH.findall(text)}
         self.up |= dict.fromkeys(re.findall(r"protocol static (relevo[46]) ", text), True)
 
@@ -91,20 +91,20 @@ class FakeBird:
 
 
 @pytest.fixture
-def play(tmp_path):
-    async def played(story):
+def run_scenario(tmp_path):
+    async def run(scenario):
         fake = FakeBird(tmp_path / "routes.conf")
         async with await asyncio.start_unix_server(fake.serve, tmp_path / "ctl"):
             speaker = Bird(str(tmp_path / "ctl"), str(fake.file), "relevo-1")
-            speaker.expect(ALL)
-            await story(speaker, fake)
+            speaker.prepare(ALL)
+            await scenario(speaker, fake)
 
-    return lambda story: asyncio.run(played(story))
+    return lambda scenario: asyncio.run(run(scenario))
 
 
-@pytest.mark.parametrize("dead", [{ONE}, {NETWORK}, {SIXTH}, ALL], ids=["address", "network", "IPv6", "all"])
-def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(play, dead):
-    async def story(speaker, fake):
+@pytest.mark.parametrize("dead", [{ONE}, {NETWORK}, {IPV6_ROUTE}, ALL], ids=["address", "network", "IPv6", "all"])
+def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(run_scenario, dead):
+    async def scenario(speaker, fake):
         await speaker.announce(ALL)
         assert await speaker.routes() == ALL
         fake.broken = True
@@ -117,16 +117,16 @@ def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(play, dead)
         fake.broken = False
         await speaker.announce(ALL)
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_one_configure_covers_all_possible_routes(play):
-    async def story(speaker, fake):
-        for wanted in ((), {ONE}, ALL, {ONE.marked(), SIXTH}, (), {OTHER}):
+def test_one_configure_covers_all_possible_routes(run_scenario):
+    async def scenario(speaker, fake):
+        for wanted in ((), {ONE}, ALL, {ONE.with_graceful_shutdown(), IPV6_ROUTE}, (), {OTHER}):
             await speaker.announce(wanted)
             assert await speaker.routes() == frozenset(wanted)
-            fake.administrators = "unfinished"
-        speaker.expect({ONE})  # the other routes are no longer expected
+            fake.admin_config = "unfinished"
+        speaker.prepare({ONE})  # the other routes are no longer expected
         await speaker.announce({ONE})
         assert (fake.loads, fake.applied) == (1, "previous")
         later = BgpRoute("192.0.2.3/32")
@@ -134,14 +134,14 @@ def test_one_configure_covers_all_possible_routes(play):
         assert await speaker.routes() == {ONE, later}
         assert (fake.loads, fake.applied) == (2, "unfinished")
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_unconfirmed_configuration_is_not_replaced(play):
-    async def story(speaker, fake):
+def test_unconfirmed_configuration_is_not_replaced(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
         later = BgpRoute("192.0.2.3/32")
-        fake.administrators = "a mistake"
+        fake.admin_config = "a mistake"
         fake.answer("configure timeout")
         await speaker.announce({ONE, OTHER})
         with pytest.raises(SpeakerRefusal, match="pending configuration is confirmed"):
@@ -151,38 +151,38 @@ def test_unconfirmed_configuration_is_not_replaced(play):
             await speaker.announce({ONE, later})
         assert fake.applied == "previous"
         assert await speaker.routes() == {ONE}
-        fake.administrators = "right"
+        fake.admin_config = "right"
         fake.answer("configure")
         await speaker.announce({ONE, later})
         assert await speaker.routes() == {ONE, later}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_routes_are_restored_after_an_undo_of_our_configure(play):
-    async def story(speaker, fake):
+def test_routes_are_restored_after_an_undo_of_our_configure(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
         fake.answer("configure undo")
         assert await speaker.routes() == frozenset()
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_error_in_bird_conf_does_not_discard_the_undo_configuration(play):
-    async def story(speaker, fake):
+def test_error_in_bird_conf_does_not_discard_the_undo_configuration(run_scenario):
+    async def scenario(speaker, fake):
         fake.answer("configure")
         fake.broken = True
         with pytest.raises(SpeakerRefusal, match="syntax error"):
             await speaker.announce({ONE})
-        assert fake.former is not None
+        assert fake.previous is not None
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_configuration_without_the_include_is_loaded_only_once(play):
-    async def story(speaker, fake):
+def test_configuration_without_the_include_is_loaded_only_once(run_scenario):
+    async def scenario(speaker, fake):
         fake.includes = False
         for _ in range(3):
             with pytest.raises(SpeakerRefusal, match="does not include"):
@@ -193,11 +193,11 @@ def test_configuration_without_the_include_is_loaded_only_once(play):
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_manual_edits_of_our_file_are_reverted(play):
-    async def story(speaker, fake):
+def test_manual_edits_of_our_file_are_reverted(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
         fake.file.write_text(fake.file.read_text().replace("route 192.0.2.2/32 via", "route 192.0.2.9/32 via"))
         fake.answer("configure timeout")
@@ -207,29 +207,29 @@ def test_manual_edits_of_our_file_are_reverted(play):
         await speaker.announce(ALL)
         assert await speaker.routes() == ALL
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_new_configuration_is_detected(play, monkeypatch):
-    monkeypatch.setattr("relevo.speakers.bird.GLANCE_S", 0.001)
+def test_new_configuration_is_detected(run_scenario, monkeypatch):
+    monkeypatch.setattr("relevo.speakers.bird.POLL_INTERVAL_S", 0.001)
 
-    async def story(speaker, fake):
-        changed = asyncio.create_task(speaker.changed())
+    async def scenario(speaker, fake):
+        changed = asyncio.create_task(speaker.wait_for_change())
         await asyncio.wait({changed}, timeout=0.05)
         assert not changed.done()
         fake.answer("configure")
         await asyncio.wait_for(changed, 10)
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_unparsed_lines_are_recorded_after_the_worker_has_collected_some(play):
-    async def story(speaker, fake):
+def test_unparsed_lines_are_recorded_after_the_worker_has_collected_some(run_scenario):
+    async def scenario(speaker, fake):
         answer = fake.answer
         for line in ("first oddity", "second oddity"):
             fake.answer = lambda command, line=line: f"{line}\n{answer(command)}"
             await speaker.routes()
-            odd, speaker.odd = speaker.odd, set()
-            assert odd == {line}
+            unparsed, speaker.unparsed_lines = speaker.unparsed_lines, set()
+            assert unparsed == {line}
 
-    play(story)
+    run_scenario(scenario)

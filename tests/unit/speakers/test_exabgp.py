@@ -14,20 +14,20 @@ from relevo.speakers.exabgp import ExaBgp
 from relevo.wire import exabgp
 
 ONE, OTHER, THIRD = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32"), BgpRoute("192.0.2.3/32")
-ADMINISTRATORS = "198.51.100.0/24"
+ADMIN_PREFIX = "198.51.100.0/24"
 
 
 class FakeExaBgp:
-    """Keeps routes by prefix, behind connections like those of ``relevo exabgp``. It replies only while ``answers`` is set."""
+    """Keeps routes by prefix, behind connections like those of ``relevo exabgp``. It replies only while ``replying`` is set."""
 
     def __init__(self, path):
         self.path = path
-        self.routes = {ADMINISTRATORS: ""}
+        self.routes = {ADMIN_PREFIX: ""}
         self.neighbours = {"10.0.0.2": set()}  # with the prefixes that were not sent to each
-        self.refuses = ""
-        self.answers = asyncio.Event()
-        self.answers.set()
-        self.asked = asyncio.Event()
+        self.rejected_prefix = ""
+        self.replying = asyncio.Event()
+        self.replying.set()
+        self.received = asyncio.Event()
         self.relays = []
 
     async def connect(self, sock=None):
@@ -38,28 +38,30 @@ class FakeExaBgp:
         announced = set()
         with contextlib.suppress(OSError):
             while command := (await reader.readline()).decode().strip():
-                exabgp.remember(command, announced)
-                self.asked.set()
-                await self.answers.wait()
-                writer.write("".join(f"{line}\n" for line in self._answer(command)).encode())
+                exabgp.track_command(command, announced)
+                self.received.set()
+                await self.replying.wait()
+                writer.write("".join(f"{line}\n" for line in self._reply(command)).encode())
         for prefix in announced:
             self.routes.pop(prefix, None)
         writer.close()
 
-    def _answer(self, command):
+    def _reply(self, command):
         match command.split():
-            case ["announce", "route", self.refuses, *_]:
+            case ["announce", "route", self.rejected_prefix, *_]:
                 return ["error"]
             case ["announce", "route", prefix, "next-hop", "self", *attributes]:
                 self.routes[prefix] = " ".join(attributes)
-                for untold in self.neighbours.values():
-                    untold.discard(prefix)
+                for unsent in self.neighbours.values():
+                    unsent.discard(prefix)
             case ["withdraw", "route", prefix, *_]:
                 self.routes.pop(prefix, None)
             case ["show", "adj-rib", "out", "extensive"]:
-                told = [(name, each) for name, untold in self.neighbours.items() for each in self.routes if each not in untold]
+                exported = [
+                    (name, each) for name, unsent in self.neighbours.items() for each in self.routes if each not in unsent
+                ]
                 shown = "neighbor {} local-ip 10.0.0.1 ipv4 unicast {} next-hop self {}"
-                return [*(shown.format(name, prefix, self.routes[prefix]) for name, prefix in told), "done"]
+                return [*(shown.format(name, prefix, self.routes[prefix]) for name, prefix in exported), "done"]
             case ["show", "neighbor", "summary"]:
                 return [*(f"{name} 64501 0:00:08 established 3 1" for name in self.neighbours), "done"]
             case ["show", *_]:
@@ -68,49 +70,49 @@ class FakeExaBgp:
 
 
 @pytest.fixture
-def play(tmp_path):
+def run_scenario(tmp_path):
     """Run a scenario with the driver and a connected fake ExaBGP."""
 
-    async def played(story):
+    async def run(scenario):
         path = str(tmp_path / "s")
         speaker, fake = ExaBgp(path), FakeExaBgp(path)
         with pytest.raises(SpeakerError, match="has not started"):
             await speaker.routes()
         await fake.connect()
         async with asyncio.timeout(10):
-            await until_it_answers(speaker)
-            fake.asked.clear()
-            await story(speaker, fake)
+            await wait_until_connected(speaker)
+            fake.received.clear()
+            await scenario(speaker, fake)
             await speaker.close()
-            fake.answers.set()
+            fake.replying.set()
             await asyncio.gather(*fake.relays)
 
-    return lambda story: asyncio.run(played(story))
+    return lambda scenario: asyncio.run(run(scenario))
 
 
-async def until_it_answers(speaker):
+async def wait_until_connected(speaker):
     while True:
         with contextlib.suppress(SpeakerError):
             return await speaker.routes()
         await asyncio.sleep(0.001)
 
 
-def test_administrator_routes_are_kept_and_not_reported_as_ours(play):
-    async def story(speaker, fake):
+def test_administrator_routes_are_kept_and_not_reported_as_ours(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE, OTHER})
         assert await speaker.routes() == {ONE, OTHER}
         fake.routes[THIRD.prefix] = ""  # by a reload of ExaBGP's file
         assert await speaker.routes() == {ONE, OTHER}
         await speaker.announce({ONE})
-        assert fake.routes.keys() == {ADMINISTRATORS, ONE.prefix, THIRD.prefix}
+        assert fake.routes.keys() == {ADMIN_PREFIX, ONE.prefix, THIRD.prefix}
         await speaker.announce(())
-        assert fake.routes.keys() == {ADMINISTRATORS, THIRD.prefix}
+        assert fake.routes.keys() == {ADMIN_PREFIX, THIRD.prefix}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_new_neighbour_gets_the_existing_routes(play):
-    async def story(speaker, fake):
+def test_new_neighbour_gets_the_existing_routes(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE, OTHER})
         fake.neighbours["10.0.0.3"] = {ONE.prefix, OTHER.prefix}
         assert await speaker.routes() == frozenset()
@@ -120,11 +122,11 @@ def test_new_neighbour_gets_the_existing_routes(play):
         fake.neighbours["10.0.0.2"].add(ONE.prefix)  # the administrator changed this neighbour
         assert await speaker.routes() == {OTHER}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_route_is_announced_once_to_a_neighbour_without_its_address_family(play):
-    async def story(speaker, fake):
+def test_route_is_announced_once_to_a_neighbour_without_its_address_family(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
         fake.neighbours["2001:db8::2"] = {ONE.prefix}
         assert await speaker.routes() == frozenset()
@@ -132,119 +134,119 @@ def test_route_is_announced_once_to_a_neighbour_without_its_address_family(play)
         fake.neighbours["2001:db8::2"] = {ONE.prefix}
         assert await speaker.routes() == {ONE}
 
-    play(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("showing", [{}, {"10.0.0.3": set()}], ids=["alone", "with another"])
-def test_route_is_withdrawn_even_if_it_is_not_listed(play, showing):
-    async def story(speaker, fake):
+def test_route_is_withdrawn_even_if_it_is_not_listed(run_scenario, showing):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE, OTHER})
         await speaker.routes()
         fake.neighbours = {"10.0.0.2": {ONE.prefix, OTHER.prefix}, **showing}
         await speaker.announce({OTHER})
-        assert fake.routes.keys() == {ADMINISTRATORS, OTHER.prefix}
+        assert fake.routes.keys() == {ADMIN_PREFIX, OTHER.prefix}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_unlisted_routes_make_the_export_query_fail(play):
-    async def story(speaker, fake):
+def test_unlisted_routes_make_the_export_query_fail(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
         fake.neighbours["10.0.0.2"].add(ONE.prefix)  # adj-rib-out false
         with pytest.raises(SpeakerError, match="cannot determine which neighbours get the routes"):
-            await speaker.told(())
+            await speaker.exports(())
         await speaker.announce(())
-        assert await speaker.told(()) == ({"10.0.0.2": True}, {})
+        assert await speaker.exports(()) == ({"10.0.0.2": True}, {})
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_rejected_route_is_not_withdrawn(play):
-    async def story(speaker, fake):
-        fake.refuses = ADMINISTRATORS
+def test_rejected_route_is_not_withdrawn(run_scenario):
+    async def scenario(speaker, fake):
+        fake.rejected_prefix = ADMIN_PREFIX
         with pytest.raises(SpeakerError, match="rejected"):
-            await speaker.announce({BgpRoute(ADMINISTRATORS)})
+            await speaker.announce({BgpRoute(ADMIN_PREFIX)})
         await speaker.announce(())
-        assert ADMINISTRATORS in fake.routes
+        assert ADMIN_PREFIX in fake.routes
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(play):
-    async def story(speaker, fake):
+def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({THIRD})
-        fake.refuses = ONE.prefix
+        fake.rejected_prefix = ONE.prefix
         with pytest.raises(SpeakerError, match="rejected 'announce route"):
             await speaker.announce({ONE, OTHER})
-        assert fake.routes.keys() == {ADMINISTRATORS, OTHER.prefix}
+        assert fake.routes.keys() == {ADMIN_PREFIX, OTHER.prefix}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_late_reply_is_discarded_and_withdraws_nothing(play, monkeypatch):
-    async def story(speaker, fake):
+def test_late_reply_is_discarded_and_withdraws_nothing(run_scenario, monkeypatch):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
-        fake.answers.clear()
+        fake.replying.clear()
         with monkeypatch.context() as patched:
-            patched.setattr("relevo.speakers.exabgp.LIMIT_S", 0.01)
+            patched.setattr("relevo.speakers.exabgp.TIMEOUT_S", 0.01)
             for _ in range(2):
                 with pytest.raises(SpeakerError, match="did not respond"):
-                    await speaker.told({ONE})
-        fake.answers.set()
+                    await speaker.exports({ONE})
+        fake.replying.set()
         assert await speaker.routes() == {ONE}
         assert ONE.prefix in fake.routes
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_route_is_ours_even_if_its_announcement_was_cancelled(play):
+def test_route_is_ours_even_if_its_announcement_was_cancelled(run_scenario):
     """The administrator has the same route, so the table cannot show whose it is."""
 
-    async def story(speaker, fake):
-        answer, route = fake._answer, BgpRoute(ADMINISTRATORS)
+    async def scenario(speaker, fake):
+        answer, route = fake._reply, BgpRoute(ADMIN_PREFIX)
 
-        def give_up_and_answer(command):
+        def cancel_and_reply(command):
             if command.startswith("announce"):
                 announcing.cancel()
             return answer(command)
 
-        fake._answer = give_up_and_answer
+        fake._reply = cancel_and_reply
         announcing = asyncio.create_task(speaker.announce({route}))
         await asyncio.wait({announcing})
         assert await speaker.routes() == {route}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_request_after_a_cancelled_one_gets_its_own_reply(play):
-    async def story(speaker, fake):
+def test_request_after_a_cancelled_one_gets_its_own_reply(run_scenario):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
-        fake.answers.clear()
-        fake.asked.clear()
-        former = asyncio.create_task(speaker.told({ONE}))
-        await fake.asked.wait()
-        former.cancel()  # as the worker does when it stops
-        fake.answers.set()
+        fake.replying.clear()
+        fake.received.clear()
+        previous = asyncio.create_task(speaker.exports({ONE}))
+        await fake.received.wait()
+        previous.cancel()  # as the worker does when it stops
+        fake.replying.set()
         assert await speaker.routes() == {ONE}
 
-    play(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("unread", [0, 8 << 20])
-def test_new_connection_replaces_one_with_a_pending_request(play, unread):
-    async def story(speaker, fake):
-        fake.answers.clear()
-        question = asyncio.create_task(speaker.routes())
-        await fake.asked.wait()
+def test_new_connection_replaces_one_with_a_pending_request(run_scenario, unread):
+    async def scenario(speaker, fake):
+        fake.replying.clear()
+        request = asyncio.create_task(speaker.routes())
+        await fake.received.wait()
         speaker._relay.writer.write(b"\n" * unread)
         await fake.connect()
         with pytest.raises(SpeakerError, match="connection closed"):
-            await question
-        fake.answers.set()
+            await request
+        fake.replying.set()
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
 
-    play(story)
+    run_scenario(scenario)
 
 
 def connected_as(user):
@@ -259,13 +261,13 @@ def connected_as(user):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="not root")
-def test_shared_account_is_accepted_only_while_no_other_account_is_connected(play, tmp_path, monkeypatch):
+def test_shared_account_is_accepted_only_while_no_other_account_is_connected(run_scenario, tmp_path, monkeypatch):
     tmp_path.chmod(0o711)
     monkeypatch.chdir(tmp_path)
 
-    async def story(speaker, fake):
+    async def scenario(speaker, fake):
         await speaker.announce({ONE})
-        await speaker.changed()
+        await speaker.wait_for_change()
         reader, writer = await asyncio.open_unix_connection(sock=connected_as("nobody"))
         async with asyncio.timeout(5):
             assert await reader.read() == b""
@@ -276,8 +278,8 @@ def test_shared_account_is_accepted_only_while_no_other_account_is_connected(pla
         while not speaker._relay.reader.at_eof():
             await asyncio.sleep(0.001)
         await fake.connect(connected_as("nobody"))
-        await speaker.changed()
+        await speaker.wait_for_change()
         await speaker.announce({OTHER})
         assert OTHER.prefix in fake.routes
 
-    play(story)
+    run_scenario(scenario)

@@ -17,14 +17,14 @@ class FakeDaemon:
 
     def __init__(self):
         self.lines = []
-        self.refuses = ""
+        self.rejected_text = ""
         self.routes = {ONE.prefix}  # the BGP table
 
     async def serve(self, reader, writer):
         with contextlib.suppress(asyncio.IncompleteReadError):
             while True:
                 command = (await reader.readuntil(b"\0"))[:-1].decode()
-                refused = bool(self.refuses) and self.refuses in command
+                refused = bool(self.rejected_text) and self.rejected_text in command
                 text = "% refused" if refused else self._do(command)
                 writer.write(text.encode() + (b"\0\0\0\x0d" if refused else b"\0\0\0\0"))
         writer.close()
@@ -49,20 +49,20 @@ class FakeDaemon:
 
 
 @pytest.fixture
-def play(tmp_path):
-    async def played(story):
+def run_scenario(tmp_path):
+    async def run(scenario):
         bgpd, staticd = FakeDaemon(), FakeDaemon()
         async with (
             await asyncio.start_unix_server(bgpd.serve, tmp_path / "bgpd.vty"),
             await asyncio.start_unix_server(staticd.serve, tmp_path / "staticd.vty"),
         ):
-            await story(Frr(str(tmp_path), "relevo-1"), bgpd, staticd)
+            await scenario(Frr(str(tmp_path), "relevo-1"), bgpd, staticd)
 
-    return lambda story: asyncio.run(played(story))
+    return lambda scenario: asyncio.run(run(scenario))
 
 
-def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(play):
-    async def story(speaker, _, staticd):
+def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario):
+    async def scenario(speaker, _, staticd):
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
         staticd.refuses = "ip route 192.0.2.2/32"  # the administrator has a blackhole there
@@ -70,31 +70,31 @@ def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(play):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {THIRD}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_rejected_route_map_entry_does_not_block_withdrawals(play):
-    async def story(speaker, bgpd, _):
+def test_rejected_route_map_entry_does_not_block_withdrawals(run_scenario):
+    async def scenario(speaker, bgpd, _):
         await speaker.announce({ONE, OTHER})
         bgpd.refuses = "set metric"
         with pytest.raises(SpeakerError, match="FRR rejected 'set metric 20'"):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {OTHER}
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_number_of_a_duplicate_entry_is_not_reused(play):
-    async def story(speaker, bgpd, _):
+def test_number_of_a_duplicate_entry_is_not_reused(run_scenario):
+    async def scenario(speaker, bgpd, _):
         bgpd.lines += ["route-map relevo permit 1", "route-map relevo permit 2"]
         await speaker.announce({THIRD})
         assert "route-map relevo permit 3" in bgpd.lines
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_static_routes_are_sent_to_mgmtd_since_frr_9(play, tmp_path):
-    async def story(speaker, _, staticd):
+def test_static_routes_are_sent_to_mgmtd_since_frr_9(run_scenario, tmp_path):
+    async def scenario(speaker, _, staticd):
         mgmtd = FakeDaemon()
         async with await asyncio.start_unix_server(mgmtd.serve, tmp_path / "mgmtd.vty"):
             await speaker.announce({ONE})
@@ -102,16 +102,16 @@ def test_static_routes_are_sent_to_mgmtd_since_frr_9(play, tmp_path):
         assert mgmtd.lines
         assert not staticd.lines
 
-    play(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("what", ["entry", "route"])
-def test_removal_of_our_routes_is_detected(play, monkeypatch, what):
-    monkeypatch.setattr("relevo.speakers.frr.GLANCE_S", 0.001)
+def test_removal_of_our_routes_is_detected(run_scenario, monkeypatch, what):
+    monkeypatch.setattr("relevo.speakers.frr.POLL_INTERVAL_S", 0.001)
 
-    async def story(speaker, bgpd, _):
+    async def scenario(speaker, bgpd, _):
         await speaker.announce({ONE})
-        changed = asyncio.create_task(speaker.changed())
+        changed = asyncio.create_task(speaker.wait_for_change())
         await asyncio.wait({changed}, timeout=0.05)
         assert not changed.done()
         if what == "entry":
@@ -120,35 +120,35 @@ def test_removal_of_our_routes_is_detected(play, monkeypatch, what):
             bgpd.routes.clear()
         await asyncio.wait_for(changed, 10)
 
-    play(story)
+    run_scenario(scenario)
 
 
-def test_own_changes_are_not_reported_as_external(play, monkeypatch):
-    monkeypatch.setattr("relevo.speakers.frr.GLANCE_S", 0.001)
+def test_own_changes_are_not_reported_as_external(run_scenario, monkeypatch):
+    monkeypatch.setattr("relevo.speakers.frr.POLL_INTERVAL_S", 0.001)
 
-    async def story(speaker, bgpd, _):
-        changed = asyncio.create_task(speaker.changed())
+    async def scenario(speaker, bgpd, _):
+        changed = asyncio.create_task(speaker.wait_for_change())
         await speaker.announce({ONE})
         await asyncio.wait({changed}, timeout=0.05)
         assert not changed.done()
         changed.cancel()
 
-    play(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(("protocol", "refused"), [("connected", True), ("static", False)])
-def test_prefix_on_a_local_interface_is_reported_as_not_announced(play, tmp_path, protocol, refused):
+def test_prefix_on_a_local_interface_is_reported_as_not_announced(run_scenario, tmp_path, protocol, refused):
     async def zebra(reader, writer):
         with contextlib.suppress(asyncio.IncompleteReadError):
             while command := (await reader.readuntil(b"\0"))[:-1].decode():
-                way = f'{{"{ONE.prefix}": [{{"protocol": "static"}}, {{"protocol": "{protocol}", "selected": true}}]}}'
-                writer.write((way if command == "show ip route 192.0.2.1/32 json" else "").encode() + bytes(4))
+                rib_json = f'{{"{ONE.prefix}": [{{"protocol": "static"}}, {{"protocol": "{protocol}", "selected": true}}]}}'
+                writer.write((rib_json if command == "show ip route 192.0.2.1/32 json" else "").encode() + bytes(4))
         writer.close()
 
-    async def story(speaker, *_):
+    async def scenario(speaker, *_):
         async with await asyncio.start_unix_server(zebra, tmp_path / "zebra.vty"):
             with pytest.raises(SpeakerRefusal, match="FRR does not announce") if refused else contextlib.nullcontext():
                 await speaker.announce({ONE})
             assert await speaker.routes() == {ONE}
 
-    play(story)
+    run_scenario(scenario)

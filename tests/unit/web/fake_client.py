@@ -10,24 +10,24 @@ import msgspec
 
 from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.model.service_table import Trace, Traced
+from relevo.model.service_table import Trace, TraceDecision
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import (
     BalancerSnapshot,
     CheckSnapshot,
-    DirectorSnapshot,
     InstanceSnapshot,
     ServerSnapshot,
     ServiceSnapshot,
     Snapshot,
+    VrrpSnapshot,
 )
-from relevo.web.access_control import Access
+from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
 
 EVIL = "<script>alert(1)</script>\x1b[31m&\"'"
 """Text that a malicious configuration or server could inject."""
 NOW = 1_800_000_000.0
-OPEN = Access()
+OPEN = AccessPolicy()
 """No tokens: every client may read, and none may write."""
 
 
@@ -93,7 +93,7 @@ def snapshot(servers: int = 2, services: int = 1) -> Snapshot:
         started_at=NOW,
         taken_at=NOW,
         reloaded_at=NOW,
-        director=DirectorSnapshot(instances=(router,)),
+        director=VrrpSnapshot(instances=(router,)),
         balancer=BalancerSnapshot(plane="memory", services=tuple(virtual)),
     )
 
@@ -102,33 +102,33 @@ class FakeDaemon:
     """Responds like a daemon, and records the requests."""
 
     def __init__(self, shown: Snapshot | None = None) -> None:
-        self.asked: list[schema.Request] = []
-        self.shown = shown or snapshot()
-        self.refuses: ControlError | None = None
+        self.requests: list[schema.Request] = []
+        self.snapshot = shown or snapshot()
+        self.error: ControlError | None = None
 
-    async def ask(self, request: schema.Request) -> bytes:
+    async def request(self, request: schema.Request) -> bytes:
         """Respond to a request."""
-        self.asked.append(request)
-        if self.refuses is not None:
-            raise self.refuses
+        self.requests.append(request)
+        if self.error is not None:
+            raise self.error
         match request:
             case schema.Status():
-                return msgspec.json.encode(self.shown)
+                return msgspec.json.encode(self.snapshot)
             case schema.Events(wait_s=wait_s) if wait_s:
                 await asyncio.sleep(3600)
         event = Event(number=1, at=NOW, kind=EventKind.INSTANCE, name=EVIL, state="MASTER", reason=EVIL)
-        answers: dict[Any, Any] = {
+        responses: dict[Any, Any] = {
             schema.Events: schema.EventList(NOW, [event]),
             schema.Sync: schema.SyncReport("memory", NOW),
-            schema.Failover: schema.HandedOver(True),
-            schema.Trace: schema.TraceReport(Trace(by=Traced.NO_SERVICE)),
+            schema.Failover: schema.FailoverResult(True),
+            schema.Trace: schema.TraceReport(Trace(by=TraceDecision.NO_SERVICE)),
             schema.Server: schema.ServersSet([]),
         }
         kind = type(request)
-        return msgspec.json.encode(answers[kind] if kind in answers else schema.ANSWERS[kind]())
+        return msgspec.json.encode(responses[kind] if kind in responses else schema.RESPONSE_TYPES[kind]())
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -136,21 +136,21 @@ class Answer(NamedTuple):
     body: str
 
 
-class Asker:
+class FakeClient:
     """Sends requests to an application. ``headers`` are added to each request."""
 
-    def __init__(self, daemon: FakeDaemon, access: Access = OPEN, **headers: str) -> None:
+    def __init__(self, daemon: FakeDaemon, access: AccessPolicy = OPEN, **headers: str) -> None:
         self._daemon = daemon
         self._access = access
         self._headers = {"host": "127.0.0.1:9165"} | {name.replace("_", "-"): value for name, value in headers.items()}
 
-    def __call__(self, path: str, method: str = "GET", body: bytes = b"", **headers: str) -> Answer:
+    def __call__(self, path: str, method: str = "GET", body: bytes = b"", **headers: str) -> HttpResponse:
         """Return the response to a request."""
         sent = self._headers | {name.replace("_", "-"): value for name, value in headers.items()}
-        return asyncio.run(self._ask(path, method, body, sent))
+        return asyncio.run(self._request(path, method, body, sent))
 
-    async def _ask(self, path: str, method: str, body: bytes, headers: Mapping[str, str]) -> Answer:
-        application = Application(self._daemon, keepalived_metrics=True).guarded(self._access)
+    async def _request(self, path: str, method: str, body: bytes, headers: Mapping[str, str]) -> HttpResponse:
+        application = Application(self._daemon, keepalived_metrics=True).with_access(self._access)
         path, _, query = path.partition("?")
         scope = {
             "type": "http",
@@ -175,5 +175,7 @@ class Asker:
             sent.append(message)
 
         await application(scope, receive, send)
-        answered = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
-        return Answer(sent[0]["status"], answered, b"".join(part.get("body", b"") for part in sent[1:]).decode(errors="replace"))
+        response_headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        return HttpResponse(
+            sent[0]["status"], response_headers, b"".join(part.get("body", b"") for part in sent[1:]).decode(errors="replace")
+        )

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.web.access_control import Access, shown_token
+from relevo.web.access_control import AccessPolicy, request_token
 from relevo.web.api_routes import BASE, OPERATIONS
-from relevo.web.pages import KINDS
-from tests.unit.web.fake_client import Asker, FakeDaemon
+from relevo.web.pages import PAGES
+from tests.unit.web.fake_client import FakeClient, FakeDaemon
 
 NOTHING, READER, WRITER = "", "see", "change"
 BODIES = {
@@ -20,11 +20,11 @@ BODIES = {
 }
 QUERIES = {"/trace": "?client=10.0.0.9&virtual=10.0.0.80&virtual_port=80"}
 TOKENS = {
-    "none": Access(),
-    "read": Access(READER),
-    "write": Access(write_token=WRITER),
-    "both": Access(READER, WRITER),
-    "socket": Access(READER, WRITER, trusted=True),
+    "none": AccessPolicy(),
+    "read": AccessPolicy(READER),
+    "write": AccessPolicy(write_token=WRITER),
+    "both": AccessPolicy(READER, WRITER),
+    "socket": AccessPolicy(READER, WRITER, trusted=True),
 }
 """For each token configuration: the (read, write) statuses without a token, with the read token and with the write token."""
 TABLE = {
@@ -37,36 +37,36 @@ TABLE = {
 
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: operation.path)
-@pytest.mark.parametrize("declared", TABLE)
-def test_permission_table_applies_to_every_operation(declared, operation):
-    for token, statuses in zip((NOTHING, READER, WRITER), TABLE[declared], strict=True):
+@pytest.mark.parametrize("configured", TABLE)
+def test_permission_table_applies_to_every_operation(configured, operation):
+    for token, statuses in zip((NOTHING, READER, WRITER), TABLE[configured], strict=True):
         daemon = FakeDaemon()
         headers = {"authorization": f"Bearer {token}"} if token else {}
         body = msgspec.json.encode(BODIES.get(operation.path, {}))
-        answer = Asker(daemon, TOKENS[declared])(
+        response = FakeClient(daemon, TOKENS[configured])(
             BASE + operation.path + QUERIES.get(operation.path, ""), operation.method, body, **headers
         )
-        assert answer.status == statuses[operation.method == "POST"], (token, answer.body)
-        assert bool(daemon.asked) is (answer.status == 200)
+        assert response.status == statuses[operation.method == "POST"], (token, response.body)
+        assert bool(daemon.requests) is (response.status == 200)
 
 
-@pytest.mark.parametrize("path", [*KINDS, "/metrics", "/connections", "/live?of=/", f"{BASE}/events/stream"])
+@pytest.mark.parametrize("path", [*PAGES, "/metrics", "/connections", "/live?of=/", f"{BASE}/events/stream"])
 def test_request_without_token_gets_no_data(path):
     daemon = FakeDaemon()
-    answer = Asker(daemon, Access(READER))(path)
-    assert answer.status in (303, 401)
-    assert answer.headers.get("location", "/login").startswith("/login")
-    assert daemon.asked == []
+    response = FakeClient(daemon, AccessPolicy(READER))(path)
+    assert response.status in (303, 401)
+    assert response.headers.get("location", "/login").startswith("/login")
+    assert daemon.requests == []
 
 
-@pytest.mark.parametrize("shown", ["Basic eDpjaGFuZ2U=", "bearer change", "BEARER  change", "Basic eDpjaGFuZ2Ug"])
-def test_token_is_accepted_as_bearer_or_basic_password(shown):
-    assert Asker(FakeDaemon(), Access(READER, WRITER))(f"{BASE}/reload", "POST", authorization=shown).status == 200
+@pytest.mark.parametrize("header", ["Basic eDpjaGFuZ2U=", "bearer change", "BEARER  change", "Basic eDpjaGFuZ2Ug"])
+def test_token_is_accepted_as_bearer_or_basic_password(header):
+    assert FakeClient(FakeDaemon(), AccessPolicy(READER, WRITER))(f"{BASE}/reload", "POST", authorization=header).status == 200
 
 
-@pytest.mark.parametrize("shown", ["Basic !", "Basic eA==", "Basic /w==", "Bearer", "Digest change", "change"])
-def test_malformed_authorization_header_is_rejected(shown):
-    assert Asker(FakeDaemon(), Access(READER))(f"{BASE}/status", authorization=shown).status == 401
+@pytest.mark.parametrize("header", ["Basic !", "Basic eA==", "Basic /w==", "Bearer", "Digest change", "change"])
+def test_malformed_authorization_header_is_rejected(header):
+    assert FakeClient(FakeDaemon(), AccessPolicy(READER))(f"{BASE}/status", authorization=header).status == 401
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_malformed_authorization_header_is_rejected(shown):
     ],
 )
 def test_unknown_host_name_is_rejected(host, status):
-    assert Asker(FakeDaemon(), Access(host_names=("lb.example.com",)))(f"{BASE}/status", host=host).status == status
+    assert FakeClient(FakeDaemon(), AccessPolicy(host_names=("lb.example.com",)))(f"{BASE}/status", host=host).status == status
 
 
 @pytest.mark.parametrize(
@@ -98,31 +98,33 @@ def test_unknown_host_name_is_rejected(host, status):
 )
 def test_cross_site_request_with_cookie_is_rejected(headers, status):
     daemon = FakeDaemon()
-    asker = Asker(daemon, Access(READER, WRITER), cookie=f"relevo_token={WRITER}")
-    assert asker(f"{BASE}/reload", "POST", **headers).status == status
-    assert asker("/do", "POST", b"do=reload&sure=yes", **headers).status == (303 if status == 200 else status)
-    assert [type(request) for request in daemon.asked] == [schema.Reload] * 2 * (status == 200)
+    client = FakeClient(daemon, AccessPolicy(READER, WRITER), cookie=f"relevo_token={WRITER}")
+    assert client(f"{BASE}/reload", "POST", **headers).status == status
+    assert client("/do", "POST", b"do=reload&sure=yes", **headers).status == (303 if status == 200 else status)
+    assert [type(request) for request in daemon.requests] == [schema.Reload] * 2 * (status == 200)
 
 
 @pytest.mark.parametrize(("host", "status"), [("127.0.0.1:9165", 403), ("upstream", 421)])
 def test_proxy_that_rewrites_host_gets_a_configuration_hint(host, status):
-    asker = Asker(FakeDaemon(), Access(READER, WRITER, ("lb.example.com",)), origin="https://lb.example.com", accept="text/html")
-    answer = asker("/login", "POST", f"token={WRITER}".encode(), host=host)
-    assert (answer.status, answer.headers["content-type"]) == (status, "text/plain; charset=utf-8")
-    assert "proxy_set_header Host $host;" in answer.body
-    assert "host_name" in answer.body
-    assert asker("/login", "POST", f"token={WRITER}".encode(), host="lb.example.com").status == 303
+    client = FakeClient(
+        FakeDaemon(), AccessPolicy(READER, WRITER, ("lb.example.com",)), origin="https://lb.example.com", accept="text/html"
+    )
+    response = client("/login", "POST", f"token={WRITER}".encode(), host=host)
+    assert (response.status, response.headers["content-type"]) == (status, "text/plain; charset=utf-8")
+    assert "proxy_set_header Host $host;" in response.body
+    assert "host_name" in response.body
+    assert client("/login", "POST", f"token={WRITER}".encode(), host="lb.example.com").status == 303
 
 
 def test_sign_in_sets_an_httponly_cookie():
-    asker = Asker(FakeDaemon(), Access(READER, WRITER))
-    assert asker("/login", "POST", b"token=wrong").status == 403
-    answer = asker("/login", "POST", b"token=change&back=%2Fservice%3Fname%3Dx")
-    assert answer.headers["location"] == "/service?name=x", "the originally requested page"
-    assert answer.status == 303
-    assert answer.headers["set-cookie"] == "relevo_token=change; HttpOnly; Path=/; SameSite=strict"
+    client = FakeClient(FakeDaemon(), AccessPolicy(READER, WRITER))
+    assert client("/login", "POST", b"token=wrong").status == 403
+    response = client("/login", "POST", b"token=change&back=%2Fservice%3Fname%3Dx")
+    assert response.headers["location"] == "/service?name=x", "the originally requested page"
+    assert response.status == 303
+    assert response.headers["set-cookie"] == "relevo_token=change; HttpOnly; Path=/; SameSite=strict"
 
 
 @pytest.mark.parametrize("others", ['prefs={"a":1}; ', "a[]=1; ", "name=José; ", "consent=a b c; "])
 def test_cookies_of_other_applications_are_ignored(others):
-    assert shown_token({"cookie": f"{others}relevo_token={WRITER}"}) == WRITER
+    assert request_token({"cookie": f"{others}relevo_token={WRITER}"}) == WRITER

@@ -11,14 +11,14 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.model import ServerMode
-from relevo.web.access_control import Access
-from relevo.web.actions import Changing
-from relevo.web.daemon_client import Feed
-from relevo.web.layout import Frame
+from relevo.web.access_control import AccessPolicy
+from relevo.web.actions import Actions
+from relevo.web.daemon_client import SnapshotCache
+from relevo.web.layout import Layout
 from relevo.web.rendering import load_templates
-from tests.unit.web.fake_client import Asker, FakeDaemon, snapshot
+from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 
-ALL = Access(trusted=True)
+ALL = AccessPolicy(trusted=True)
 FORM = "do=server&service=TCP+192.0.2.0%3A80&server=10.0.0.1%3A80&mode=drain"
 DRAIN = schema.Server("TCP 192.0.2.0:80", "10.0.0.1:80", ServerMode.DRAIN, by="from 10.1.1.1")
 
@@ -32,67 +32,67 @@ def hidden(page: str) -> str:
 
 def test_action_requires_confirmation():
     daemon = FakeDaemon()
-    asker = Asker(daemon, ALL, referer="http://127.0.0.1:9165/service?name=x")
-    asked = asker(f"/change?{FORM}")
-    assert "Drain 10.0.0.1:80 (no new connections)?" in asked.body
-    assert 'name="reason" value=""' in asked.body
-    assert "Remaining servers: 0 (total weight 0)." in asked.body
-    assert "TCP 192.0.2.0:80 will go down." in asked.body
-    assert [type(request) for request in daemon.asked] == [schema.Status]
-    done = asker("/do", "POST", f"{hidden(asked.body)}&reason=disk+swap&sure=yes".encode())
+    client = FakeClient(daemon, ALL, referer="http://127.0.0.1:9165/service?name=x")
+    confirmation = client(f"/change?{FORM}")
+    assert "Drain 10.0.0.1:80 (no new connections)?" in confirmation.body
+    assert 'name="reason" value=""' in confirmation.body
+    assert "Remaining servers: 0 (total weight 0)." in confirmation.body
+    assert "TCP 192.0.2.0:80 will go down." in confirmation.body
+    assert [type(request) for request in daemon.requests] == [schema.Status]
+    done = client("/do", "POST", f"{hidden(confirmation.body)}&reason=disk+swap&sure=yes".encode())
     assert (done.status, done.headers["location"]) == (303, "/service?name=x")
-    assert daemon.asked[-1] == replace(DRAIN, reason="disk swap")
-    assert asker("/do", "POST", b"do=stop&sure=yes").status == 400
-    assert asker("/change?do=server&service=x&mode=drain").status == 400, "no server is selected"
+    assert daemon.requests[-1] == replace(DRAIN, reason="disk swap")
+    assert client("/do", "POST", b"do=stop&sure=yes").status == 400
+    assert client("/change?do=server&service=x&mode=drain").status == 400, "no server is selected"
 
 
 def test_form_of_an_older_release_is_accepted():
     daemon = FakeDaemon()
-    asker = Asker(daemon, ALL)
-    assert asker("/do", "POST", FORM.encode()).headers["location"].startswith("/change?do=server&service=TCP")
-    done = asker("/do", "POST", f"{FORM}&sure=yes&back=%2F%2Fevil.example.com%2Fx".encode())
+    client = FakeClient(daemon, ALL)
+    assert client("/do", "POST", FORM.encode()).headers["location"].startswith("/change?do=server&service=TCP")
+    done = client("/do", "POST", f"{FORM}&sure=yes&back=%2F%2Fevil.example.com%2Fx".encode())
     assert (done.status, done.headers["location"]) == (303, "/x")
-    assert daemon.asked[-1] == DRAIN
+    assert daemon.requests[-1] == DRAIN
 
 
 def test_several_servers_are_changed_at_once():
     daemon = FakeDaemon(snapshot(4))
-    asked = Asker(daemon, ALL)(f"/change?{FORM}&server=10.0.0.2%3A80").body
-    assert "Drain 10.0.0.1:80, 10.0.0.2:80 (no new connections)?" in asked
-    assert "Remaining servers: 1 (total weight 1)." in asked
-    Asker(daemon, ALL)("/do", "POST", f"{hidden(asked)}&sure=yes".encode())
-    assert daemon.asked[-1] == replace(DRAIN, server="10.0.0.1:80,10.0.0.2:80")
+    confirmation = FakeClient(daemon, ALL)(f"/change?{FORM}&server=10.0.0.2%3A80").body
+    assert "Drain 10.0.0.1:80, 10.0.0.2:80 (no new connections)?" in confirmation
+    assert "Remaining servers: 1 (total weight 1)." in confirmation
+    FakeClient(daemon, ALL)("/do", "POST", f"{hidden(confirmation)}&sure=yes".encode())
+    assert daemon.requests[-1] == replace(DRAIN, server="10.0.0.1:80,10.0.0.2:80")
 
 
 def test_changed_impact_repeats_the_confirmation():
     daemon = FakeDaemon(snapshot(4))
-    asked = Asker(daemon, ALL)(f"/change?{FORM}").body
-    daemon.shown = snapshot(3)
-    again = Asker(daemon, ALL)("/do", "POST", f"{hidden(asked)}&sure=yes".encode())
+    confirmation = FakeClient(daemon, ALL)(f"/change?{FORM}").body
+    daemon.snapshot = snapshot(3)
+    again = FakeClient(daemon, ALL)("/do", "POST", f"{hidden(confirmation)}&sure=yes".encode())
     assert again.status == 303
-    assert "The state has changed; please confirm again:" in Asker(daemon, ALL)(again.headers["location"]).body
-    assert {type(request) for request in daemon.asked} == {schema.Status}
+    assert "The state has changed; please confirm again:" in FakeClient(daemon, ALL)(again.headers["location"]).body
+    assert {type(request) for request in daemon.requests} == {schema.Status}
 
 
 def test_double_click_sends_one_request():
     daemon = FakeDaemon()
-    feed = Feed(daemon)
-    changing = Changing(daemon, feed, Frame(load_templates(), feed))
+    cache = SnapshotCache(daemon)
+    actions = Actions(daemon, cache, Layout(load_templates(), cache))
 
     async def press() -> None:
-        await asyncio.gather(*(changing._once("same key", DRAIN) for _ in range(2)))
-        await changing._once("other key", DRAIN)
+        await asyncio.gather(*(actions._send_once("same key", DRAIN) for _ in range(2)))
+        await actions._send_once("other key", DRAIN)
 
     asyncio.run(press())
-    assert daemon.asked == [DRAIN] * 2
+    assert daemon.requests == [DRAIN] * 2
 
 
 def test_impact_on_a_group_sums_the_connections_of_all_members():
-    shown = snapshot(services=2)
-    servers = tuple(replace(real, active=3) for real in shown.balancer.services[0].servers)
-    members = tuple(replace(member, name="[shop]:0", group="shop", servers=servers) for member in shown.balancer.services)
-    daemon = FakeDaemon(replace(shown, balancer=replace(shown.balancer, services=members)))
-    button = hidden(Asker(daemon, ALL)("/service?name=TCP+192.0.2.1%3A80").body)
-    asked = Asker(daemon, ALL)(f"/change?{button}&server=10.0.0.1%3A80&mode=drain").body
-    assert "Active connections: 6." in asked
-    assert "will go down." in asked
+    state = snapshot(services=2)
+    servers = tuple(replace(real, active=3) for real in state.balancer.services[0].servers)
+    members = tuple(replace(member, name="[shop]:0", group="shop", servers=servers) for member in state.balancer.services)
+    daemon = FakeDaemon(replace(state, balancer=replace(state.balancer, services=members)))
+    button = hidden(FakeClient(daemon, ALL)("/service?name=TCP+192.0.2.1%3A80").body)
+    confirmation = FakeClient(daemon, ALL)(f"/change?{button}&server=10.0.0.1%3A80&mode=drain").body
+    assert "Active connections: 6." in confirmation
+    assert "will go down." in confirmation

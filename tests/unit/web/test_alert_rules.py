@@ -11,15 +11,16 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from relevo.model.problems import Kind
-from relevo.observe.health import verdict
+from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from relevo.web.metrics import exposition
 from relevo.web.prometheus import labels
 from tests.conftest import program
-from tests.unit.observe.test_health import PROBLEMS, WELL, node, server, service
+from tests.unit.observe.test_health import HEALTHY as HEALTHY_NODES
+from tests.unit.observe.test_health import PROBLEMS, node, server, service
 
 RULES = Path(__file__).parents[3] / "packaging" / "monitoring" / "alerts.yml"
-ASKED = set(re.findall(r"\brelevo_\w+", RULES.read_text()))
+USED_METRICS = set(re.findall(r"\brelevo_\w+", RULES.read_text()))
 MINUTES = 30
 """Duration of the healthy phase and of the test phase. It exceeds the ``for`` of every rule."""
 HEALTHY = node(service(server(1), server(2)))
@@ -32,12 +33,12 @@ def series(snapshot: Snapshot) -> dict[str, float]:
         f"{sample.name}{{{labels(job='relevo', instance='lb1', **sample.labels)}}}": sample.value
         for family in families
         for sample in family.samples
-        if sample.name in ASKED
+        if sample.name in USED_METRICS
     }
     return {**samples, 'up{job="relevo", instance="lb1"}': 1}
 
 
-def firing(snapshot: Snapshot, folder: Path, expected: dict[str, int]) -> None:
+def assert_firing(snapshot: Snapshot, directory: Path, expected: dict[str, int]) -> None:
     """Check with promtool how many alerts of each severity fire after a healthy node changes to this snapshot."""
     before, after = series(HEALTHY), series(snapshot)
     values = {
@@ -55,7 +56,7 @@ def firing(snapshot: Snapshot, folder: Path, expected: dict[str, int]) -> None:
             }
         ],
     }
-    file = folder / "test.yml"  # JSON is YAML
+    file = directory / "test.yml"  # JSON is YAML
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [test]}))
     done = subprocess.run([program("promtool"), "test", "rules", str(file)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -68,17 +69,17 @@ def test_every_problem_kind_has_a_test_case() -> None:
 @pytest.mark.parametrize("what", PROBLEMS)
 def test_a_problem_raises_one_alert_of_its_level(what: str, tmp_path: Path) -> None:
     snapshot, (level, _, _) = PROBLEMS[what]
-    assert len(verdict(snapshot).problems) == 1
-    firing(snapshot, tmp_path, {level: 1})
+    assert len(health_of(snapshot).problems) == 1
+    assert_firing(snapshot, tmp_path, {level: 1})
 
 
-@pytest.mark.parametrize("what", WELL)
+@pytest.mark.parametrize("what", HEALTHY_NODES)
 def test_healthy_node_raises_no_alert(what: str, tmp_path: Path) -> None:
-    firing(WELL[what], tmp_path, {})
+    assert_firing(HEALTHY_NODES[what], tmp_path, {})
 
 
 def test_every_rule_has_a_firing_and_a_quiet_promtool_test() -> None:
     rules = set(re.findall(r"- alert: (\w+)", RULES.read_text()))
-    shown = RULES.with_name("alerts.test.yml").read_text()
-    assert set(re.findall(r"alertname: (\w+)\n +exp_alerts:\n", shown)) == rules
-    assert set(re.findall(r"alertname: (\w+)}", shown)) == rules
+    rule_tests = RULES.with_name("alerts.test.yml").read_text()
+    assert set(re.findall(r"alertname: (\w+)\n +exp_alerts:\n", rule_tests)) == rules
+    assert set(re.findall(r"alertname: (\w+)}", rule_tests)) == rules

@@ -9,47 +9,51 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.errors import ControlError
-from relevo.web.access_control import Access
-from relevo.web.action_forms import order
-from tests.unit.web.fake_client import Asker, FakeDaemon, snapshot
+from relevo.web.access_control import AccessPolicy
+from relevo.web.action_forms import parse_form
+from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 
-LOCKED = Access("read-token-read-token", "write-token-write-token")
+LOCKED = AccessPolicy("read-token-read-token", "write-token-write-token")
 
 
 def test_first_poll_returns_every_section() -> None:
-    answer = Asker(FakeDaemon())("/changes?of=/")
-    assert (answer.status, answer.headers["cache-control"], bool(json.loads(answer.body)["parts"])) == (200, "no-store", True)
+    response = FakeClient(FakeDaemon())("/changes?of=/")
+    assert (response.status, response.headers["cache-control"], bool(json.loads(response.body)["parts"])) == (
+        200,
+        "no-store",
+        True,
+    )
 
 
 @pytest.mark.parametrize("path", ["/changes?of=/nonesuch", "/changes?of=/service%3Fname%3Dnonesuch", "/static/nonesuch.css"])
 def test_unknown_page_or_file_returns_404(path: str) -> None:
-    assert Asker(FakeDaemon())(path).status == 404
+    assert FakeClient(FakeDaemon())(path).status == 404
 
 
 def test_poll_returns_503_if_the_daemon_does_not_respond() -> None:
     daemon = FakeDaemon()
-    daemon.refuses = ControlError("no answer")
-    assert Asker(daemon)("/changes?of=/").status == 503
+    daemon.error = ControlError("no answer")
+    assert FakeClient(daemon)("/changes?of=/").status == 503
 
 
 def test_node_name_is_hidden_before_sign_in() -> None:
     daemon = FakeDaemon()
-    stranger = Asker(daemon, LOCKED)
-    assert (stranger("/changes?of=/").status, stranger("/live").status) == (401, 401)
-    form = stranger("/login?back=/events")
-    assert (form.status, 'value="/events"' in form.body, daemon.shown.router_id in form.body) == (200, True, False)
+    anonymous = FakeClient(daemon, LOCKED)
+    assert (anonymous("/changes?of=/").status, anonymous("/live").status) == (401, 401)
+    form = anonymous("/login?back=/events")
+    assert (form.status, 'value="/events"' in form.body, daemon.snapshot.router_id in form.body) == (200, True, False)
 
 
 def test_sign_out_deletes_the_cookie() -> None:
-    answer = Asker(FakeDaemon())("/logout", "POST", origin="http://127.0.0.1:9165")
-    assert (answer.status, "Max-Age=0" in answer.headers["set-cookie"]) == (303, True)
+    response = FakeClient(FakeDaemon())("/logout", "POST", origin="http://127.0.0.1:9165")
+    assert (response.status, "Max-Age=0" in response.headers["set-cookie"]) == (303, True)
 
 
 @pytest.mark.parametrize(("code", "remembered"), [("es", True), ("xx", False)])
 def test_language_choice_sets_a_cookie_and_redirects_back(code: str, remembered: bool) -> None:
-    answer = Asker(FakeDaemon())(f"/language/{code}", referer="http://127.0.0.1:9165/events")
-    assert (answer.status, answer.headers["location"]) == (303, "/events")
-    assert (f"={code}; HttpOnly" in answer.headers.get("set-cookie", "")) is remembered
+    response = FakeClient(FakeDaemon())(f"/language/{code}", referer="http://127.0.0.1:9165/events")
+    assert (response.status, response.headers["location"]) == (303, "/events")
+    assert (f"={code}; HttpOnly" in response.headers.get("set-cookie", "")) is remembered
 
 
 @pytest.mark.parametrize(
@@ -62,24 +66,24 @@ def test_language_choice_sets_a_cookie_and_redirects_back(code: str, remembered:
     ],
 )
 def test_form_maps_to_a_daemon_request(form: dict[str, list[str]], expected: object) -> None:
-    change = order(form)
+    change = parse_form(form)
     assert (change and change[0]) == expected
 
 
 @pytest.mark.parametrize(("path", "status"), [("/changes?of=//[", 404), ("/login?back=//[", 200)])
 def test_invalid_url_parameter_is_handled(path: str, status: int) -> None:
-    assert Asker(FakeDaemon())(path).status == status
+    assert FakeClient(FakeDaemon())(path).status == status
 
 
 def test_connections_page_shows_an_error_instead_of_a_zero_count() -> None:
     daemon = FakeDaemon()
-    daemon.refuses = ControlError("no answer")
-    page = Asker(daemon)("/connections").body
+    daemon.error = ControlError("no answer")
+    page = FakeClient(daemon)("/connections").body
     assert ("no answer" in page, "Connections: 0" in page) == (True, False)
 
 
 @pytest.mark.parametrize(("plane", "needs_gateway"), [("ipvs", True), ("proxy", False)])
 def test_servers_behind_the_proxy_need_no_gateway(plane: str, needs_gateway: bool) -> None:
-    shown = snapshot()
-    daemon = FakeDaemon(replace(shown, balancer=replace(shown.balancer, plane=plane)))
-    assert ("their default gateway" in Asker(daemon)("/wiring").body) is needs_gateway
+    state = snapshot()
+    daemon = FakeDaemon(replace(state, balancer=replace(state.balancer, plane=plane)))
+    assert ("their default gateway" in FakeClient(daemon)("/wiring").body) is needs_gateway

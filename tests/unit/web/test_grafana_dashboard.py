@@ -15,28 +15,28 @@ from relevo.web.metrics import exposition
 from tests.conftest import program
 from tests.unit.web.fake_client import snapshot
 
-BOARD = json.loads((Path(__file__).parents[3] / "packaging" / "monitoring" / "grafana.json").read_text())
-PANELS: list[dict[str, Any]] = [panel for panel in BOARD["panels"] if panel["type"] != "row"]
+DASHBOARD = json.loads((Path(__file__).parents[3] / "packaging" / "monitoring" / "grafana.json").read_text())
+PANELS: list[dict[str, Any]] = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
 QUERIES = [target["expr"] for panel in PANELS for target in panel["targets"]]
-QUERIES += [annotation["target"]["expr"] for annotation in BOARD["annotations"]["list"] if "builtIn" not in annotation]
-CHOSEN = 'cluster=~"$cluster", job=~"$job", instance=~"$instance"'
+QUERIES += [annotation["target"]["expr"] for annotation in DASHBOARD["annotations"]["list"] if "builtIn" not in annotation]
+SELECTOR = 'cluster=~"$cluster", job=~"$job", instance=~"$instance"'
 
 
 def test_queries_use_existing_metrics() -> None:
     known = set(re.findall(r"^# TYPE (\S+)", exposition(snapshot(), keepalived=False).decode(), re.MULTILINE))
-    variables = [variable["query"]["query"] for variable in BOARD["templating"]["list"] if variable["type"] == "query"]
-    assert {name for asked in (*QUERIES, *variables) for name in re.findall(r"\brelevo_\w+", asked)} <= known
+    variables = [variable["query"]["query"] for variable in DASHBOARD["templating"]["list"] if variable["type"] == "query"]
+    assert {name for query in (*QUERIES, *variables) for name in re.findall(r"\brelevo_\w+", query)} <= known
 
 
 def test_every_query_filters_by_the_selected_nodes() -> None:
-    for asked in QUERIES:
-        assert len(re.findall(r"\b(?:relevo_\w+|up)\b", asked)) == asked.count(f"{{{CHOSEN}"), asked
+    for query in QUERIES:
+        assert len(re.findall(r"\b(?:relevo_\w+|up)\b", query)) == query.count(f"{{{SELECTOR}"), query
 
 
 def test_promtool_accepts_every_query(tmp_path: Path) -> None:
     rules = [
-        {"record": f"query_{number}", "expr": asked.replace("$__rate_interval", "1m").replace("$__range", "1h")}
-        for number, asked in enumerate(QUERIES)
+        {"record": f"query_{number}", "expr": query.replace("$__rate_interval", "1m").replace("$__range", "1h")}
+        for number, query in enumerate(QUERIES)
     ]
     (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "test", "rules": rules}]}))  # JSON is YAML
     done = subprocess.run([program("promtool"), "check", "rules", str(tmp_path / "rules.yml")], capture_output=True, check=False)
@@ -45,7 +45,7 @@ def test_promtool_accepts_every_query(tmp_path: Path) -> None:
 
 def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tmp_path: Path) -> None:
     labels = 'job="relevo",instance="lb1",vrrp_instance="VI_1",local_address="192.0.2.80",remote_address="10.0.0.1"'
-    names = {name for asked in QUERIES for name in re.findall(r"\brelevo_\w+", asked)}
+    names = {name for query in QUERIES for name in re.findall(r"\brelevo_\w+", query)}
     series = [
         {"series": f'{name}{{cluster="{cluster}",{labels},state="{state}"}}', "values": f"{int(name != 'relevo_server_up')}+0x10"}
         for cluster in ("paris", "rome")
@@ -53,16 +53,16 @@ def test_clusters_with_the_same_addresses_and_names_stay_apart_in_every_panel(tm
         for state in (("MASTER", "FAULT") if name == "relevo_vrrp_state" else ("",))
     ]
     both = [{"labels": f'{{cluster="{cluster}"}}', "value": 1} for cluster in ("paris", "rome")]
-    filled = (re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", "5m", asked)) for asked in QUERIES)
-    questions = [{"expr": f"count by (cluster) ({asked})", "eval_time": "9m", "exp_samples": both} for asked in filled]
+    filled = (re.sub(r"\$[a-z]+", ".*", re.sub(r"\$__\w+", "5m", query)) for query in QUERIES)
+    cases = [{"expr": f"count by (cluster) ({query})", "eval_time": "9m", "exp_samples": both} for query in filled]
     file = tmp_path / "test.yml"
-    file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": questions}]}))
+    file.write_text(json.dumps({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": cases}]}))
     done = subprocess.run([program("promtool"), "test", "rules", str(file)], capture_output=True, check=False)
     assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
 
 
 def test_no_query_matches_across_clusters() -> None:
-    assert [labels for asked in QUERIES for labels in re.findall(r"\bon \((.*?)\)", asked) if "cluster" not in labels] == []
+    assert [labels for query in QUERIES for labels in re.findall(r"\bon \((.*?)\)", query) if "cluster" not in labels] == []
 
 
 @pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
@@ -74,11 +74,11 @@ def test_a_panel_names_the_cluster(panel: dict[str, Any]) -> None:
 
 
 def test_no_duplicate_queries_ids_or_overlapping_panels() -> None:
-    assert [asked for asked, count in Counter(QUERIES).items() if count > 1] == []
-    assert len({panel["id"] for panel in BOARD["panels"]}) == len(BOARD["panels"])
-    places = [panel["gridPos"] for panel in BOARD["panels"]]
+    assert [query for query, count in Counter(QUERIES).items() if count > 1] == []
+    assert len({panel["id"] for panel in DASHBOARD["panels"]}) == len(DASHBOARD["panels"])
+    positions = [panel["gridPos"] for panel in DASHBOARD["panels"]]
     covered = Counter(
-        (x, y) for at in places for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])
+        (x, y) for at in positions for x in range(at["x"], at["x"] + at["w"]) for y in range(at["y"], at["y"] + at["h"])
     )
     assert max(covered.values()) == 1
     assert max(x for x, _ in covered) == 23

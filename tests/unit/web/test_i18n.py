@@ -15,11 +15,11 @@ from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain, plan_text
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.web import pages
-from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred, say, translate
-from relevo.web.layout import Frame, word
+from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred_language, translate, translate_message
+from relevo.web.layout import Layout, translate_for
 from tests.unit.observe.test_health import NOW, REFUSED, server, service
 
-FOLDER = Path(web.__file__).parent
+DIRECTORY = Path(web.__file__).parent
 SPANISH = CATALOGUES["es"]
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
 """Check failures that are named after a setting, and are therefore not translated."""
@@ -37,41 +37,39 @@ EVENT_STATES = {
     "set",
 }
 """The event states that are translated. States in capitals are not."""
-SPEAKERS = {
+TRANSLATING_CALLS = {
     explain.Sentence.__name__: (0,),
     translate.__name__: (0,),
-    word.__name__: (1,),
-    Frame.plain.__name__: (1,),
-    Frame.problem.__name__: (1, 3),
+    translate_for.__name__: (1,),
+    Layout.static_page.__name__: (1,),
+    Layout.error_page.__name__: (1, 3),
 }
 """The functions that take translatable texts, with the positions of those arguments."""
 
 
-def said() -> set[str]:
+def translatable_texts() -> set[str]:
     """Return every translatable text of the templates, the function calls and the tables in the code."""
-    words = set()
-    for template in (FOLDER / "templates").iterdir():
-        words |= {text for _, text in re.findall(r"""\b_\((["'])(.*?)\1\)""", template.read_text(encoding="utf-8"))}
-    for module in (*FOLDER.glob("*.py"), *Path(explain.__file__).parent.glob("*.py")):
+    texts = set()
+    for template in (DIRECTORY / "templates").iterdir():
+        texts |= {text for _, text in re.findall(r"""\b_\((["'])(.*?)\1\)""", template.read_text(encoding="utf-8"))}
+    for module in (*DIRECTORY.glob("*.py"), *Path(explain.__file__).parent.glob("*.py")):
         for node in ast.walk(ast.parse(module.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call):
-                places = SPEAKERS.get(getattr(node.func, "id", getattr(node.func, "attr", "")), ())
-                arguments = [node.args[place] for place in places if place < len(node.args)]
-                words |= {argument.value for argument in arguments if isinstance(argument, ast.Constant)}
-    questions = ast.walk(ast.parse((FOLDER / "action_forms.py").read_text(encoding="utf-8")))
-    words |= {
-        constant.value for constant in questions if isinstance(constant, ast.Constant) and str(constant.value).endswith("?")
-    }
+                positions = TRANSLATING_CALLS.get(getattr(node.func, "id", getattr(node.func, "attr", "")), ())
+                arguments = [node.args[position] for position in positions if position < len(node.args)]
+                texts |= {argument.value for argument in arguments if isinstance(argument, ast.Constant)}
+    prompts = ast.walk(ast.parse((DIRECTORY / "action_forms.py").read_text(encoding="utf-8")))
+    texts |= {constant.value for constant in prompts if isinstance(constant, ast.Constant) and str(constant.value).endswith("?")}
     reasons = {
         text for text in (*SENTENCES.values(), *Failure, *(kind.advice for kind in Kind)) if re.search("[a-z]{2}", text)
     } - TERMS
-    words |= {*plan_text.HEADINGS.values(), plan_text.MORE}
-    return words | reasons | EVENT_STATES | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
+    texts |= {*plan_text.HEADINGS.values(), plan_text.MORE}
+    return texts | reasons | EVENT_STATES | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
 
 
 def test_spanish_has_no_missing_or_unused_translation():
-    assert sorted(said() - SPANISH.keys()) == []
-    assert sorted(SPANISH.keys() - said()) == []
+    assert sorted(translatable_texts() - SPANISH.keys()) == []
+    assert sorted(SPANISH.keys() - translatable_texts()) == []
 
 
 @pytest.mark.parametrize("language", CATALOGUES)
@@ -109,7 +107,7 @@ def test_sentence_and_nested_reasons_are_translated_but_names_are_not():
     refused = replace(REFUSED, why=Reason(Failure.REFUSED))
     virtual = service(server(1), server(2, up=False, in_plane=False, checks=(refused,)))
     sentences = explain.service(virtual, BalancerSnapshot(), NOW)
-    assert [say(sentence, "es") for sentence in sentences] == [
+    assert [translate_message(sentence, "es") for sentence in sentences] == [
         "UP desde hace 30 s: peso total de los servidores 1, quórum 1.",
         "1 de 2 servidores no reciben conexiones nuevas: 10.0.0.2:80 TCP_CHECK: conexión rechazada.",
     ]
@@ -125,4 +123,4 @@ def test_translation_has_the_same_placeholders(text):
     [("", "en"), ("es-ES,es;q=0.9,en;q=0.8", "es"), ("de,en;q=0.5,es;q=0.4", "en"), ("es;q=x, fr", "en"), ("," * 999, "en")],
 )
 def test_accept_language_selects_the_language(accepted, language):
-    assert preferred(accepted) == language
+    assert preferred_language(accepted) == language

@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from relevo.web.api_routes import BASE
-from relevo.web.snapshot_cache import Seen, ServerStatus, ServiceStatus
+from relevo.web.snapshot_cache import CachedSnapshot, ServerStatus, ServiceStatus
 from tests.unit.observe.test_health import DOWN, node, server, service
-from tests.unit.web.fake_client import Asker, FakeDaemon, snapshot
+from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 
 TWO = node(
     service(server(1), server(2, **DOWN), server(10)),
@@ -20,10 +20,10 @@ TWO = node(
 )
 
 
-def asked(path: str, shown: Any = TWO) -> Any:
-    answer = Asker(FakeDaemon(shown))(BASE + path)
-    assert answer.status == 200, answer.body
-    return msgspec.json.decode(answer.body)
+def get_json(path: str, state: Any = TWO) -> Any:
+    response = FakeClient(FakeDaemon(state))(BASE + path)
+    assert response.status == 200, response.body
+    return msgspec.json.decode(response.body)
 
 
 def names(page: Any) -> list[str]:
@@ -32,30 +32,30 @@ def names(page: Any) -> list[str]:
 
 @pytest.mark.parametrize(("path", "limit"), [("/servers", 7), ("/servers", 60), ("/services", 1), ("/services", 12)])
 def test_pages_return_every_row_once_sorted_by_name(path: str, limit: int) -> None:
-    shown, after, told = snapshot(servers=12, services=12), "", []
+    state, after, rows = snapshot(servers=12, services=12), "", []
     for _ in range(150):
-        page = asked(f"{path}?limit={limit}&after={quote(after)}", shown)
-        told += [(row.get("service", ""), row["name"]) for row in page[path[1:]]]
-        assert page["total"] == len(asked(f"{path}?limit=10000", shown)[path[1:]])
+        page = get_json(f"{path}?limit={limit}&after={quote(after)}", state)
+        rows += [(row.get("service", ""), row["name"]) for row in page[path[1:]]]
+        assert page["total"] == len(get_json(f"{path}?limit=10000", state)[path[1:]])
         after = page["next"]
         if not after:
             break
     real, virtual = [f"10.0.0.{n}:80" for n in range(12)], [f"TCP 192.0.2.{n}:80" for n in range(12)]
-    assert told == ([*product(virtual, real)] if path == "/servers" else [("", name) for name in virtual])
+    assert rows == ([*product(virtual, real)] if path == "/servers" else [("", name) for name in virtual])
 
 
 def test_pagination_continues_after_a_removed_server() -> None:
     after = quote("TCP 192.0.2.80:80 10.0.0.5:80")
-    assert names(asked(f"/servers?after={after}")) == ["10.0.0.10:80", "10.0.0.2:80", "10.0.0.3:80"]
-    assert asked(f"/servers?after={quote('Z')}") == {"total": 5, "next": "", "servers": []}
+    assert names(get_json(f"/servers?after={after}")) == ["10.0.0.10:80", "10.0.0.2:80", "10.0.0.3:80"]
+    assert get_json(f"/servers?after={quote('Z')}") == {"total": 5, "next": "", "servers": []}
 
 
 def test_services_of_one_mark_are_on_one_page() -> None:
     """The IPv4 and IPv6 services of one mark have the same name, so a cursor cannot separate them."""
     both = [service(server(1), address=address, port=0, mark=5) for address in ("0.0.0.0", "::")]
-    first = asked("/services?limit=1", node(*both, service(server(1))))
+    first = get_json("/services?limit=1", node(*both, service(server(1))))
     assert [row["name"] for row in first["services"]] == ["TCP 192.0.2.80:80"]
-    second = asked(f"/services?limit=1&after={quote(first['next'])}", node(*both, service(server(1))))
+    second = get_json(f"/services?limit=1&after={quote(first['next'])}", node(*both, service(server(1))))
     assert ([row["name"] for row in second["services"]], second["next"]) == (["mark 5", "mark 5"], "")
 
 
@@ -72,32 +72,32 @@ def test_services_of_one_mark_are_on_one_page() -> None:
     ],
 )
 def test_filters_of_real_servers(query: str, expected: list[str]) -> None:
-    page = asked(f"/servers?{query}")
+    page = get_json(f"/servers?{query}")
     assert (names(page), page["total"]) == (expected, len(expected))
 
 
 def test_row_gives_the_reason_why_a_server_is_out_of_service() -> None:
-    ordered = server(1, order="drain", ordered_by="anna", order_reason="disk swap")
-    rows = asked("/servers", node(service(ordered, server(2, **DOWN), server(3))))["servers"]
+    drained = server(1, order="drain", ordered_by="anna", order_reason="disk swap")
+    rows = get_json("/servers", node(service(drained, server(2, **DOWN), server(3))))["servers"]
     assert [row["reason"] for row in rows] == ["drain by anna: disk swap", "TCP_CHECK: connection refused", ""]
 
 
 def test_service_row_counts_all_of_its_servers() -> None:
-    (row,) = asked("/services?name=192.0.2.80&state=UP")["services"]
+    (row,) = get_json("/services?name=192.0.2.80&state=UP")["services"]
     assert (row["name"], row["servers"], row["servers_up"]) == ("TCP 192.0.2.80:80", 3, 2)
-    assert asked("/services?state=DOWN")["total"] == 0
+    assert get_json("/services?state=DOWN")["total"] == 0
 
 
 def test_summary_counts_match_the_lists() -> None:
-    counts = asked("/summary")
+    counts = get_json("/summary")
     for name, words in (("services", ServiceStatus), ("servers", ServerStatus)):
-        assert counts[name] == {word: asked(f"/{name}?state={word}")["total"] for word in words}
+        assert counts[name] == {word: get_json(f"/{name}?state={word}")["total"] for word in words}
     assert (counts["level"], counts["problems"], counts["instances"]) == ("warning", 1, {"MASTER": 1, "BACKUP": 0, "FAULT": 0})
 
 
 def test_counters_are_included_only_on_request() -> None:
     for path in ("/summary", "/services", "/servers"):
-        with_them, without = asked(f"{path}?counters=true"), asked(path)
+        with_them, without = get_json(f"{path}?counters=true"), get_json(path)
         rows = [(with_them, without)] if path == "/summary" else zip(with_them[path[1:]], without[path[1:]], strict=True)
         for row, short in rows:
             assert {*row.pop("counters")} == {"active", "connections", "bytes_in", "bytes_out"}
@@ -108,6 +108,6 @@ def test_every_state_maps_to_an_enum_member() -> None:
     flags = product((True, False), (True, False), (True, False), ("", "drain", "maint", "weight 3"))
     real = tuple(server(n, up=up, sorry=sorry, kept=kept, order=order) for n, (up, sorry, kept, order) in enumerate(flags))
     virtual = [service(*real, up=up, uses_sorry_server=sorry) for up, sorry in product((True, False), repeat=2)]
-    seen = Seen(msgspec.json.encode(node(*virtual)))
-    assert {server.state for server in seen.servers} == {*ServerStatus}
-    assert {service.state for service in seen.services} == {*ServiceStatus}
+    cached = CachedSnapshot(msgspec.json.encode(node(*virtual)))
+    assert {server.state for server in cached.servers} == {*ServerStatus}
+    assert {service.state for service in cached.services} == {*ServiceStatus}

@@ -15,25 +15,25 @@ from relevo.web.docstrings import descriptions
 from relevo.web.openapi import document
 
 SCHEMAS = document()["components"]["schemas"]
-PLAIN = {"Verdict.problems", "Problem.subject", "Problem.reason"}
+SELF_EXPLANATORY = {"Verdict.problems", "Problem.subject", "Problem.reason"}
 """Fields whose names need no description."""
 
 
 def test_every_type_field_and_argument_is_described() -> None:
     """A docstring below a field describes it."""
-    silent = [name for name, shape in SCHEMAS.items() if not shape["description"]]
+    undescribed = [name for name, shape in SCHEMAS.items() if not shape["description"]]
     for name, shape in SCHEMAS.items():
-        silent += [
+        undescribed += [
             f"{name}.{field}"
             for field, described in shape.get("properties", {}).items()
             if not described.keys() & {"description", "$ref"}
         ]
     for path, methods in document()["paths"].items():
         for operation in methods.values():
-            silent += [
+            undescribed += [
                 f"{path} {parameter['name']}" for parameter in operation.get("parameters", ()) if not parameter["description"]
             ]
-    assert {*silent} <= PLAIN
+    assert {*undescribed} <= SELF_EXPLANATORY
 
 
 def test_operation_ids_are_unique() -> None:

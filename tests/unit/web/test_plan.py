@@ -7,52 +7,52 @@ import re
 import msgspec
 
 from relevo.api import schema
-from relevo.daemon.web.component import refusal
+from relevo.daemon.web.component import rejection_reason
 from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
 from relevo.model.web import Web
-from relevo.web.access_control import Access
-from tests.unit.web.fake_client import EVIL, Asker, FakeDaemon
+from relevo.web.access_control import AccessPolicy
+from tests.unit.web.fake_client import EVIL, FakeClient, FakeDaemon
 
 TOKEN = "t" * 32
 
 
-class Planning(FakeDaemon):
+class DaemonWithPlan(FakeDaemon):
     plan = schema.ReloadPlan(
         findings=[f"f:3: error: {EVIL}"],
         consequences=[Consequence(Certainty.NOT_KNOWN, ("V",), Reason(Why.MUST_AGREE, ("advert_int",)))],
     )
 
-    async def ask(self, request):
-        answer = await super().ask(request)
-        return msgspec.json.encode(self.plan) if isinstance(request, schema.Plan) else answer
+    async def request(self, request):
+        response = await super().request(request)
+        return msgspec.json.encode(self.plan) if isinstance(request, schema.Plan) else response
 
 
 def writer(daemon):
-    return Asker(daemon, Access(write_token=TOKEN), authorization=f"Bearer {TOKEN}")
+    return FakeClient(daemon, AccessPolicy(write_token=TOKEN), authorization=f"Bearer {TOKEN}")
 
 
 def test_diagnostics_and_impact_are_escaped_and_precede_the_button():
-    page = Asker(Planning())("/change?do=reload", accept_language="es").body
+    page = FakeClient(DaemonWithPlan())("/change?do=reload", accept_language="es").body
     assert (
         page.index("f:3: error: &lt;script") < page.index("V: advert_int debe coincidir en todos los nodos") < page.index("/do")
     )
 
 
 def test_trial_checks_run_only_with_write_permission():
-    daemon = Planning()
-    Asker(daemon)("/change?do=reload")
+    daemon = DaemonWithPlan()
+    FakeClient(daemon)("/change?do=reload")
     writer(daemon)("/change?do=reload")
-    assert [request.ask_checks for request in daemon.asked if isinstance(request, schema.Plan)] == [False, True]
-    assert refusal(schema.Plan(ask_checks=True), Web())
-    assert refusal(schema.Plan(former=True), Web(write_token="/t"))
+    assert [request.ask_checks for request in daemon.requests if isinstance(request, schema.Plan)] == [False, True]
+    assert rejection_reason(schema.Plan(ask_checks=True), Web())
+    assert rejection_reason(schema.Plan(former=True), Web(write_token="/t"))
 
 
 def test_file_edited_after_the_prompt_requires_a_new_confirmation():
-    daemon = Planning()
+    daemon = DaemonWithPlan()
     (known,) = re.findall(r'name="known" value="(\w+)"', writer(daemon)("/change?do=reload").body)
     reloads = []
-    for daemon.plan in (schema.ReloadPlan(findings=["another"]), Planning.plan):
+    for daemon.plan in (schema.ReloadPlan(findings=["another"]), DaemonWithPlan.plan):
         writer(daemon)("/do", "POST", f"do=reload&sure=yes&known={known}".encode())
-        reloads.append(sum(isinstance(request, schema.Reload) for request in daemon.asked))
+        reloads.append(sum(isinstance(request, schema.Reload) for request in daemon.requests))
     assert reloads == [0, 1]

@@ -11,49 +11,49 @@ import pytest
 
 from relevo.web import request_body
 from relevo.web import server as serving
-from relevo.web.access_control import Access
+from relevo.web.access_control import AccessPolicy
 from relevo.web.app import Application
-from relevo.web.server import MAX_HEAD, Serving
+from relevo.web.server import MAX_HEADER_BYTES, HttpServer
 from tests.unit.web.fake_client import FakeDaemon
 
 HEAD = b"GET /api/v1/status HTTP/1.1\r\nHost: 127.0.0.1\r\n"
 
 
-def answered(send: Callable[[socket.socket], None]) -> bytes:
+def exchange(send: Callable[[socket.socket], None]) -> bytes:
     """Return everything that a client receives until the server closes the connection."""
     listener = socket.create_server(("127.0.0.1", 0))
-    server = Serving([([listener], Application(FakeDaemon()).guarded(Access()), None)])
+    server = HttpServer([([listener], Application(FakeDaemon()).with_access(AccessPolicy()), None)])
 
     def client() -> bytes:
         with socket.create_connection(listener.getsockname(), timeout=20) as sock:
             send(sock)
-            answer = b""
+            response = b""
             try:
                 while data := sock.recv(65_536):
-                    answer += data
+                    response += data
             except ConnectionResetError:
                 pass
-            return answer
+            return response
 
     async def run() -> bytes:
         running = asyncio.create_task(server.run())
-        answer = await asyncio.to_thread(client)
+        response = await asyncio.to_thread(client)
         server.stop()
         await running
-        return answer
+        return response
 
     return asyncio.run(run())
 
 
 def test_valid_request_returns_200() -> None:
-    answer = answered(lambda sock: sock.sendall(HEAD + b"Connection: close\r\n\r\n"))
-    assert answer.startswith(b"HTTP/1.1 200 ")
+    response = exchange(lambda sock: sock.sendall(HEAD + b"Connection: close\r\n\r\n"))
+    assert response.startswith(b"HTTP/1.1 200 ")
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\nHos"])
 def test_idle_connection_times_out(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, "REQUEST_S", 0.1)
-    assert answered(lambda sock: sock.sendall(sent)) == b""
+    monkeypatch.setattr(serving, "HEADER_TIMEOUT_S", 0.1)
+    assert exchange(lambda sock: sock.sendall(sent)) == b""
 
 
 @pytest.mark.parametrize(
@@ -64,22 +64,22 @@ def test_idle_connection_times_out(sent: bytes, monkeypatch: pytest.MonkeyPatch)
     ],
 )
 def test_incomplete_request_times_out(sent: bytes, last: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(serving, "REQUEST_S", 0.3)
-    monkeypatch.setattr(request_body, "BODY_S", 0.1)
+    monkeypatch.setattr(serving, "HEADER_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(request_body, "BODY_TIMEOUT_S", 0.1)
 
     def send(sock: socket.socket) -> None:
         sock.sendall(HEAD + b"\r\n")
         assert sock.recv(65_536).startswith(b"HTTP/1.1 200 ")
         sock.sendall(sent)
 
-    assert last in answered(send)
+    assert last in exchange(send)
 
 
 @pytest.mark.parametrize(
     "sent",
     [
-        b"X" * (MAX_HEAD + 1000),
-        HEAD + b"X: " + b"x" * 20 * MAX_HEAD + b"\r\n\r\n",
+        b"X" * (MAX_HEADER_BYTES + 1000),
+        HEAD + b"X: " + b"x" * 20 * MAX_HEADER_BYTES + b"\r\n\r\n",
         b"GET / HTTP/1.1\r\nHost : x\r\n\r\n",
         HEAD + b"Transfer-Encoding: chunked\r\nTransfer-Encoding: identity\r\n\r\n",
         HEAD + b"Content-Length: 5\r\nContent-Length: 6\r\n\r\nhello",
@@ -92,5 +92,5 @@ def test_malformed_request_is_rejected(sent: bytes) -> None:
             sock.sendall(sent)
             sock.shutdown(socket.SHUT_WR)
 
-    answer = answered(send)
-    assert answer.partition(b"\r\n")[0] in (b"", b"HTTP/1.1 400 Bad Request", b"HTTP/1.1 400 ", b"HTTP/1.1 501 Not Implemented")
+    response = exchange(send)
+    assert response.partition(b"\r\n")[0] in (b"", b"HTTP/1.1 400 Bad Request", b"HTTP/1.1 400 ", b"HTTP/1.1 501 Not Implemented")

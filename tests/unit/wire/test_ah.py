@@ -10,7 +10,7 @@ from scapy.layers.inet import IP
 from scapy.layers.ipsec import AH
 
 from relevo.wire.ah import MAX_SEQUENCE, Header, unwrap, verify, wrap
-from relevo.wire.vrrp import AdvertRefusal, Envelope
+from relevo.wire.vrrp import AdvertDropReason, Envelope
 
 KEY = b"example\0"
 ADVERT = bytes.fromhex("21336401020115dec0a806f00000000000000000")
@@ -52,11 +52,11 @@ def test_wrapped_advert_verifies(sequence, ttl, destination):
     assert advert == ADVERT
     assert (envelope.source, envelope.destination, envelope.ttl) == (SOURCE, destination, ttl)
     assert verify(advert, envelope, KEY) == sequence
-    assert verify(advert, envelope, b"another\0") is AdvertRefusal.AUTHENTICATION
+    assert verify(advert, envelope, b"another\0") is AdvertDropReason.AUTHENTICATION
 
 
 def test_ttl_may_change_only_for_unicast_adverts():
-    for destination, expected in ((PEER, 7), (GROUP, AdvertRefusal.AUTHENTICATION)):
+    for destination, expected in ((PEER, 7), (GROUP, AdvertDropReason.AUTHENTICATION)):
         packet = bytearray(wrapped(destination))
         packet[8] = 60
         assert read(bytes(packet)) == expected
@@ -73,11 +73,11 @@ def test_every_flipped_bit_is_rejected_except_in_mutable_fields():
 
 def test_every_truncation_is_rejected():
     good = wrapped()
-    assert all(read(good[:length]) in (None, AdvertRefusal.AUTHENTICATION) for length in range(len(good)))
+    assert all(read(good[:length]) in (None, AdvertDropReason.AUTHENTICATION) for length in range(len(good)))
 
 
 def test_advert_without_the_header_is_rejected():
-    assert verify(ADVERT, Envelope(SOURCE, GROUP, 255), KEY) is AdvertRefusal.AUTHENTICATION_TYPE
+    assert verify(ADVERT, Envelope(SOURCE, GROUP, 255), KEY) is AdvertDropReason.AUTHENTICATION_TYPE
 
 
 def test_spi_must_match_the_source_address():
@@ -87,7 +87,7 @@ def test_spi_must_match_the_source_address():
     fixed = bytearray(packet)
     fixed[1] = fixed[10] = fixed[11] = 0
     packet[32:44] = hmac.new(KEY, bytes(fixed), hashlib.md5).digest()[:12]
-    assert read(bytes(packet)) is AdvertRefusal.AUTHENTICATION
+    assert read(bytes(packet)) is AdvertDropReason.AUTHENTICATION
 
 
 @pytest.mark.parametrize("data", [b"", b"\x45", bytes(19), bytes(64), b"\x45" + bytes(60)])
@@ -97,4 +97,4 @@ def test_malformed_packet_unwraps_to_none(data):
 
 @given(st.binary(max_size=80) | st.binary(max_size=80).map(lambda tail: b"\x45\0\0\x50" + tail))
 def test_random_bytes_never_raise(data):
-    assert read(data) is None or isinstance(read(data), AdvertRefusal)
+    assert read(data) is None or isinstance(read(data), AdvertDropReason)

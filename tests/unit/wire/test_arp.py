@@ -38,7 +38,7 @@ def test_frame_is_padded_to_the_ethernet_minimum():
 @given(st.binary(min_size=6, max_size=6), ADDRESSES, ADDRESSES, st.integers(1, 2))
 def test_sender_fields_are_decoded_as_a_claim(mac, address, target, operation):
     body = bytes(ARP(op=operation, hwsrc=mac.hex(":"), psrc=address, pdst=target))
-    claim = Claim(mac, address, gratuitous=address == target, asks=operation == 1 and address != target)
+    claim = Claim(mac, address, gratuitous=address == target, is_request=operation == 1 and address != target)
     assert read_claim(body) == (None if address == "0.0.0.0" else claim)
 
 
@@ -46,5 +46,5 @@ def test_truncated_or_non_ethernet_ipv4_arp_is_ignored():
     body = gratuitous_arp(MAC, "10.0.0.1")[14:]
     assert read_claim(body) == Claim(MAC, "10.0.0.1", gratuitous=True)
     assert [read_claim(body[:length]) for length in range(28)] == [None] * 28
-    for place in (1, 2, 4, 5):
-        assert read_claim(body[:place] + b"\x77" + body[place + 1 :]) is None
+    for offset in (1, 2, 4, 5):
+        assert read_claim(body[:offset] + b"\x77" + body[offset + 1 :]) is None

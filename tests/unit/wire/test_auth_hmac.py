@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.wire.auth_hmac import LENGTH, decode, is_genuine, sign
+from relevo.wire.auth_hmac import LENGTH, decode, is_authentic, sign
 from relevo.wire.vrrp import Advert, Envelope, split, with_trailer
 from relevo.wire.vrrp import decode as decode_advert
 
@@ -32,7 +32,7 @@ def test_signatures_match_keepalived(recorded, envelope, advert):
     encoded, trailer = split(packet, envelope, LENGTH)
     assert decode_advert(encoded, envelope, trailer=trailer) == advert
     signature = decode(trailer)
-    assert is_genuine(signature, encoded, envelope.source, KEY)
+    assert is_authentic(signature, encoded, envelope.source, KEY)
     assert (signature.key, int(signature.utc) // 10) == (2, 179756169)
     assert sign(encoded, envelope.source, 2, KEY, signature.sequence) == trailer
     assert with_trailer(encoded, trailer, envelope.source, envelope.destination) == packet
@@ -46,11 +46,11 @@ def test_every_flipped_bit_is_detected_except_in_the_checksum(recorded, envelope
         changed[bit // 8] ^= 1 << bit % 8
         encoded, trailer = split(bytes(changed), envelope, LENGTH)
         signature = decode(trailer) if trailer else None
-        genuine = signature is not None and is_genuine(signature, encoded, envelope.source, KEY)
+        genuine = signature is not None and is_authentic(signature, encoded, envelope.source, KEY)
         assert genuine is (bit // 8 in (6, 7)), bit
 
 
 def test_signature_is_bound_to_the_sender():
     packet, envelope, _ = RECORDED[0]
     encoded, trailer = split(bytes.fromhex(packet), envelope, LENGTH)
-    assert not is_genuine(decode(trailer), encoded, "192.168.6.3", KEY)
+    assert not is_authentic(decode(trailer), encoded, "192.168.6.3", KEY)

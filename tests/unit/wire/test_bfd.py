@@ -3,14 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from relevo.wire.bfd import BfdRefusal, ControlPacket, SessionState, decode, encode
+from relevo.wire.bfd import BfdDropReason, ControlPacket, SessionState, decode, encode
 
 PACKET = ControlPacket(SessionState.UP, 5, 0x01020304, 0x0A0B0C0D, 0.01, 0.05, diagnostic=1, poll=True)
 
 
-def changed(place, value):
+def changed(offset, value):
     data = bytearray(encode(PACKET))
-    data[place] = value
+    data[offset] = value
     return bytes(data)
 
 
@@ -32,16 +32,16 @@ def test_packet_round_trip(final):
 @pytest.mark.parametrize(
     ("data", "refusal"),
     [
-        (b"", BfdRefusal.TRUNCATED),
-        (encode(PACKET)[:23], BfdRefusal.TRUNCATED),
-        (changed(0, 0x40), BfdRefusal.VERSION),
-        (changed(3, 23), BfdRefusal.LENGTH),
-        (changed(3, 25), BfdRefusal.LENGTH),
-        (changed(1, 0xC4), BfdRefusal.AUTHENTICATION),
-        (changed(1, 0xC1), BfdRefusal.MULTIPOINT),
-        (changed(2, 0), BfdRefusal.MULTIPLIER),
-        (encode(replace(PACKET, own=0)), BfdRefusal.DISCRIMINATOR),
-        (encode(replace(PACKET, yours=0)), BfdRefusal.DISCRIMINATOR),
+        (b"", BfdDropReason.TRUNCATED),
+        (encode(PACKET)[:23], BfdDropReason.TRUNCATED),
+        (changed(0, 0x40), BfdDropReason.VERSION),
+        (changed(3, 23), BfdDropReason.LENGTH),
+        (changed(3, 25), BfdDropReason.LENGTH),
+        (changed(1, 0xC4), BfdDropReason.AUTHENTICATION),
+        (changed(1, 0xC1), BfdDropReason.MULTIPOINT),
+        (changed(2, 0), BfdDropReason.MULTIPLIER),
+        (encode(replace(PACKET, my_discriminator=0)), BfdDropReason.DISCRIMINATOR),
+        (encode(replace(PACKET, your_discriminator=0)), BfdDropReason.DISCRIMINATOR),
     ],
 )
 def test_invalid_packet_is_rejected_with_the_reason(data, refusal):

@@ -42,11 +42,11 @@ from relevo.wire import (
 )
 from relevo.wire.certificate import NAMELESS, decode
 from relevo.wire.checksum import internet_checksum
-from relevo.wire.framing import Unreadable
+from relevo.wire.framing import InvalidMessage
 from relevo.wire.ip import decode_ipv4
-from relevo.wire.ipvs_netlink import Destination, Identity, Method, Service
+from relevo.wire.ipvs_netlink import Destination, Method, Service, ServiceId
 from relevo.wire.netlink import Malformed, attribute, attributes
-from relevo.wire.sync_messages import Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
+from relevo.wire.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 from tests.scale import sized
 from tests.unit.wire.test_certificate import certificate, der
 from tests.unit.wire.test_ipvs_sync import CAPTURED, ENTRIES
@@ -63,28 +63,26 @@ TRACED = 5_000
 """Number of messages that run under tracemalloc, which is three times slower."""
 BATCH, BATCH_S = 1_000, 20
 """Messages per batch, and the CPU seconds after which a batch is considered hung. A batch normally takes 1/30 s."""
-LONGEST, EXAMPLES = 4_000, 1_000
+MAX_SEED_SIZE, MAX_SEEDS = 4_000, 1_000
 """Maximum size in bytes of a message in the seed corpus, and maximum number of messages in it."""
 
 
-def corrupted(chance, seeds):
+def corrupted(rng, seeds):
     """Return a message with some bytes changed, truncated or inserted."""
-    data = bytearray(chance.choice(seeds))
-    for _ in range(chance.randint(1, 6)):
-        place = chance.randrange(len(data) + 1)
-        match chance.randrange(5):
+    data = bytearray(rng.choice(seeds))
+    for _ in range(rng.randint(1, 6)):
+        offset = rng.randrange(len(data) + 1)
+        match rng.randrange(5):
             case 0 if data:
-                data[place % len(data)] = chance.randrange(256)
+                data[offset % len(data)] = rng.randrange(256)
             case 1 if data:
-                data[place % len(data)] ^= 1 << chance.randrange(8)
+                data[offset % len(data)] ^= 1 << rng.randrange(8)
             case 2:
-                del data[place:]
+                del data[offset:]
             case 3:
-                data[place:place] = chance.randbytes(chance.randint(1, 9))
+                data[offset:offset] = rng.randbytes(rng.randint(1, 9))
             case _:
-                data[place : place + 4] = chance.choice(
-                    (b"\0\0\0\0", b"\xff\xff\xff\xff", struct.pack("!I", chance.randrange(80)))
-                )
+                data[offset : offset + 4] = rng.choice((b"\0\0\0\0", b"\xff\xff\xff\xff", struct.pack("!I", rng.randrange(80))))
     return bytes(data)
 
 
@@ -107,7 +105,7 @@ def read_sync(data):
 
 
 def netlink_seeds():
-    web = Identity(0, 2, 6, "192.0.2.10", 80)
+    web = ServiceId(0, 2, 6, "192.0.2.10", 80)
     server = Destination(address="10.0.0.1", port=80, method=Method.TUNNEL, tunnel_type=1, tunnel_port=6080)
     service = ipvs_netlink.encode_service(Service(identity=web, timeout_s=5))
     counters = b"".join(attribute(kind, bytes(8)) for kind in range(1, 11))
@@ -154,7 +152,7 @@ def message_seeds():
         ResyncRequest(b"ourselve"),
         ResyncEnd(2, 9),
         ResyncEnd(5, 4),
-        Missing(b"ourselve", (1, 2)),
+        RetransmitRequest(b"ourselve", (1, 2)),
     ]
     return [sync_messages.authenticate(Message(b"themselv", 5, number, body), KEY) for number, body in enumerate(bodies, 1)]
 
@@ -169,7 +167,7 @@ def read_message(data):
     outcome = []
     for each in (data, text + sync_messages._tag(text, KEY)):
         message = sync_messages.verify(each, KEY)
-        if isinstance(message, sync_messages.MessageRefusal):
+        if isinstance(message, sync_messages.MessageDropReason):
             outcome.append(message)
             continue
         effects = PEERS.receive(MessageReceived(message, "192.0.2.2"), 0.0)
@@ -178,7 +176,7 @@ def read_message(data):
     if len(PEERS.peers) > MAX_PEERS // 2 or any(peer.batches.lag > 100 for peer in PEERS.peers.values()):
         PEERS.expire(0.0)
         for peer in list(PEERS.peers.values()):
-            PEERS._forget(peer)
+            PEERS._remove_peer(peer)
     return outcome
 
 
@@ -217,7 +215,7 @@ def read_authenticated(data):
             continue
         advert, envelope = found
         if resigned:
-            envelope = ah.signed_again(envelope, advert, KEY)
+            envelope = ah.with_new_digest(envelope, advert, KEY)
         number = ah.verify(advert, envelope, KEY)
         outcome += ["accepted"] if isinstance(number, int) else [number]
         outcome += read_advert(advert)
@@ -239,7 +237,7 @@ def link_seeds():
     added = rtnetlink.add_address(7, address)
     link = struct.pack("=BxHiII", 0, 1, 2, 0x1043, 0) + attribute(3, b"eth0\0") + attribute(18, attribute(1, b"veth\0"))
     named = rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, link)
-    filters = traffic_control.put_filter(1, 2, 9, 3, "relevo")
+    filters = traffic_control.replace_filter(1, 2, 9, 3, "relevo")
     policy = netlink.message(xfrm.NEW_POLICY, 0, 1, POLICY)
     return [added, named, added + named, filters, policy, rtnetlink.delete_address(1, address)]
 
@@ -254,7 +252,7 @@ def read_links(data):
         rtnetlink.decode_addresses,
         rtnetlink.decode_links,
         lambda each: map(traffic_control.priority_of, each),
-        xfrm.guarded_networks,
+        xfrm.protected_networks,
         nftables.hooks_in_use,
         lambda rules: map(nftables.source_of, rules),
     ):
@@ -328,13 +326,13 @@ def read_control(data):
 
 
 def worker_seeds():
-    said = [
+    events = [
         Log("Entering MASTER STATE"),
         InstanceChanged("VI_1", "MASTER", 100, "priority"),
         SessionChanged("10.0.0.1", up=False),
         LocalAddresses(frozenset({"10.0.0.1"}), frozenset({(2, "10.0.0.1", 24)})),
     ]
-    return [pack(each) for each in said] + [b"".join(pack(each) for each in said)]
+    return [pack(each) for each in events] + [b"".join(pack(each) for each in events)]
 
 
 def read_worker(data):
@@ -344,7 +342,7 @@ def read_worker(data):
         try:
             found = Unpacker(FromWorker).feed(each)
             outcome += ["accepted", *(type(message).__name__ for message in found)] if found else ["nothing"]
-        except Unreadable as refused:
+        except InvalidMessage as refused:
             outcome.append(str(refused).partition("'")[0][:13])
     return outcome
 
@@ -370,40 +368,40 @@ class Fuzzer:
     """Feeds corrupt messages to a decoder, and adds those with a new outcome to the seeds."""
 
     def __init__(self, seeds, read):
-        self.chance = random.Random(SEED)
+        self.rng = random.Random(SEED)
         self.seeds, self.read = list(seeds), read
-        self.reasons, self.answers = Counter(), set()
+        self.reasons, self.combinations = Counter(), set()
 
     def feed(self, count):
         for _ in range(count):
-            message = corrupted(self.chance, self.seeds)
+            message = corrupted(self.rng, self.seeds)
             outcome = self.read(message)
             self.reasons.update(outcome)
-            answer = frozenset(outcome)
-            if answer not in self.answers:
-                self.answers.add(answer)
-                if 0 < len(message) <= LONGEST and len(self.seeds) < EXAMPLES:
+            combination = frozenset(outcome)
+            if combination not in self.combinations:
+                self.combinations.add(combination)
+                if 0 < len(message) <= MAX_SEED_SIZE and len(self.seeds) < MAX_SEEDS:
                     self.seeds.append(message)
 
 
-def hangs(_signal, _frame):
+def on_timeout(_signal, _frame):
     raise AssertionError(f"decoding the last {BATCH} messages took more than {BATCH_S} s")
 
 
 @pytest.fixture
 def watchdog():
-    former = signal.signal(signal.SIGPROF, hangs)
+    previous = signal.signal(signal.SIGPROF, on_timeout)
     yield lambda: signal.setitimer(signal.ITIMER_PROF, BATCH_S)
     signal.setitimer(signal.ITIMER_PROF, 0)
-    signal.signal(signal.SIGPROF, former)
+    signal.signal(signal.SIGPROF, previous)
 
 
 def peak_kb():
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
-@pytest.mark.parametrize(("seeds", "read", "least"), CASES.values(), ids=CASES)
-def test_corrupt_messages_are_decoded_or_rejected_in_bounded_time_and_memory(seeds, read, least, watchdog, request):
+@pytest.mark.parametrize(("seeds", "read", "min_outcomes"), CASES.values(), ids=CASES)
+def test_corrupt_messages_are_decoded_or_rejected_in_bounded_time_and_memory(seeds, read, min_outcomes, watchdog, request):
     fuzzer = Fuzzer(seeds, read)
     watchdog()
     fuzzer.feed(BATCH)  # fills the caches
@@ -425,10 +423,10 @@ def test_corrupt_messages_are_decoded_or_rejected_in_bounded_time_and_memory(see
         tracemalloc.stop()
     reasons = {str(outcome) for outcome in fuzzer.reasons}
     print(  # noqa: T201
-        f"\n{request.node.callspec.id}: {COUNT} messages, seed {SEED}: {len(reasons)} outcomes in {len(fuzzer.answers)} "
+        f"\n{request.node.callspec.id}: {COUNT} messages, seed {SEED}: {len(reasons)} outcomes in {len(fuzzer.combinations)} "
         f"combinations, {took_s:.0f} s, peak + {grown_kb} kB, left {after - before} B"
     )
     assert grown_kb < PEAK_KB
     assert after - before < GROWTH
     assert "accepted" in reasons
-    assert len(reasons) >= least, reasons
+    assert len(reasons) >= min_outcomes, reasons

@@ -7,12 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.wire import ipvs_netlink, netlink
-from relevo.wire.ipvs_netlink import Counters, Daemon, Destination, Identity, Info, Method, Service, Timeouts
+from relevo.wire.ipvs_netlink import Counters, Daemon, Destination, Info, Method, Service, ServiceId, Timeouts
 from relevo.wire.netlink import Fault, Malformed, attribute, attributes, messages
 
-WEB = Identity(0, 2, 6, "192.0.2.10", 80)
-WEB_6 = Identity(0, 10, 17, "2001:db8::10", 53)
-MARK = Identity(7, 10)
+WEB = ServiceId(0, 2, 6, "192.0.2.10", 80)
+WEB_6 = ServiceId(0, 10, 17, "2001:db8::10", 53)
+MARK = ServiceId(7, 10)
 
 
 def inside(body, kind):
@@ -119,7 +119,7 @@ def test_a_service_without_one_of_its_attributes_is_malformed(kind):
     assert refused.value.fault is Fault.MISSING
 
 
-LIES = [
+BAD_ATTRIBUTES = [
     ({1: b"\2"}, Fault.SIZE),
     ({1: b"\3\0"}, Fault.VALUE),
     ({3: b"abc"}, Fault.SIZE),
@@ -129,7 +129,7 @@ LIES = [
 ]
 
 
-@pytest.mark.parametrize(("change", "fault"), LIES)
+@pytest.mark.parametrize(("change", "fault"), BAD_ATTRIBUTES)
 def test_attribute_with_a_wrong_size_or_value_is_malformed(change, fault):
     with pytest.raises(Malformed) as refused:
         ipvs_netlink.read_service(_with(change))
@@ -156,8 +156,8 @@ def test_request_round_trip():
 def test_acknowledgement_errno_is_positive():
     payload = struct.pack("=i", -17) + bytes(16)
     data = struct.pack("=IHHII", 16 + len(payload), netlink.ERROR, 0, 5, 0) + payload
-    (answer,) = messages(data)
-    assert netlink.error_number(answer) == 17
+    (reply,) = messages(data)
+    assert netlink.error_number(reply) == 17
 
 
 @pytest.mark.parametrize(
@@ -191,16 +191,16 @@ def test_short_payloads_are_malformed():
 
 
 def test_family_request_and_reply():
-    (asked,) = messages(netlink.ask_family("IPVS", 3))
-    assert netlink.generic(asked)[0] == 3
+    (request,) = messages(netlink.get_family("IPVS", 3))
+    assert netlink.generic(request)[0] == 3
     body = struct.pack("=BBH", 1, 2, 0) + attribute(1, b"\x21\0")
-    (answer,) = messages(struct.pack("=IHHII", 16 + len(body), netlink.CONTROLLER, 0, 3, 0) + body)
-    assert netlink.family_of(answer) == 33
+    (reply,) = messages(struct.pack("=IHHII", 16 + len(body), netlink.CONTROLLER, 0, 3, 0) + body)
+    assert netlink.family_of(reply) == 33
     for wrong in (attribute(2, b"IPVS\0"), attribute(1, b"\x21")):
         body = struct.pack("=BBH", 1, 2, 0) + wrong
-        (answer,) = messages(struct.pack("=IHHII", 16 + len(body), netlink.CONTROLLER, 0, 3, 0) + body)
+        (reply,) = messages(struct.pack("=IHHII", 16 + len(body), netlink.CONTROLLER, 0, 3, 0) + body)
         with pytest.raises(Malformed):
-            netlink.family_of(answer)
+            netlink.family_of(reply)
 
 
 @given(st.binary(max_size=120))

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.wire import ipvs_sync
-from relevo.wire.ipvs_sync import Entry, SyncRefusal, assemble, decode, encode
+from relevo.wire.ipvs_sync import Entry, SyncDropReason, assemble, decode, encode
 
 
 def at(address):
@@ -136,22 +136,22 @@ def changed(offset, *values):
 
 
 BAD = [
-    (b"", [SyncRefusal.TRUNCATED], 0),
-    (b"\0\5\0", [SyncRefusal.TRUNCATED], 0),
-    (CAPTURED[:-1], [SyncRefusal.SIZE], 0),
-    (CAPTURED + b"\0", [SyncRefusal.SIZE], 0),
-    (changed(8, 2), [SyncRefusal.TYPE], 2),
-    (changed(9, 99), [SyncRefusal.PROTOCOL], 2),
-    (changed(10, 0x10), [SyncRefusal.VERSION], 0),
-    (changed(11, 0x23), [SyncRefusal.ENTRY_LENGTH], 0),
-    (changed(10, 0x0F, 0xFF), [SyncRefusal.TRUNCATED], 0),
-    (changed(11, 0x25), [SyncRefusal.OPTION, SyncRefusal.TRUNCATED], 0),
-    (changed(14, 0x20), [SyncRefusal.FLAGS], 2),
-    (changed(14, 0x18), [SyncRefusal.FLAGS], 2),
+    (b"", [SyncDropReason.TRUNCATED], 0),
+    (b"\0\5\0", [SyncDropReason.TRUNCATED], 0),
+    (CAPTURED[:-1], [SyncDropReason.SIZE], 0),
+    (CAPTURED + b"\0", [SyncDropReason.SIZE], 0),
+    (changed(8, 2), [SyncDropReason.TYPE], 2),
+    (changed(9, 99), [SyncDropReason.PROTOCOL], 2),
+    (changed(10, 0x10), [SyncDropReason.VERSION], 0),
+    (changed(11, 0x23), [SyncDropReason.ENTRY_LENGTH], 0),
+    (changed(10, 0x0F, 0xFF), [SyncDropReason.TRUNCATED], 0),
+    (changed(11, 0x25), [SyncDropReason.OPTION, SyncDropReason.TRUNCATED], 0),
+    (changed(14, 0x20), [SyncDropReason.FLAGS], 2),
+    (changed(14, 0x18), [SyncDropReason.FLAGS], 2),
     (changed(14, 0x10), [], 3),
-    (changed(17, 11), [SyncRefusal.STATE], 2),
-    (changed(28, 0xFF), [SyncRefusal.SECONDS], 2),
-    (changed(4, 4), [SyncRefusal.TRUNCATED], 3),
+    (changed(17, 11), [SyncDropReason.STATE], 2),
+    (changed(28, 0xFF), [SyncDropReason.SECONDS], 2),
+    (changed(4, 4), [SyncDropReason.TRUNCATED], 3),
 ]
 
 
@@ -163,7 +163,7 @@ def test_an_invalid_value_drops_the_entry_and_a_wrong_length_drops_the_rest(mess
 
 def test_other_sync_id_is_rejected_and_0_accepts_all():
     assert decode(CAPTURED, 5).refused == []
-    assert decode(CAPTURED, 6) == ([], [SyncRefusal.SYNC_ID])
+    assert decode(CAPTURED, 6) == ([], [SyncDropReason.SYNC_ID])
     assert len(decode(CAPTURED, 0).entries) == 3
 
 
@@ -175,13 +175,13 @@ def option(kind, data):
 
 
 def test_an_unknown_option_drops_its_entry_unless_it_may_be_ignored():
-    assert option(9, b"abc").refused == [SyncRefusal.OPTION]
+    assert option(9, b"abc").refused == [SyncDropReason.OPTION]
     assert option(0x49, b"abc").refused == []
     assert option(2, b"call").entries[0].engine_data == b"call"
     assert option(3, b"sip").entries[0].engine == "sip"
-    assert option(1, bytes(23)).refused == [SyncRefusal.OPTION]
-    assert option(3, b"x" * 17).refused == [SyncRefusal.OPTION]
-    assert option(2, b"").refused == [SyncRefusal.OPTION]
+    assert option(1, bytes(23)).refused == [SyncDropReason.OPTION]
+    assert option(3, b"x" * 17).refused == [SyncDropReason.OPTION]
+    assert option(2, b"").refused == [SyncDropReason.OPTION]
 
 
 def test_version_0_is_decoded():
@@ -191,10 +191,10 @@ def test_version_0_is_decoded():
     assert [(e.client, e.client_port, e.state, e.flags, e.seconds) for e in received.entries] == [
         (at("10.1.0.2"), 0xCEE8, 1, 256, 0)
     ] * 2
-    assert decode(message[:-1]).refused == [SyncRefusal.SIZE]
+    assert decode(message[:-1]).refused == [SyncDropReason.SIZE]
     short = bytes((3, 5)) + (4 + 2 * 24).to_bytes(2, "big") + entry * 2
-    assert decode(short).refused == [SyncRefusal.TRUNCATED]
-    assert decode(message, 6).refused == [SyncRefusal.SYNC_ID]
+    assert decode(short).refused == [SyncDropReason.TRUNCATED]
+    assert decode(message, 6).refused == [SyncDropReason.SYNC_ID]
 
 
 @given(st.binary(max_size=200))

@@ -21,25 +21,25 @@ def payload(data):
 
 @pytest.mark.parametrize("address", [IPV4, IPV6])
 def test_address_round_trip(address):
-    asked = payload(rtnetlink.add_address(7, address))
-    assert (asked.type, asked.sequence) == (rtnetlink.NEW_ADDRESS, 7)
-    assert list(rtnetlink.decode_addresses([asked])) == [address]
+    request = payload(rtnetlink.add_address(7, address))
+    assert (request.type, request.sequence) == (rtnetlink.NEW_ADDRESS, 7)
+    assert list(rtnetlink.decode_addresses([request])) == [address]
 
 
 def test_address_options_are_sent_as_flags_and_deprecated_as_a_lifetime():
     flags = rtnetlink.OPTIONS | rtnetlink.NODAD
-    asked = payload(rtnetlink.add_address(7, Address(3, "fd00::9", 64, "", "", 0, flags)))
-    attrs = attributes(asked.payload[8:])
+    request = payload(rtnetlink.add_address(7, Address(3, "fd00::9", 64, "", "", 0, flags)))
+    attrs = attributes(request.payload[8:])
     assert struct.unpack("=I", attrs[8])[0] == flags & ~rtnetlink.DEPRECATED
     assert struct.unpack("=IIII", attrs[6]) == (0, 2**32 - 1, 0, 0)
-    (read,) = rtnetlink.decode_addresses([asked])
+    (read,) = rtnetlink.decode_addresses([request])
     assert read.flags == flags & ~rtnetlink.DEPRECATED  # the kernel sets the flag
 
 
 def test_removal_includes_ifa_address_so_that_the_prefix_length_is_compared():
-    asked = payload(rtnetlink.delete_address(1, IPV4))
-    assert asked.type == rtnetlink.DELETE_ADDRESS
-    assert bytes(asked.payload).count(bytes([10, 0, 0, 9])) == 2, "IFA_LOCAL and IFA_ADDRESS"
+    request = payload(rtnetlink.delete_address(1, IPV4))
+    assert request.type == rtnetlink.DELETE_ADDRESS
+    assert bytes(request.payload).count(bytes([10, 0, 0, 9])) == 2, "IFA_LOCAL and IFA_ADDRESS"
 
 
 def test_other_families_and_message_types_are_skipped():
@@ -94,7 +94,7 @@ def test_link_type_and_master_type_are_decoded():
     assert list(rtnetlink.decode_links([veth])) == [Link(7, "veth0", 1, 1, "veth", "bridge", True, 0)]
     program = (43, attribute(2, b"\1") + attribute(4, struct.pack("=I", 99)))
     assert list(rtnetlink.decode_links([link(name, program)])) == [Link(7, "veth0", 1, 1, "", "", False, 99)]
-    assert [each.port_of for each in rtnetlink.decode_links([link(name, master)])] == ["?"], (
+    assert [each.master_kind for each in rtnetlink.decode_links([link(name, master)])] == ["?"], (
         "the link has a master of unknown type"
     )
 
@@ -118,8 +118,8 @@ def test_malformed_link_is_rejected(broken):
 def test_promote_secondaries_is_the_twentieth_setting_of_ipv4():
     settings = b"".join(struct.pack("=I", number) for number in range(1, 33))
     link = attribute(26, attribute(2, attribute(1, settings)))
-    answer = payload(rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, bytes(16) + link))
-    assert rtnetlink.ipv4_setting(answer, rtnetlink.Ipv4Setting.PROMOTE_SECONDARIES) == 20
+    reply = payload(rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, bytes(16) + link))
+    assert rtnetlink.ipv4_setting(reply, rtnetlink.Ipv4Setting.PROMOTE_SECONDARIES) == 20
     short = payload(rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, bytes(16) + attribute(26, attribute(2, attribute(1, bytes(8))))))
     with pytest.raises(Malformed):
         rtnetlink.ipv4_setting(short, rtnetlink.Ipv4Setting.PROMOTE_SECONDARIES)

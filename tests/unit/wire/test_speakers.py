@@ -35,7 +35,7 @@ PROTOCOLS = b"""2002-Name       Proto      Table      State  Since         Info
 
 
 def replies(data, step=1 << 16):
-    reader = bird.Replies()
+    reader = bird.ReplyParser()
     return [reply for begin in range(0, len(data), step) for reply in reader.feed(data[begin : begin + step])]
 
 
@@ -89,7 +89,7 @@ FILTER4 = (
 def test_bird_configuration_file():
     possible = [RICH, BgpRoute("2001:db8::80/128")]
     file = bird.render_file(possible, [RICH], "relevo-3fa2c1", "/run/relevo-bgp/bird.conf")
-    assert file.on == {"relevo6_off_2001_db8__80_128"}
+    assert file.enabled_switches == {"relevo6_off_2001_db8__80_128"}
     assert (
         file.text
         == f"""# Written by Relevo: changes are lost. bird.conf needs: include "/run/relevo-bg?/bird.conf";
@@ -118,7 +118,7 @@ def test_bird_file_version_changes_with_routes_but_not_with_switches():
     def version(possible, announced, interface="relevo-1"):
         return bird.render_file(possible, announced, interface, "/run/b/bird.conf").version
 
-    same = [version([PLAIN, RICH], each) for each in ([], [PLAIN], [PLAIN, RICH], [PLAIN.marked()])]
+    same = [version([PLAIN, RICH], each) for each in ([], [PLAIN], [PLAIN, RICH], [PLAIN.with_graceful_shutdown()])]
     assert len(set(same)) == 1
     others = [
         version([PLAIN], []),
@@ -131,7 +131,7 @@ def test_bird_file_version_changes_with_routes_but_not_with_switches():
 @pytest.mark.parametrize("prefix", ["2001:db8::80/128", "fd00::80/128", "::/0"])
 def test_only_bird_switches_in_the_wrong_state_are_changed(prefix):
     up, down = bird.Protocol("Static", up=True), bird.Protocol("Static", up=False)
-    one, other = bird.switch_of("192.0.2.80/32"), bird.mark_of(prefix)
+    one, other = bird.off_switch("192.0.2.80/32"), bird.last_resort_switch(prefix)
     names = {"relevo4": up, "relevo4_office": up, one: down, other: up}
     assert bird.switch_commands({one}, names) == [f"enable {one}", f"disable {other}"]
     assert bird.switch_commands({other}, names) == []
@@ -144,10 +144,10 @@ def test_non_bird_reply_is_rejected(data):
 
 
 def test_unparsable_bird_line_is_skipped_and_recorded():
-    reader = bird.Replies()
+    reader = bird.ReplyParser()
     _, routes = reader.feed(ROUTES.replace(b"1012-\tBGP.as_path", b"odd\n1012-\tBGP.as_path"))
     assert bird.routes_of(routes) == {PLAIN, RICH}
-    assert reader.odd == {"odd"}
+    assert reader.unparsed_lines == {"odd"}
 
 
 def test_oversized_bird_reply_is_rejected():
@@ -209,7 +209,7 @@ def test_only_our_entries_are_parsed_from_the_frr_running_configuration():
 
 
 def test_frr_route_map_entry_has_all_attributes():
-    assert frr.entry_of(1, frr.attributes_of(RICH)) == [
+    assert frr.add_entry(1, frr.attributes_of(RICH)) == [
         "route-map relevo permit 1",
         "match tag 4210001",
         "set community 64500:80",
@@ -223,10 +223,10 @@ def test_frr_route_map_entry_has_all_attributes():
 def test_new_tag_replaces_a_route_and_new_interface_needs_a_removal():
     present = {"192.0.2.80/32": {("a", 1)}, "192.0.2.81/32": {("old", 1)}, "192.0.2.82/32": {("a", 1)}}
     wanted = {"192.0.2.80/32": ("a", 2), "192.0.2.81/32": ("a", 1)}
-    removals, additions = frr.changes(present, wanted)
+    removals, additions = frr.static_route_changes(present, wanted)
     assert removals == ["no ip route 192.0.2.81/32 old tag 4210001", "no ip route 192.0.2.82/32 a tag 4210001"]
     assert additions == ["ip route 192.0.2.80/32 a tag 4210002", "ip route 192.0.2.81/32 a tag 4210001"]
-    assert frr.changes({"192.0.2.80/32": {("a", 2)}}, {"192.0.2.80/32": ("a", 2)}) == ([], [])
+    assert frr.static_route_changes({"192.0.2.80/32": {("a", 2)}}, {"192.0.2.80/32": ("a", 2)}) == ([], [])
 
 
 ENTRIES = """BGP:
@@ -248,10 +248,10 @@ def test_frr_spot_check_detects_a_missing_entry_or_route():
 
 
 def test_frr_reply_ends_with_its_status():
-    assert frr.answer_of(b"") is None
-    assert frr.answer_of(b"text\0\0\0") is None
-    assert frr.answer_of(b"text\0\0\0\0") == ("text", True)
-    assert frr.answer_of(b"% Unknown command\0\0\0\x02") == ("% Unknown command", False)
+    assert frr.parse_reply(b"") is None
+    assert frr.parse_reply(b"text\0\0\0") is None
+    assert frr.parse_reply(b"text\0\0\0\0") == ("text", True)
+    assert frr.parse_reply(b"% Unknown command\0\0\0\x02") == ("% Unknown command", False)
 
 
 def test_frr_neighbours():
@@ -290,7 +290,7 @@ SHOWN = [
 def test_exabgp_routes():
     odd = "neighbor 10.0.0.2 local-ip 10.0.0.1 ipv4 unicast 192.0.2.82 via somewhere"
     assert list(exabgp.routes_of([odd, *SHOWN])) == [("10.0.0.2", RICH), ("10.0.0.2", PLAIN)]
-    assert exabgp.odd_in([odd, *SHOWN]) == {odd}
+    assert exabgp.unparsed_lines_in([odd, *SHOWN]) == {odd}
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,10 @@ from relevo.wire.sync_messages import (
     Entries,
     Hello,
     Message,
-    MessageRefusal,
-    Missing,
+    MessageDropReason,
     ResyncEnd,
     ResyncRequest,
+    RetransmitRequest,
     authenticate,
     verify,
 )
@@ -27,7 +27,7 @@ SESSION = bytes(range(8))
 NUMBERS = st.integers(0, 2**64 - 1)
 SESSIONS = st.binary(min_size=8, max_size=8)
 BODIES = st.one_of(
-    st.builds(Missing, SESSIONS, st.lists(NUMBERS, max_size=64).map(tuple)),
+    st.builds(RetransmitRequest, SESSIONS, st.lists(NUMBERS, max_size=64).map(tuple)),
     st.builds(
         Hello,
         st.booleans(),
@@ -104,24 +104,24 @@ def test_overhead_is_the_number_of_bytes_added_to_an_ipvs_message():
 @given(MESSAGES, st.data())
 def test_a_changed_byte_fails_verification(message, data):
     changed = bytearray(authenticate(message, KEY))
-    place = data.draw(st.integers(0, len(changed) - 1))
-    changed[place] ^= data.draw(st.integers(1, 255))
-    expected = MessageRefusal.UNAUTHENTICATED if place < len(MAGIC) else MessageRefusal.TAG
+    offset = data.rng(st.integers(0, len(changed) - 1))
+    changed[offset] ^= data.rng(st.integers(1, 255))
+    expected = MessageDropReason.UNAUTHENTICATED if offset < len(MAGIC) else MessageDropReason.TAG
     assert verify(bytes(changed), KEY) is expected
 
 
 @given(MESSAGES, st.data())
 def test_truncated_message_is_rejected(message, data):
     whole = authenticate(message, KEY)
-    assert isinstance(verify(whole[: data.draw(st.integers(0, len(whole) - 1))], KEY), MessageRefusal)
+    assert isinstance(verify(whole[: data.rng(st.integers(0, len(whole) - 1))], KEY), MessageDropReason)
 
 
 def test_message_with_a_different_key_is_rejected():
-    assert verify(authenticate(MESSAGE, b"another"), KEY) is MessageRefusal.TAG
+    assert verify(authenticate(MESSAGE, b"another"), KEY) is MessageDropReason.TAG
 
 
 def test_kernel_message_is_unauthenticated_and_the_kernel_drops_ours():
-    assert verify(CAPTURED, KEY) is MessageRefusal.UNAUTHENTICATED
+    assert verify(CAPTURED, KEY) is MessageDropReason.UNAUTHENTICATED
     assert ipvs_sync.decode(authenticate(MESSAGE, KEY)).entries == []
 
 
@@ -135,16 +135,16 @@ def malformed(kind, body):
 @pytest.mark.parametrize(
     ("kind", "body", "refusal"),
     [
-        (0, b"", MessageRefusal.KIND),
-        (6, b"", MessageRefusal.KIND),
-        (5, bytes(12), MessageRefusal.BODY),
-        (5, bytes(8 + 65 * 8), MessageRefusal.BODY),
-        (1, b"", MessageRefusal.BODY),
-        (1, bytes((0, 1)) + bytes(8), MessageRefusal.BODY),
-        (1, bytes((0, MAX_SEEN + 1)) + bytes(8 + 16 * (MAX_SEEN + 1)), MessageRefusal.BODY),
-        (2, bytes(7), MessageRefusal.BODY),
-        (3, bytes(7), MessageRefusal.BODY),
-        (4, bytes(16), MessageRefusal.BODY),
+        (0, b"", MessageDropReason.KIND),
+        (6, b"", MessageDropReason.KIND),
+        (5, bytes(12), MessageDropReason.BODY),
+        (5, bytes(8 + 65 * 8), MessageDropReason.BODY),
+        (1, b"", MessageDropReason.BODY),
+        (1, bytes((0, 1)) + bytes(8), MessageDropReason.BODY),
+        (1, bytes((0, MAX_SEEN + 1)) + bytes(8 + 16 * (MAX_SEEN + 1)), MessageDropReason.BODY),
+        (2, bytes(7), MessageDropReason.BODY),
+        (3, bytes(7), MessageDropReason.BODY),
+        (4, bytes(16), MessageDropReason.BODY),
     ],
 )
 def test_malformed_body_is_rejected_despite_a_valid_tag(kind, body, refusal):

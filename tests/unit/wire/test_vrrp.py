@@ -13,10 +13,10 @@ from relevo.wire.vrrp import (
     AUTH_NONE,
     AUTH_PASS,
     Advert,
-    AdvertRefusal,
+    AdvertDropReason,
     Envelope,
     address_rank,
-    admit,
+    check_advert,
     decode,
     encode,
     is_multicast,
@@ -87,8 +87,8 @@ def test_a_secret_has_eight_bytes_on_the_wire():
 
 def test_the_checksum_of_version_3_covers_the_addresses_of_the_ip_header():
     data = packet(3)
-    assert decode(data, Envelope("192.168.6.4", GROUP, 255)) is AdvertRefusal.CHECKSUM
-    assert decode(data, MULTICAST, pseudo_header=False) is AdvertRefusal.CHECKSUM
+    assert decode(data, Envelope("192.168.6.4", GROUP, 255)) is AdvertDropReason.CHECKSUM
+    assert decode(data, MULTICAST, pseudo_header=False) is AdvertDropReason.CHECKSUM
     assert decode(packet(2), Envelope("192.168.6.4", GROUP, 255)) == example(2)
 
 
@@ -125,18 +125,18 @@ def test_an_advert_over_ipv6_is_decoded_and_scapy_writes_the_same(advert, source
 def test_ipv6_advert_needs_version_3_hop_limit_255_and_a_pseudo_header_checksum():
     data = encode(example(3, addresses=("fe80::9",)), PEER6, GROUP6)
     assert decode(data, Envelope(PEER6, GROUP6, 255)) == example(3, addresses=("fe80::9",))
-    assert decode(data, Envelope(PEER6, GROUP6, 254)) is AdvertRefusal.TTL
-    assert decode(data, Envelope(OWN6, GROUP6, 255)) is AdvertRefusal.CHECKSUM
-    assert decode(data, MULTICAST) is AdvertRefusal.LENGTH
-    assert decode(encode(example(2), PEER, GROUP), Envelope(PEER6, GROUP6, 255)) is AdvertRefusal.VERSION
+    assert decode(data, Envelope(PEER6, GROUP6, 254)) is AdvertDropReason.TTL
+    assert decode(data, Envelope(OWN6, GROUP6, 255)) is AdvertDropReason.CHECKSUM
+    assert decode(data, MULTICAST) is AdvertDropReason.LENGTH
+    assert decode(encode(example(2), PEER, GROUP), Envelope(PEER6, GROUP6, 255)) is AdvertDropReason.VERSION
 
 
 @given(ADVERTS_6, st.data())
 def test_every_flipped_bit_of_an_ipv6_advert_is_rejected(advert, data):
     encoded = bytearray(encode(advert, PEER6, GROUP6))
-    bit = data.draw(st.integers(0, 8 * len(encoded) - 1))
+    bit = data.rng(st.integers(0, 8 * len(encoded) - 1))
     encoded[bit // 8] ^= 1 << bit % 8
-    assert isinstance(decode(bytes(encoded), Envelope(PEER6, GROUP6, 255)), AdvertRefusal)
+    assert isinstance(decode(bytes(encoded), Envelope(PEER6, GROUP6, 255)), AdvertDropReason)
 
 
 # -- scapy as oracle --------------------------------------------------------------------------------------------------
@@ -191,19 +191,19 @@ def test_scapy_reads_version_2(advert):
 @pytest.mark.parametrize(
     ("data", "envelope", "refusal"),
     [
-        (b"", MULTICAST, AdvertRefusal.TRUNCATED),
-        (b"\x21\x33\x64\x01\x00\x01\xb3", MULTICAST, AdvertRefusal.TRUNCATED),
-        (b"\x11" + packet()[1:], MULTICAST, AdvertRefusal.VERSION),
-        (b"\x41" + packet()[1:], MULTICAST, AdvertRefusal.VERSION),
-        (b"\x22" + packet()[1:], MULTICAST, AdvertRefusal.TYPE),
-        (b"\x30" + packet(3)[1:], MULTICAST, AdvertRefusal.TYPE),
-        (packet(), Envelope(PEER, GROUP, 254), AdvertRefusal.TTL),
-        (packet(3), Envelope(PEER, GROUP, 0), AdvertRefusal.TTL),
-        (packet()[:-1], MULTICAST, AdvertRefusal.LENGTH),
-        (packet() + b"\0", MULTICAST, AdvertRefusal.LENGTH),
-        (packet(3) + b"\0" * 8, MULTICAST, AdvertRefusal.LENGTH),
-        (packet()[:-1] + b"\x01", MULTICAST, AdvertRefusal.CHECKSUM),
-        (packet(3)[:-1] + b"\x01", MULTICAST, AdvertRefusal.CHECKSUM),
+        (b"", MULTICAST, AdvertDropReason.TRUNCATED),
+        (b"\x21\x33\x64\x01\x00\x01\xb3", MULTICAST, AdvertDropReason.TRUNCATED),
+        (b"\x11" + packet()[1:], MULTICAST, AdvertDropReason.VERSION),
+        (b"\x41" + packet()[1:], MULTICAST, AdvertDropReason.VERSION),
+        (b"\x22" + packet()[1:], MULTICAST, AdvertDropReason.TYPE),
+        (b"\x30" + packet(3)[1:], MULTICAST, AdvertDropReason.TYPE),
+        (packet(), Envelope(PEER, GROUP, 254), AdvertDropReason.TTL),
+        (packet(3), Envelope(PEER, GROUP, 0), AdvertDropReason.TTL),
+        (packet()[:-1], MULTICAST, AdvertDropReason.LENGTH),
+        (packet() + b"\0", MULTICAST, AdvertDropReason.LENGTH),
+        (packet(3) + b"\0" * 8, MULTICAST, AdvertDropReason.LENGTH),
+        (packet()[:-1] + b"\x01", MULTICAST, AdvertDropReason.CHECKSUM),
+        (packet(3)[:-1] + b"\x01", MULTICAST, AdvertDropReason.CHECKSUM),
     ],
 )
 def test_malformed_packet_is_rejected_with_its_reason(data, envelope, refusal):
@@ -219,15 +219,15 @@ def test_unknown_ttl_is_not_checked(version):
 def test_every_truncation_is_rejected(version):
     data = packet(version, addresses=(VIP, "10.0.0.1"), priority=200)
     for length in range(len(data)):
-        assert decode(data[:length], MULTICAST) is (AdvertRefusal.TRUNCATED if length < 8 else AdvertRefusal.LENGTH)
+        assert decode(data[:length], MULTICAST) is (AdvertDropReason.TRUNCATED if length < 8 else AdvertDropReason.LENGTH)
 
 
 @given(ADVERTS, st.booleans(), st.data())
 def test_every_flipped_bit_is_rejected(advert, pseudo_header, data):
     encoded = bytearray(encode(advert, PEER, GROUP, pseudo_header=pseudo_header))
-    bit = data.draw(st.integers(0, 8 * len(encoded) - 1))
+    bit = data.rng(st.integers(0, 8 * len(encoded) - 1))
     encoded[bit // 8] ^= 1 << bit % 8
-    assert isinstance(decode(bytes(encoded), MULTICAST, pseudo_header=pseudo_header), AdvertRefusal)
+    assert isinstance(decode(bytes(encoded), MULTICAST, pseudo_header=pseudo_header), AdvertDropReason)
 
 
 def test_every_single_bit_flip_of_the_examples_is_rejected():
@@ -236,13 +236,13 @@ def test_every_single_bit_flip_of_the_examples_is_rejected():
         for bit in range(8 * len(good)):
             bad = bytearray(good)
             bad[bit // 8] ^= 1 << bit % 8
-            assert isinstance(decode(bytes(bad), MULTICAST), AdvertRefusal)
+            assert isinstance(decode(bytes(bad), MULTICAST), AdvertDropReason)
 
 
 @given(st.binary(max_size=64) | st.binary(max_size=64).map(lambda tail: b"\x21" + tail) | st.binary().map(b"1".__add__))
 def test_random_bytes_never_raise(data):
-    assert isinstance(decode(data, MULTICAST), Advert | AdvertRefusal)
-    assert isinstance(decode(data, UNICAST, pseudo_header=False), Advert | AdvertRefusal)
+    assert isinstance(decode(data, MULTICAST), Advert | AdvertDropReason)
+    assert isinstance(decode(data, UNICAST, pseudo_header=False), Advert | AdvertDropReason)
 
 
 @pytest.mark.parametrize(("data", "number"), [(b"", None), (b"\x21", None), (b"\x21\x33", 51), (b"\xff\xff\0", 255)])
@@ -269,35 +269,35 @@ SIGNED = {"secret": SECRET, "auth_type": AUTH_PASS}
         (example(3, interval_s=7.0), MULTICAST, instance(version=3), None),
         (example(2), UNICAST, instance(unicast_peers=(PEER,)), None),
         (example(2, **SIGNED), MULTICAST, instance(authentication=PASS), None),
-        (example(2), Envelope(OWN, GROUP, 255), instance(), AdvertRefusal.OWN),
-        (example(3), MULTICAST, instance(), AdvertRefusal.VERSION),
-        (example(2), MULTICAST, instance(version=3), AdvertRefusal.VERSION),
-        (example(2), UNICAST, instance(), AdvertRefusal.MODE),
-        (example(2), MULTICAST, instance(unicast_peers=(PEER,)), AdvertRefusal.MODE),
-        (example(2), UNICAST, instance(unicast_peers=("10.0.0.1",), check_unicast_src=True), AdvertRefusal.NOT_A_PEER),
+        (example(2), Envelope(OWN, GROUP, 255), instance(), AdvertDropReason.OWN),
+        (example(3), MULTICAST, instance(), AdvertDropReason.VERSION),
+        (example(2), MULTICAST, instance(version=3), AdvertDropReason.VERSION),
+        (example(2), UNICAST, instance(), AdvertDropReason.MODE),
+        (example(2), MULTICAST, instance(unicast_peers=(PEER,)), AdvertDropReason.MODE),
+        (example(2), UNICAST, instance(unicast_peers=("10.0.0.1",), check_unicast_src=True), AdvertDropReason.NOT_A_PEER),
         (example(2), Envelope(PEER, OWN, 254), instance(unicast_peers=(PEER,), peer_limits=(PeerLimits(PEER, 254),)), None),
         (
             example(2),
             Envelope(PEER, OWN, 253),
             instance(unicast_peers=(PEER,), peer_limits=(PeerLimits(PEER, 254),)),
-            AdvertRefusal.TTL,
+            AdvertDropReason.TTL,
         ),
         (example(2), UNICAST, instance(unicast_peers=(PEER,), peer_limits=(PeerLimits(PEER, 254),)), None),  # UDP
-        (example(2), MULTICAST, instance(authentication=PASS), AdvertRefusal.AUTHENTICATION_TYPE),
-        (example(2, **SIGNED), MULTICAST, instance(), AdvertRefusal.AUTHENTICATION_TYPE),
+        (example(2), MULTICAST, instance(authentication=PASS), AdvertDropReason.AUTHENTICATION_TYPE),
+        (example(2, **SIGNED), MULTICAST, instance(), AdvertDropReason.AUTHENTICATION_TYPE),
         (
             example(2, secret=b"guessed\0", auth_type=AUTH_PASS),
             MULTICAST,
             instance(authentication=PASS),
-            AdvertRefusal.AUTHENTICATION,
+            AdvertDropReason.AUTHENTICATION,
         ),
-        (example(2, interval_s=2.0), MULTICAST, instance(), AdvertRefusal.INTERVAL),
-        (example(2), MULTICAST, instance(advert_interval_s=2.0), AdvertRefusal.INTERVAL),
+        (example(2, interval_s=2.0), MULTICAST, instance(), AdvertDropReason.INTERVAL),
+        (example(2), MULTICAST, instance(advert_interval_s=2.0), AdvertDropReason.INTERVAL),
         (example(3), MULTICAST, instance(version=3, authentication=PASS), None),
     ],
 )
 def test_advert_is_accepted_only_if_it_matches_the_instance(advert, envelope, listener, refusal):
-    assert admit(advert, envelope, listener, OWN) is refusal
+    assert check_advert(advert, envelope, listener, OWN) is refusal
 
 
 @pytest.mark.parametrize(

@@ -20,19 +20,19 @@ def listed(body, kind=xfrm.NEW_POLICY):
 
 
 def test_outbound_policy_protects_its_destination():
-    assert list(xfrm.guarded_networks(listed(OUT))) == [ip_network("10.72.0.50/32")]
+    assert list(xfrm.protected_networks(listed(OUT))) == [ip_network("10.72.0.50/32")]
 
 
 @pytest.mark.parametrize("direction", [0, 2])
 def test_inbound_and_forward_policies_are_ignored(direction):
     body = bytearray(OUT)
     body[160] = direction
-    assert list(xfrm.guarded_networks(listed(bytes(body)))) == []
+    assert list(xfrm.protected_networks(listed(bytes(body)))) == []
 
 
 def test_truncated_policy_is_rejected():
     with pytest.raises(Malformed) as refused:
-        list(xfrm.guarded_networks(listed(OUT[:80])))
+        list(xfrm.protected_networks(listed(OUT[:80])))
     assert refused.value.fault is Fault.TRUNCATED
 
 
@@ -47,12 +47,12 @@ def test_a_hook_is_in_use_if_its_chain_has_rules_or_drops():
 
 
 @pytest.mark.parametrize(
-    ("family", "hook", "meant"),
+    ("family", "hook", "expected"),
     [(1, 5, [nftables.PREROUTING]), (5, 0, [nftables.PREROUTING]), (5, 1, []), (3, 0, []), (7, 2, []), (2, 4, [])],
     ids=["ingress of inet", "ingress of netdev", "egress", "ARP", "bridge", "no NAT"],
 )
-def test_hook_numbers_depend_on_the_family(family, hook, meant):
-    assert list(nftables.hooks_in_use(chain(hook, used=1, family=family))) == meant
+def test_hook_numbers_depend_on_the_family(family, hook, expected):
+    assert list(nftables.hooks_in_use(chain(hook, used=1, family=family))) == expected
 
 
 def test_chain_without_a_hook_is_ignored():

@@ -11,10 +11,10 @@ class Style(enum.Enum):
     """The appearance of a piece of text. Style alone never carries information."""
 
     PLAIN = enum.auto()
-    QUIET = enum.auto()
-    HEAD = enum.auto()
+    DIM = enum.auto()
+    HEADER = enum.auto()
     GOOD = enum.auto()
-    CALM = enum.auto()
+    INFO = enum.auto()
     WARN = enum.auto()
     BAD = enum.auto()
     CURSOR = enum.auto()
@@ -25,7 +25,7 @@ Line = list[Piece]
 
 _STATE_STYLES: Final = {
     **dict.fromkeys(("MASTER", "UP"), Style.GOOD),
-    "BACKUP": Style.CALM,
+    "BACKUP": Style.INFO,
     **dict.fromkeys(("SORRY", "DRAIN", "MAINT", "KEPT", "LEAVING", "HANDING_OVER"), Style.WARN),
     **dict.fromkeys(("DOWN", "FAULT"), Style.BAD),
 }
@@ -36,25 +36,25 @@ def style_of(state: str) -> Style:
     return _STATE_STYLES.get(state, Style.PLAIN)
 
 
-def fit(text: str, width: int, *, to_the_right: bool = False) -> str:
+def fit(text: str, width: int, *, right_aligned: bool = False) -> str:
     """Pad a text, or truncate it with an ellipsis, to exactly ``width`` cells."""
     if _cells(text) > width:
-        text = _beginning(text, width - 1) + "…"
-    blanks = " " * (width - _cells(text))
-    return blanks + text if to_the_right else text + blanks
+        text = _prefix(text, width - 1) + "…"
+    padding = " " * (width - _cells(text))
+    return padding + text if right_aligned else text + padding
 
 
-def cut(line: Line, width: int) -> Line:
+def truncate(line: Line, width: int) -> Line:
     """Truncate a line to the width and escape its control characters, because names and results are untrusted."""
     fitting: Line = []
     for text, style in line:
-        clean = _beginning("".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text), width)
+        clean = _prefix("".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text), width)
         fitting.append((clean, style))
         width -= _cells(clean)
     return fitting
 
 
-def _beginning(text: str, width: int) -> str:
+def _prefix(text: str, width: int) -> str:
     """Return the longest prefix that fits in ``width`` cells."""
     text = text[: max(0, width)]
     while _cells(text) > max(0, width):

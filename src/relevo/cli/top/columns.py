@@ -51,13 +51,15 @@ class Row(NamedTuple):
         return "; ".join(str(part) for part in parts if part)
 
 
-def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
-    """Return a row for each real server, with its rates since the ``former`` snapshot."""
-    before = {(title(service), server.endpoint): server for service in former.balancer.services for server in service.servers}
-    seconds = max(0.001, snapshot.taken_at - former.taken_at)  # the clock may have been set back
+def rows_of(snapshot: Snapshot, previous: Snapshot) -> list[Row]:
+    """Return a row for each real server, with its rates since the ``previous`` snapshot."""
+    before = {(title(service), server.endpoint): server for service in previous.balancer.services for server in service.servers}
+    seconds = max(0.001, snapshot.taken_at - previous.taken_at)  # the clock may have been set back
 
-    def rate(count: int, former_count: int) -> float:
-        return max(0, count - former_count) / seconds  # a counter restarts at 0 when the server is added to the data plane again
+    def rate(count: int, previous_count: int) -> float:
+        return (
+            max(0, count - previous_count) / seconds
+        )  # a counter restarts at 0 when the server is added to the data plane again
 
     rows = []
     for service in snapshot.balancer.services:
@@ -70,24 +72,26 @@ def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
 
 
 class Column(NamedTuple):
-    """A table column. Pressing ``key`` sorts the rows by ``order``; the default is the order of the configuration."""
+    """A table column. Pressing ``key`` sorts the rows by ``sort_key``; the default is the order of the configuration."""
 
     key: str
     title: str
     width: int
     """The maximum width; 0 means the rest of the line."""
     text: Callable[[Row], str]
-    order: Callable[[Row], Any] = lambda row: 0
-    to_the_right: bool = False
+    sort_key: Callable[[Row], Any] = lambda row: 0
+    right_aligned: bool = False
 
     def cell(self, text: str) -> str:
         """Fit a text to this column's width."""
-        return fit(text, self.width, to_the_right=self.to_the_right) if self.width else text
+        return fit(text, self.width, right_aligned=self.right_aligned) if self.width else text
 
 
-def _figures(key: str, title: str, width: int, figure: Callable[[Row], float], text: Callable[[float], str] = str) -> Column:
+def _numeric_column(
+    key: str, title: str, width: int, value: Callable[[Row], float], text: Callable[[float], str] = str
+) -> Column:
     """Return a numeric column that sorts in descending order."""
-    return Column(key, title, width, lambda row: text(figure(row)), order=lambda row: -figure(row), to_the_right=True)
+    return Column(key, title, width, lambda row: text(value(row)), sort_key=lambda row: -value(row), right_aligned=True)
 
 
 def _size(count: float) -> str:
@@ -96,13 +100,15 @@ def _size(count: float) -> str:
 
 
 VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: title(row.service))
-REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, order=lambda row: row.server.endpoint)
-STATE: Final = Column("s", "state", 6, lambda row: row.state, order=lambda row: (row.state == "UP", row.state))  # UP comes last
-WEIGHT: Final = _figures("w", "weight", 7, lambda row: row.server.weight)
-ACTIVE: Final = _figures("a", "active", 7, lambda row: row.server.active)
-NEW: Final = _figures("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
-BYTES_IN: Final = _figures("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
-BYTES_OUT: Final = _figures("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
+REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, sort_key=lambda row: row.server.endpoint)
+STATE: Final = Column(
+    "s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state)
+)  # UP comes last
+WEIGHT: Final = _numeric_column("w", "weight", 7, lambda row: row.server.weight)
+ACTIVE: Final = _numeric_column("a", "active", 7, lambda row: row.server.active)
+NEW: Final = _numeric_column("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
+BYTES_IN: Final = _numeric_column("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
+BYTES_OUT: Final = _numeric_column("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
 REASON: Final = Column("", "last check", 0, lambda row: row.reason)
 
 COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, NEW, BYTES_IN, BYTES_OUT, REASON)

@@ -19,7 +19,7 @@ from typing import Final
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.cli.options import run_dir_option
 from relevo.cli.top.cells import Piece, Style
 from relevo.cli.top.screen import Screen
@@ -45,15 +45,15 @@ KEYS: Final = {
 }
 COLOURS: Final = {
     Style.GOOD: curses.COLOR_GREEN,
-    Style.CALM: curses.COLOR_CYAN,
+    Style.INFO: curses.COLOR_CYAN,
     Style.WARN: curses.COLOR_YELLOW,
     Style.BAD: curses.COLOR_RED,
 }
-LOOK_MS: Final = 100
+KEY_TIMEOUT_MS: Final = 100
 """Milliseconds to wait for a key before checking the queue for updates."""
 ESCAPE_MS: Final = 25
 """Milliseconds after which ESC is treated as a key rather than the start of a sequence. The curses default is a second."""
-News = queue.SimpleQueue[Snapshot | ControlError | Piece]
+UpdateQueue = queue.SimpleQueue[Snapshot | ControlError | Piece]
 """Each item is a snapshot, the error of a failed poll, or the result of an override."""
 
 
@@ -71,11 +71,11 @@ def top(delay: float, run_dir: str | None) -> None:
         raise click.UsageError("relevo top needs a terminal; use relevo status --json in scripts")
     if not _can_move_cursor():
         raise HostError(f"relevo top cannot draw with TERM={os.environ.get('TERM', '')}", hint="try TERM=xterm relevo top")
-    news: News = queue.SimpleQueue()
+    updates: UpdateQueue = queue.SimpleQueue()
     directory = directory_of_daemon(run_dir)  # in the main thread, where an error becomes a message instead of a traceback
-    threading.Thread(target=_poll, args=(directory, delay, news), daemon=True).start()
+    threading.Thread(target=_poll, args=(directory, delay, updates), daemon=True).start()
     with suppress(KeyboardInterrupt):  # Ctrl-C quits, like q
-        curses.wrapper(_run, directory, news)
+        curses.wrapper(_run, directory, updates)
 
 
 def _can_move_cursor() -> bool:
@@ -87,44 +87,44 @@ def _can_move_cursor() -> bool:
     return curses.tigetstr("cup") is not None
 
 
-def _poll(run_dir: Path, delay: float, news: News) -> None:
+def _poll(run_dir: Path, delay: float, updates: UpdateQueue) -> None:
     """Poll the daemon in a thread, so that a slow reply does not block the keyboard."""
     while True:
         try:
-            news.put(ask(run_dir, schema.Status()))
+            updates.put(send_request(run_dir, schema.Status()))
         except ControlError as error:
-            news.put(error)
+            updates.put(error)
         time.sleep(delay)
 
 
-def _send(run_dir: Path, request: schema.Server, news: News) -> None:
+def _send(run_dir: Path, request: schema.Server, updates: UpdateQueue) -> None:
     """Send an override in a thread, and queue its result."""
     try:
-        answer = ask(run_dir, request)
+        answer = send_request(run_dir, request)
     except ControlError as error:
-        news.put((str(error), Style.BAD))
+        updates.put((str(error), Style.BAD))
         return
-    in_force = "; ".join(f"{order.server}: {order}" for order in answer.servers)
+    applied = "; ".join(f"{override.server}: {override}" for override in answer.servers)
     if answer.not_kept:
-        news.put((f"{in_force}, but a restart would undo it: {answer.not_kept}", Style.WARN))
+        updates.put((f"{applied}, but a restart would undo it: {answer.not_kept}", Style.WARN))
     else:
-        news.put((in_force, Style.GOOD))
+        updates.put((applied, Style.GOOD))
 
 
-def _run(window: curses.window, run_dir: Path, news: News) -> None:
+def _run(window: curses.window, run_dir: Path, updates: UpdateQueue) -> None:
     attributes = _attributes()
     with suppress(curses.error):  # a vt100, as on a serial console, cannot hide its cursor
         curses.curs_set(0)
     curses.set_escdelay(ESCAPE_MS)
-    window.timeout(LOOK_MS)
+    window.timeout(KEY_TIMEOUT_MS)
     screen = Screen()
     while not screen.is_closed:
-        while not news.empty():
-            answer = news.get()
+        while not updates.empty():
+            answer = updates.get()
             if isinstance(answer, Snapshot):
                 screen.show(answer)
             elif isinstance(answer, ControlError):
-                screen.lose(str(answer), time.time())
+                screen.show_error(str(answer), time.time())
             else:
                 screen.notice = answer
         _draw(window, screen, attributes)
@@ -133,13 +133,13 @@ def _run(window: curses.window, run_dir: Path, news: News) -> None:
         except curses.error:  # no key was pressed
             continue
         screen.press(KEYS.get(key, key if isinstance(key, str) else ""))
-        while screen.orders:  # not a daemon thread, so the override is sent even if the next key quits
-            threading.Thread(target=_send, args=(run_dir, screen.orders.pop(0), news)).start()
+        while screen.pending_overrides:  # not a daemon thread, so the override is sent even if the next key quits
+            threading.Thread(target=_send, args=(run_dir, screen.pending_overrides.pop(0), updates)).start()
 
 
 def _attributes() -> dict[Style, int]:
     """Return the curses attribute of each style on this terminal."""
-    attributes = {Style.HEAD: curses.A_BOLD, Style.CURSOR: curses.A_REVERSE, Style.QUIET: curses.A_DIM}
+    attributes = {Style.HEADER: curses.A_BOLD, Style.CURSOR: curses.A_REVERSE, Style.DIM: curses.A_DIM}
     if curses.has_colors() and not os.environ.get("NO_COLOR"):
         curses.use_default_colors()
         for number, (style, colour) in enumerate(COLOURS.items(), 1):  # pair 0 is the terminal's default and cannot be changed

@@ -13,7 +13,7 @@
     ? help  d drain  u undo  q quit
 
 The screen has a header, a body and a one-line footer. The body is the ``Table``, unless a prompt, the help or an explanation
-replaces it. ``command`` passes keys to ``press`` and snapshots to ``show``, draws ``lines``, and sends ``orders``.
+replaces it. ``command`` passes keys to ``press`` and snapshots to ``show``, draws ``lines``, and sends ``pending_overrides``.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from textwrap import wrap
 from typing import Final, NamedTuple
 
 from relevo.api import schema
-from relevo.cli.top.cells import Line, Piece, Style, cut, style_of
+from relevo.cli.top.cells import Line, Piece, Style, style_of, truncate
 from relevo.cli.top.columns import BY_KEY, Row, RowName, rows_of
 from relevo.cli.top.table import Table
 from relevo.model import ServerMode
 from relevo.model.problems import Level
 from relevo.observe import explain
-from relevo.observe.explain import Sentence, span
-from relevo.observe.health import verdict
-from relevo.observe.problem_grouping import foremost
+from relevo.observe.explain import Sentence, format_duration
+from relevo.observe.health import health_of
+from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.snapshot import Snapshot
-from relevo.web.action_forms import QUESTIONS, Remains, remains_without
+from relevo.web.action_forms import PROMPTS, Impact, impact_of_removal
 
 LEVELS: Final = {Level.CRITICAL: Style.BAD, Level.WARNING: Style.WARN}
 MAX_PROBLEMS: Final = 3
@@ -59,12 +59,12 @@ HELP: Final = (
 )
 
 
-class Question(NamedTuple):
+class Prompt(NamedTuple):
     """An override that awaits confirmation. ``remains`` is the remaining capacity that the prompt showed."""
 
-    about: RowName
+    row_name: RowName
     mode: ServerMode
-    remains: Remains
+    remains: Impact
 
 
 class Screen:
@@ -72,14 +72,14 @@ class Screen:
 
     def __init__(self) -> None:
         self.table = Table()
-        self.orders: list[schema.Server] = []  # confirmed but not yet sent; the sender removes them
+        self.pending_overrides: list[schema.Server] = []  # confirmed but not yet sent; the sender removes them
         self.notice: Piece | None = None  # the result of an override; replaces the footer until the next key
         self.is_closed = False
         self._snapshot: Snapshot | None = None  # the latest; stays on screen while the daemon is not responding
         self._error = ""  # the error of the last poll; empty after a success
-        self._silent_since = 0.0
+        self._error_since = 0.0
         self._is_typing = False
-        self._question: Question | None = None
+        self._prompt: Prompt | None = None
         self._shows_help = False
         self._shows_explanation = False
 
@@ -87,16 +87,16 @@ class Screen:
 
     def show(self, snapshot: Snapshot) -> None:
         """Use the newest snapshot."""
-        self.table.replace_rows(rows_of(snapshot, former=self._snapshot or snapshot))
+        self.table.replace_rows(rows_of(snapshot, previous=self._snapshot or snapshot))
         self._snapshot, self._error = snapshot, ""
-        if self._question is not None and self.table.find(self._question.about) is None:
-            self.notice = (f"nothing was changed: {self._question.about.server} has been removed", Style.WARN)
-            self._question = None
+        if self._prompt is not None and self.table.find(self._prompt.row_name) is None:
+            self.notice = (f"nothing was changed: {self._prompt.row_name.server} has been removed", Style.WARN)
+            self._prompt = None
 
-    def lose(self, error: str, now: float) -> None:
+    def show_error(self, error: str, now: float) -> None:
         """Record that the daemon is not responding."""
         if not self._error:
-            self._silent_since = now
+            self._error_since = now
         self._error = error
 
     # -- keys ------------------------------------------------------------------------------------------------------
@@ -108,8 +108,8 @@ class Screen:
         self.notice = None
         if self._is_typing:
             self._edit_search(key)
-        elif self._question is not None:
-            self._answer(self._question, key)
+        elif self._prompt is not None:
+            self._handle_prompt_key(self._prompt, key)
         else:
             self._command(key)
 
@@ -117,7 +117,7 @@ class Screen:
         row = self.table.under_cursor()
         match key:
             case "d" | "u" if row is not None and not self._shows_help:
-                self._ask(row, MODES[key])
+                self._open_prompt(row, MODES[key])
             case "q":
                 self.is_closed = True
             case "?" | "h":
@@ -148,57 +148,62 @@ class Screen:
         self.table.search_for(text)
         self._is_typing = key not in ("enter", "escape")
 
-    def _ask(self, row: Row, mode: ServerMode) -> None:
+    def _open_prompt(self, row: Row, mode: ServerMode) -> None:
         if row.server.sorry:
             self.notice = ("a sorry server cannot be drained or overridden", Style.WARN)
         elif mode is ServerMode.READY and not row.server.order:
             self.notice = (f"nothing to undo: {row.server.endpoint} has no override", Style.WARN)
         else:
-            self._question = Question(row.name, mode, _remains_without(row))
+            self._prompt = Prompt(row.name, mode, _remains_without(row))
 
-    def _answer(self, question: Question, key: str) -> None:
+    def _handle_prompt_key(self, prompt: Prompt, key: str) -> None:
         """Queue the override if the user confirms. Prompt again if the capacity that a drain would leave has changed."""
-        self._question = None
-        row = self.table.find(question.about)
+        self._prompt = None
+        row = self.table.find(prompt.row_name)
         if key != "y" or row is None:
             self.notice = ("nothing was changed", Style.PLAIN)
         elif self._error:
             self.notice = ("nothing was changed: the daemon is not responding, so the remaining capacity is unknown", Style.BAD)
-        elif question.mode is ServerMode.DRAIN and question.remains.decisive != _remains_without(row).decisive:
-            self._question = question._replace(remains=_remains_without(row))
+        elif prompt.mode is ServerMode.DRAIN and prompt.remains.fingerprint != _remains_without(row).fingerprint:
+            self._prompt = prompt._replace(remains=_remains_without(row))
             self.notice = ("the remaining capacity has changed: y to confirm, any other key to cancel", Style.WARN)
         else:
-            self.orders.append(schema.Server(row.service.name, row.server.endpoint, question.mode))
-            self.notice = ("waiting for the daemon …", Style.QUIET)
+            self.pending_overrides.append(schema.Server(row.service.name, row.server.endpoint, prompt.mode))
+            self.notice = ("waiting for the daemon …", Style.DIM)
 
     # -- lines -----------------------------------------------------------------------------------------------------
 
     def lines(self, width: int, height: int, now: float) -> list[Line]:
         """Return exactly ``height`` lines, none of them longer than ``width``."""
-        head = self._head(width, now)
-        if self._shows_help or self._question:  # in a short terminal, the full header would leave no room for these
-            head = head[: max(1, height - len(HELP) - 1)]
-        room = max(0, height - len(head) - 1)  # the last line is the footer
+        header = self._header(width, now)
+        if self._shows_help or self._prompt:  # in a short terminal, the full header would leave no room for these
+            header = header[: max(1, height - len(HELP) - 1)]
+        room = max(0, height - len(header) - 1)  # the last line is the footer
         body = self._body(width, room)[:room]
         padding: list[Line] = [[] for _ in range(room - len(body))]
-        foot = [self.notice or (self._keys_to_press(), Style.QUIET)]
-        return [cut(line, width) for line in (*head, *body, *padding, foot)][:height]
+        footer = [self.notice or (self._key_hints(), Style.DIM)]
+        return [truncate(line, width) for line in (*header, *body, *padding, footer)][:height]
 
-    def _head(self, width: int, now: float) -> list[Line]:
+    def _header(self, width: int, now: float) -> list[Line]:
         """Return the header: the node, its problems and its VRRP instances, followed by a blank line."""
         snapshot = self._snapshot
         if snapshot is None:
-            return [[(self._error, Style.BAD) if self._error else ("waiting for the daemon …", Style.QUIET)]]
+            return [[(self._error, Style.BAD) if self._error else ("waiting for the daemon …", Style.DIM)]]
         lines = [_node_line(snapshot)]
         if self._error:
             lines.append(
-                [(f"no response for {span(now - self._silent_since)}, the data below is stale: {self._error}", Style.BAD)]
+                [
+                    (
+                        f"no response for {format_duration(now - self._error_since)}, the data below is stale: {self._error}",
+                        Style.BAD,
+                    )
+                ]
             )
         return [*lines, *_problem_lines(snapshot, width), *_instance_lines(snapshot), []]
 
     def _body(self, width: int, height: int) -> list[Line]:
-        if self._question is not None and (row := self.table.find(self._question.about)):
-            return _paragraphs(_question_about(row, self._question.mode), width)
+        if self._prompt is not None and (row := self.table.find(self._prompt.row_name)):
+            return _paragraphs(_prompt_lines(row, self._prompt.mode), width)
         if self._shows_help:
             return [[(text, Style.PLAIN)] for text in HELP]
         if self._shows_explanation and (row := self.table.under_cursor()):
@@ -206,51 +211,51 @@ class Screen:
             return _paragraphs((f"{row.name.server} of {row.name.service}", *sentences), width)
         return self.table.lines(width, height)
 
-    def _keys_to_press(self) -> str:
+    def _key_hints(self) -> str:
         search = self.table.search
         if self._is_typing:
             return f"/{search}_"
-        if self._question is not None:
+        if self._prompt is not None:
             return "y to confirm, any other key to cancel"
         return f"filter: '{search}'  (/ to change)" if search else "? help  d drain  u undo  q quit"
 
 
 def _node_line(snapshot: Snapshot) -> Line:
-    about = f"Relevo {snapshot.version}, up {span(snapshot.taken_at - snapshot.started_at)}"
+    about = f"Relevo {snapshot.version}, up {format_duration(snapshot.taken_at - snapshot.started_at)}"
     if snapshot.balancer.plane:
         about += f", data plane {snapshot.balancer.plane}"
-    return [(f"{snapshot.router_id}  ", Style.HEAD), (about, Style.QUIET)]
+    return [(f"{snapshot.router_id}  ", Style.HEADER), (about, Style.DIM)]
 
 
 def _problem_lines(snapshot: Snapshot, width: int) -> Iterator[Line]:
     """Yield the worst problems, in at most two lines each."""
-    problems = verdict(snapshot).problems
-    for problem in foremost(problems, MAX_PROBLEMS):
+    problems = health_of(snapshot).problems
+    for problem in truncate_fairly(problems, MAX_PROBLEMS):
         level = f"{problem.level.upper()} "
         first, *further = wrap(str(problem), max(MIN_TEXT_WIDTH, width - len(level))) or [""]
         yield [(level, LEVELS[problem.level]), (first, Style.PLAIN)]
         if further:
             yield [(" " * len(level) + further[0], Style.PLAIN)]
     if len(problems) > MAX_PROBLEMS:
-        yield [(f"and {len(problems) - MAX_PROBLEMS} more; see relevo status --problems", Style.QUIET)]
+        yield [(f"and {len(problems) - MAX_PROBLEMS} more; see relevo status --problems", Style.DIM)]
 
 
 def _instance_lines(snapshot: Snapshot) -> Iterator[Line]:
     for instance in snapshot.director.instances[:MAX_INSTANCES]:
-        reason = f"  for {span(snapshot.taken_at - instance.since_at)} (last transition: {instance.reason})"
-        yield [(f"{instance.name}  ", Style.PLAIN), (instance.state, style_of(instance.state)), (reason, Style.QUIET)]
+        reason = f"  for {format_duration(snapshot.taken_at - instance.since_at)} (last transition: {instance.reason})"
+        yield [(f"{instance.name}  ", Style.PLAIN), (instance.state, style_of(instance.state)), (reason, Style.DIM)]
 
 
-def _question_about(row: Row, mode: ServerMode) -> list[str]:
+def _prompt_lines(row: Row, mode: ServerMode) -> list[str]:
     """Return the confirmation prompt, which the dashboard also uses, and the facts needed to decide."""
     service = f"the group {row.service.group}" if row.service.group else row.name.service
-    question = Sentence(QUESTIONS[mode], server=f"{row.name.server} of {service}")
+    prompt = Sentence(PROMPTS[mode], server=f"{row.name.server} of {service}")
     facts = _remains_without(row).sentences if mode is ServerMode.DRAIN else [row.reason]
-    return [str(question), *map(str, facts), "The change applies only to this node, not to its peers."]
+    return [str(prompt), *map(str, facts), "The change applies only to this node, not to its peers."]
 
 
-def _remains_without(row: Row) -> Remains:
-    return remains_without(row.service, [row.server.endpoint])
+def _remains_without(row: Row) -> Impact:
+    return impact_of_removal(row.service, [row.server.endpoint])
 
 
 def _paragraphs(texts: Iterable[str], width: int) -> list[Line]:

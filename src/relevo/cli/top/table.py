@@ -19,7 +19,7 @@ class Table:
         self.rows: Sequence[Row] = ()
         self.search = ""
         self._sorted_by = STATE
-        self._backwards = False
+        self._reversed = False
         self._cursor = 0  # an index into ``visible()``
         self._first_shown = 0  # also an index; ``lines`` updates it, as only that method has the terminal height
 
@@ -27,8 +27,8 @@ class Table:
         """Return the rows that match the search text, sorted."""
         search = self.search.lower()
         rows = [row for row in self.rows if search in " ".join(column.text(row) for column in COLUMNS).lower()]
-        rows.sort(key=self._sorted_by.order)
-        return rows[::-1] if self._backwards else rows
+        rows.sort(key=self._sorted_by.sort_key)
+        return rows[::-1] if self._reversed else rows
 
     def find(self, name: RowName) -> Row | None:
         """Return the row of this name, even if the search hides it."""
@@ -58,7 +58,7 @@ class Table:
 
     def reverse(self) -> None:
         with self._cursor_following():
-            self._backwards = not self._backwards
+            self._reversed = not self._reversed
 
     @contextmanager
     def _cursor_following(self) -> Iterator[None]:
@@ -86,9 +86,9 @@ class Table:
         return [self._titles(columns), *(line for row_lines in page for line in row_lines)]
 
     def _titles(self, columns: list[Column]) -> Line:
-        arrow = "▴" if self._backwards else "▾"
+        arrow = "▴" if self._reversed else "▾"
         titles = [column.cell(column.title + (arrow if column.key == self._sorted_by.key else "")) for column in columns]
-        return [(" ".join(titles), Style.HEAD)]
+        return [(" ".join(titles), Style.HEADER)]
 
 
 def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Line]:
@@ -99,4 +99,4 @@ def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Li
     is_simply_up = row.state == "UP" and not row.server.order
     if is_simply_up or not row.reason or REASON in columns:
         return [line]
-    return [line, [(f"  {row.reason}", Style.QUIET)]]
+    return [line, [(f"  {row.reason}", Style.DIM)]]

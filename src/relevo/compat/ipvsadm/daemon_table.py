@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
 from relevo.model.service_table import (
@@ -35,7 +35,7 @@ from relevo.model.service_table import (
 )
 from relevo.planes.errors import Kind
 from relevo.planes.ipvs import convert
-from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Identity, Info, Service, Timeouts
+from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Info, Service, ServiceId, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
 
 IPVS_VERSION: Final = 0x010201
@@ -65,12 +65,12 @@ class Change(NamedTuple):
     destination: Destination | None = None
 
 
-class _Reading(NamedTuple):
+class _Snapshot(NamedTuple):
     """A snapshot of the table. Services are indexed by identity, because a listing may look up thousands of them."""
 
     at: float
     settings: PlaneSettings
-    services: dict[Identity, ServiceState]
+    services: dict[ServiceId, ServiceState]
 
 
 class DaemonTable:
@@ -78,27 +78,27 @@ class DaemonTable:
 
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir
-        self._present: _Reading | None = None
-        self._former: _Reading | None = None
+        self._current: _Snapshot | None = None
+        self._previous: _Snapshot | None = None
 
     # -- requests ----------------------------------------------------------------------------------------------
 
-    def _ask(self, request: schema.Table) -> schema.TableAnswer:
+    def _request(self, request: schema.Table) -> schema.TableAnswer:
         """Send a request and cache the returned table; raise ``ControlError`` if the data plane rejects the timeouts."""
-        answer = ask(self._run_dir, request)
+        answer = send_request(self._run_dir, request)
         if answer.problem:
             raise ControlError(answer.problem)
-        self._present = None
+        self._current = None
         if answer.table is not None:
             services = {convert.identity_of(state.service.key): state for state in answer.table.services}
-            self._present = _Reading(time.monotonic(), answer.table.settings, services)
+            self._current = _Snapshot(time.monotonic(), answer.table.settings, services)
         return answer
 
-    def _read(self) -> _Reading:
-        if self._present is None:
-            self._ask(schema.Table())
-        assert self._present is not None
-        return self._present
+    def _read(self) -> _Snapshot:
+        if self._current is None:
+            self._request(schema.Table())
+        assert self._current is not None
+        return self._current
 
     # -- reading -----------------------------------------------------------------------------------------------
 
@@ -108,21 +108,21 @@ class DaemonTable:
 
     def measure(self) -> None:
         """Read the table twice, a second apart; rates are the differences."""
-        self._former = self._read()
+        self._previous = self._read()
         time.sleep(MEASURE_S)
-        self._ask(schema.Table())
+        self._request(schema.Table())
 
     def services(self) -> list[Service]:
         return [self.service(identity) for identity in self._read().services]
 
-    def service(self, identity: Identity) -> Service:
-        state, former = self._state(identity), self._former_state(identity)
-        counters = self._counters(state.traffic, former.traffic if former else None)
+    def service(self, identity: ServiceId) -> Service:
+        state, previous = self._state(identity), self._previous_state(identity)
+        counters = self._counters(state.traffic, previous.traffic if previous else None)
         return msgspec.structs.replace(convert.service_of(state.service), counters=counters)
 
-    def destinations(self, identity: Identity) -> list[Destination]:
-        state, former = self._state(identity), self._former_state(identity)
-        traffic = {server.server.endpoint: server.traffic for server in former.servers} if former else {}
+    def destinations(self, identity: ServiceId) -> list[Destination]:
+        state, previous = self._state(identity), self._previous_state(identity)
+        traffic = {server.server.endpoint: server.traffic for server in previous.servers} if previous else {}
         return [
             msgspec.structs.replace(
                 convert.destination_of(server.server),
@@ -134,27 +134,29 @@ class DaemonTable:
             for server in reversed(state.servers)  # like the kernel: ``--nosort`` shows the newest first
         ]
 
-    def _state(self, identity: Identity) -> ServiceState:
+    def _state(self, identity: ServiceId) -> ServiceState:
         state = self._read().services.get(identity)
         if state is None:
             raise OSError(errno.ESRCH, "no such service")
         return state
 
-    def _former_state(self, identity: Identity) -> ServiceState | None:
+    def _previous_state(self, identity: ServiceId) -> ServiceState | None:
         """Return the service from the first sample of ``measure``."""
-        return self._former.services.get(identity) if self._former else None
+        return self._previous.services.get(identity) if self._previous else None
 
-    def _counters(self, present: Traffic, former: Traffic | None) -> Counters:
+    def _counters(self, current: Traffic, previous: Traffic | None) -> Counters:
         """Convert ``Traffic`` to the kernel's counters of the same names. After ``measure``, the rates are included."""
-        values = {name: getattr(present, name) for name in Traffic.__struct_fields__}
-        if former is not None and self._former is not None:
-            passed = self._read().at - self._former.at
+        values = {name: getattr(current, name) for name in Traffic.__struct_fields__}
+        if previous is not None and self._previous is not None:
+            elapsed = self._read().at - self._previous.at
             # Clamp to 0: the counters of a server restart if it was removed and added again between the samples.
-            values |= {f"{name}_rate": max(0, round((value - getattr(former, name)) / passed)) for name, value in values.items()}
+            values |= {
+                f"{name}_rate": max(0, round((value - getattr(previous, name)) / elapsed)) for name, value in values.items()
+            }
         return Counters(**values)
 
     def connections(self) -> Iterable[ConnectionLine]:
-        for connection in ask(self._run_dir, schema.Connections()).connections:
+        for connection in send_request(self._run_dir, schema.Connections()).connections:
             # As in /proc/net/ip_vs_conn, the template of a firewall mark service shows the mark as an address.
             virtual = str(IPv4Address(connection.mark)) if connection.mark else connection.virtual.address
             yield ConnectionLine(
@@ -175,7 +177,7 @@ class DaemonTable:
 
     def daemons(self) -> list[Daemon]:
         """Return one sync daemon for each connection sync role of this node."""
-        state = ask(self._run_dir, schema.Sync()).state
+        state = send_request(self._run_dir, schema.Sync()).state
         if state is None:
             return []
         return [Daemon(state=_ROLES[role], interface=state.interface, sync_id=state.sync_id) for role in state.roles]
@@ -195,7 +197,7 @@ class DaemonTable:
             except OSError as error:
                 errors[index] = error.errno or errno.EINVAL
         if operations:
-            answer = self._ask(schema.Table(operations=list(operations.values()), show=False))
+            answer = self._request(schema.Table(operations=list(operations.values()), show=False))
             kinds = answer.kinds or [""] * len(operations)  # a daemon of an older release sends none
             for index, reason, kind in zip(operations, answer.refused, kinds, strict=True):
                 errors[index] = _ERRNOS.get(kind, errno.EINVAL) if reason else 0
@@ -215,29 +217,29 @@ class DaemonTable:
         return (AddService if command == Command.NEW_SERVICE else EditService)(convert.entry_of(service, key))
 
     @staticmethod
-    def _key(identity: Identity) -> ServiceKey:
+    def _key(identity: ServiceId) -> ServiceKey:
         key = convert.key_of(identity)
         if key is None:
             raise OSError(errno.EPROTONOSUPPORT, "unsupported protocol")
         return key
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        of_plane = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
-        self._ask(schema.Table(timeouts=of_plane, show=False))
+        plane_timeouts = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
+        self._request(schema.Table(timeouts=plane_timeouts, show=False))
 
-    def zero(self, identity: Identity | None) -> None:
+    def zero(self, identity: ServiceId | None) -> None:
         if identity is None:
-            self._ask(schema.Table(zero_all=True))
+            self._request(schema.Table(zero_all=True))
             return
         self._state(identity)  # the daemon would not report a missing service
-        self._ask(schema.Table(zero=self._key(identity)))
+        self._request(schema.Table(zero=self._key(identity)))
 
     def flush(self) -> None:
         """Remove every service. The daemon then restores the configured ones."""
         keys = [state.service.key for state in self._read().services.values()]
         for first in range(0, len(keys), BATCH):
             removals: list[Operation] = [DeleteService(key) for key in keys[first : first + BATCH]]
-            self._ask(schema.Table(operations=removals, show=False))
+            self._request(schema.Table(operations=removals, show=False))
 
     def start_daemon(self, daemon: Daemon) -> None:
         """Fail: only the configuration can start connection sync."""

@@ -1,4 +1,4 @@
-"""Parses an ipvsadm 1.31 command line into a ``Request``, or raises ``Usage`` with ipvsadm's message and exit status.
+"""Parses an ipvsadm 1.31 command line into a ``Request``, or raises ``UsageError`` with ipvsadm's message and exit status.
 
     -a -t 192.0.2.10:80 -r 10.0.0.1 -m -w 3
 
@@ -31,17 +31,17 @@ from relevo.compat.ipvsadm.options import (
     TUNNEL_TYPES,
     Argument,
     Number,
-    Usage,
+    UsageError,
     check,
 )
-from relevo.compat.ipvsadm.records import Given
+from relevo.compat.ipvsadm.records import ParsedOptions
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Daemon, DaemonState, Destination, Identity, Service, Timeouts
+from relevo.wire.ipvs_netlink import Daemon, DaemonState, Destination, Service, ServiceId, Timeouts
 
 MAX_TIMEOUT_S: Final = 31 * 24 * 3600
 
 
-class Names(msgspec.Struct, frozen=True):
+class Resolvers(msgspec.Struct, frozen=True):
     """Functions that look up a host's IPv4 address and a service's port; they return ``None`` when there is none."""
 
     host: Callable[[str], str | None] = lambda name: None
@@ -53,7 +53,7 @@ class Request(msgspec.Struct):
 
     command: str
     given: set[str] = set()
-    identity: Identity | None = None
+    identity: ServiceId | None = None
     service: Service | None = None
     destination: Destination | None = None
     daemon: Daemon | None = None
@@ -69,8 +69,8 @@ class Request(msgspec.Struct):
         return next((name for name in FORMATS if name in self.given), "")
 
 
-def parse(words: Sequence[str], names: Names) -> Request:
-    """Parse a command line without the program name; raise ``Usage`` if it is invalid."""
+def parse(words: Sequence[str], names: Resolvers) -> Request:
+    """Parse a command line without the program name; raise ``UsageError`` if it is invalid."""
     if not words:
         return Request("list")
     return _Parser(words, names).parse()
@@ -79,10 +79,10 @@ def parse(words: Sequence[str], names: Names) -> Request:
 class _Parser:
     """Parses options from left to right: the syntax of ``-r`` and ``-M`` depends on the service address before them."""
 
-    def __init__(self, words: Sequence[str], names: Names) -> None:
+    def __init__(self, words: Sequence[str], names: Resolvers) -> None:
         self._names = names
-        self._words = Words(words)
-        self._given = Given()
+        self._words = OptionScanner(words)
+        self._given = ParsedOptions()
 
     def parse(self) -> Request:
         command = self._words.command()
@@ -92,8 +92,8 @@ class _Parser:
         while (option := self._words.option()) is not None:
             self._add_option(*option)
         timeouts = self._timeouts() if command == "set" else None
-        if self._words.others:
-            raise Usage(f"unexpected argument {self._words.others[0]}")
+        if self._words.positional:
+            raise UsageError(f"unexpected argument {self._words.positional[0]}")
         check(command, self._given.options)
         request = Request(command, set(self._given.options), self._given.identity, timeouts=timeouts)
         if command in ("add-service", "edit-service"):
@@ -108,22 +108,22 @@ class _Parser:
         role = self._words.next_word()
         states = {"master": DaemonState.MASTER, "backup": DaemonState.BACKUP}
         if role not in states:
-            raise Usage(f"illegal {command} parameter specified")
+            raise UsageError(f"illegal {command} parameter specified")
         return states[role]
 
     def _timeouts(self) -> Timeouts:
         """Take the three values of ``--set`` from the positional arguments."""
-        words = self._words.others
-        seconds = [_seconds(word, least=0) for word in words[:3]]
+        words = self._words.positional
+        seconds = [_seconds(word, minimum=0) for word in words[:3]]
         if len(seconds) < 3:
-            raise Usage("--set option requires 3 timeout values")
+            raise UsageError("--set option requires 3 timeout values")
         del words[:3]
         return Timeouts(*seconds)
 
     # -- options -----------------------------------------------------------------------------------------------
 
     def _add_option(self, option: str, value: str) -> None:
-        """Record an option; ``Usage`` for an error in this option alone."""
+        """Record an option; ``UsageError`` for an error in this option alone."""
         if option == "sort":  # it is the default
             return
         if option == "ipv6":
@@ -131,7 +131,7 @@ class _Parser:
             return
         name = OPTIONS[option].group or option
         if name in self._given.options:
-            raise Usage(f"multiple '{name}' options specified")
+            raise UsageError(f"multiple '{name}' options specified")
         self._given.options[name] = value
         match name:
             case "service-address":
@@ -145,31 +145,31 @@ class _Parser:
             case _:
                 _check_value(option, value)
 
-    def _service_address(self, option: str, value: str) -> Identity:
+    def _service_address(self, option: str, value: str) -> ServiceId:
         if option == "fwmark-service":
             mark = _number(value, 1, 2**32 - 1)
             if mark is None:
-                raise Usage(f"invalid fwmark value `{value}' specified")
-            return Identity(mark=mark)
+                raise UsageError(f"invalid fwmark value `{value}' specified")
+            return ServiceId(mark=mark)
         endpoint = self._parse_endpoint(value, PROTOCOLS[option])
         if endpoint is None:
-            raise Usage("illegal virtual server address[:port] specified")
+            raise UsageError("illegal virtual server address[:port] specified")
         address, port = endpoint
         family = wire.AF_INET6 if ":" in address else wire.AF_INET
-        return Identity(family=family, protocol=PROTOCOLS[option], address=address, port=port or 0)
+        return ServiceId(family=family, protocol=PROTOCOLS[option], address=address, port=port or 0)
 
     def _real_server(self, value: str) -> tuple[str, int | None]:
         identity = self._given.identity
         endpoint = self._parse_endpoint(value, identity.protocol if identity else wire.TCP)
         if endpoint is None:
-            raise Usage("illegal real server address[:port] specified")
+            raise UsageError("illegal real server address[:port] specified")
         return endpoint
 
     def _set_ipv6(self) -> None:
         identity = self._given.identity
         if identity is None or not identity.mark:
-            raise Usage("-6 used before -f\n")  # ipvsadm prints two line feeds
-        self._given.identity = Identity(mark=identity.mark, family=wire.AF_INET6)
+            raise UsageError("-6 used before -f\n")  # ipvsadm prints two line feeds
+        self._given.identity = ServiceId(mark=identity.mark, family=wire.AF_INET6)
 
     def _netmask(self, value: str) -> int:
         """Parse a netmask: a prefix length after the address of an IPv6 service, else an address or a host's name."""
@@ -177,11 +177,11 @@ class _Parser:
         if identity is not None and identity.family == wire.AF_INET6:
             length = _number(value, 1, 128)
             if length is None:
-                raise Usage("illegal ipv6 netmask specified")
+                raise UsageError("illegal ipv6 netmask specified")
             return length
         mask = self._names.host(value)
         if mask is None:
-            raise Usage("illegal virtual server persistent mask specified")
+            raise UsageError("illegal virtual server persistent mask specified")
         return int(IPv4Address(mask))
 
     # -- addresses ---------------------------------------------------------------------------------------------
@@ -218,14 +218,14 @@ def _check_value(option: str, value: str) -> None:
     """Validate an argument that is a number, a time, a tunnel type or a multicast group."""
     argument = OPTIONS[option].argument
     if isinstance(argument, Number):
-        if _number(value, argument.least, argument.most) is None:
-            raise Usage(f"illegal {argument.noun} specified")
+        if _number(value, argument.minimum, argument.maximum) is None:
+            raise UsageError(f"illegal {argument.noun} specified")
     elif option == "persistent" and value:
-        _seconds(value, least=1)
+        _seconds(value, minimum=1)
     elif option == "tun-type" and value not in TUNNEL_TYPES:
-        raise Usage("illegal tunnel type specified")
+        raise UsageError("illegal tunnel type specified")
     elif option == "mcast-group" and not _is_multicast(value):
-        raise Usage(f"invalid IPv{6 if ':' in value else 4} mcast-group `{value}'")
+        raise UsageError(f"invalid IPv{6 if ':' in value else 4} mcast-group `{value}'")
 
 
 def _is_multicast(text: str) -> bool:
@@ -235,18 +235,18 @@ def _is_multicast(text: str) -> bool:
         return False
 
 
-def _seconds(value: str, least: int) -> int:
-    seconds = _number(value, least, MAX_TIMEOUT_S)
+def _seconds(value: str, minimum: int) -> int:
+    seconds = _number(value, minimum, MAX_TIMEOUT_S)
     if seconds is None:
-        raise Usage(f"invalid timeout value `{value}' specified")
+        raise UsageError(f"invalid timeout value `{value}' specified")
     return seconds
 
 
-def _number(text: str, least: int, most: int) -> int | None:
-    """Parse a decimal number from ``least`` to ``most``; ``None`` for anything else."""
+def _number(text: str, minimum: int, maximum: int) -> int | None:
+    """Parse a decimal number from ``minimum`` to ``maximum``; ``None`` for anything else."""
     if not text.isascii() or not text.isdigit() or len(text) > 20:  # int() accepts non-ASCII digits, and raises on 4300 digits
         return None
-    return int(text) if least <= int(text) <= most else None
+    return int(text) if minimum <= int(text) <= maximum else None
 
 
 def _ipv6(text: str) -> str | None:
@@ -265,19 +265,19 @@ def _ipv6(text: str) -> str | None:
 TRY_HELP: Final = "Try `ipvsadm -h' or 'ipvsadm --help' for more information."
 
 
-class Words:
-    """Returns first the ``command``, then each ``option`` of a command line. ``others`` collects the positional arguments."""
+class OptionScanner:
+    """Returns first the ``command``, then each ``option`` of a command line. ``positional`` collects the positional arguments."""
 
     def __init__(self, words: Sequence[str]) -> None:
         self._words = list(words)
         self._word = ""  # the current word, such as -Ln: an error quotes all of it, whichever letter is invalid
         self._letters = ""  # its unread letters
-        self.others: list[str] = []
+        self.positional: list[str] = []
 
     def command(self) -> str:
         """Return the command, which must be the first option."""
         while self._words and not (self._words[0].startswith("-") and len(self._words[0]) > 1):
-            self.others.append(self._words.pop(0))
+            self.positional.append(self._words.pop(0))
         word = self.next_word()
         if word.startswith("--"):
             name, _, value = word[2:].partition("=")
@@ -288,13 +288,13 @@ class Words:
             command = COMMAND_LETTERS.get(word[1], "")
             self._word, self._letters = word, word[2:]
         if not command:
-            raise Usage(TRY_HELP, REFUSED)
+            raise UsageError(TRY_HELP, REFUSED)
         return command
 
     def next_word(self) -> str:
-        """Return the next word, even if it looks like an option; raise ``Usage`` if there is none."""
+        """Return the next word, even if it looks like an option; raise ``UsageError`` if there is none."""
         if not self._words:
-            raise Usage(TRY_HELP, REFUSED)
+            raise UsageError(TRY_HELP, REFUSED)
         return self._words.pop(0)
 
     def option(self) -> tuple[str, str] | None:
@@ -308,13 +308,13 @@ class Words:
             if word.startswith("-") and len(word) > 1:
                 self._word, self._letters = word, word[1:]
             else:
-                self.others.append(word)
+                self.positional.append(word)
         letter, self._letters = self._letters[0], self._letters[1:]
         if letter in COMMAND_LETTERS:
-            raise Usage(f"invalid option `{self._word}'")
+            raise UsageError(f"invalid option `{self._word}'")
         name = LETTERS.get(letter)
         if name is None:
-            raise Usage(f"{self._word}: unknown option", REFUSED)
+            raise UsageError(f"{self._word}: unknown option", REFUSED)
         if OPTIONS[name].argument is Argument.NONE:
             return name, ""
         attached, self._letters = self._letters.removeprefix("="), ""
@@ -323,9 +323,9 @@ class Words:
     def _long(self, word: str) -> tuple[str, str]:
         name, equals, value = word[2:].partition("=")
         if name in COMMAND_WORDS:
-            raise Usage(f"invalid option `{word}'")
+            raise UsageError(f"invalid option `{word}'")
         if name not in OPTIONS:
-            raise Usage(f"{word}: unknown option", REFUSED)
+            raise UsageError(f"{word}: unknown option", REFUSED)
         if OPTIONS[name].argument is Argument.NONE or equals:
             return name, value
         return name, self._argument(name, word)
@@ -335,5 +335,5 @@ class Words:
         if OPTIONS[name].argument is Argument.OPTIONAL:
             return self._words.pop(0) if self._words and not self._words[0].startswith("-") else ""
         if not self._words:
-            raise Usage(f"{as_written}: missing argument", REFUSED)
+            raise UsageError(f"{as_written}: missing argument", REFUSED)
         return self._words.pop(0)

@@ -27,10 +27,10 @@ from relevo.wire.ipvs_netlink import (
     Daemon,
     DaemonState,
     Destination,
-    Identity,
     Info,
     Method,
     Service,
+    ServiceId,
     Timeouts,
     TunnelType,
 )
@@ -58,13 +58,13 @@ Services = list[tuple[Service, list[Destination]]]
 """Virtual services, each with its real servers."""
 
 
-class Naming(msgspec.Struct, frozen=True):
+class NameFormatter(msgspec.Struct, frozen=True):
     """How addresses and ports are printed: as numbers, or by the names that the functions return."""
 
     host: Callable[[str], str] | None = None
     port: Callable[[int, str], str] | None = None
 
-    def place(self, address: str, port: int, protocol: str, width: int = 0) -> str:
+    def endpoint(self, address: str, port: int, protocol: str, width: int = 0) -> str:
         """Return ``address:port``. For IPv4, the result is truncated to ``width``."""
         host = self.host(address) if self.host else address
         service = self.port(port, protocol) if self.port else str(port)
@@ -82,7 +82,7 @@ def header(info: Info) -> str:
     return f"IP Virtual Server version {major}.{minor}.{patch} (size={info.table_size})\n"
 
 
-def services(table: Services, request: Request, naming: Naming) -> str:
+def services(table: Services, request: Request, naming: NameFormatter) -> str:
     """Return services with their servers, in the requested layout."""
     layout = _counter_lines if request.format in _COUNTERS else _setting_lines
     return "".join(f"{line}\n" for line in layout(in_order(table, request), request, naming))
@@ -104,22 +104,22 @@ def _server_order(server: Destination) -> tuple[int, int]:
     return int(ip_address(server.address)), server.port
 
 
-def _service_order(identity: Identity) -> tuple[int, int, int, int, int]:
+def _service_order(identity: ServiceId) -> tuple[int, int, int, int, int]:
     address = int(ip_address(identity.address)) if identity.address else 0
     return (identity.mark, identity.family, identity.protocol, address, identity.port)
 
 
-def _service_name(identity: Identity, naming: Naming) -> str:
+def _service_name(identity: ServiceId, naming: NameFormatter) -> str:
     if identity.mark:
         return f"FWM  {identity.mark}{' IPv6' if identity.family == wire.AF_INET6 else ''}"
     protocol = PROTOCOLS.get(identity.protocol, "?")
-    place = naming.place(identity.address, identity.port, protocol.lower(), _NAME_WIDTH)
-    return f"{protocol:<4} {place}"
+    endpoint = naming.endpoint(identity.address, identity.port, protocol.lower(), _NAME_WIDTH)
+    return f"{protocol:<4} {endpoint}"
 
 
-def _server_name(server: Destination, service_identity: Identity, naming: Naming) -> str:
+def _server_name(server: Destination, service_identity: ServiceId, naming: NameFormatter) -> str:
     protocol = PROTOCOLS.get(service_identity.protocol, "tcp").lower()
-    return f"  -> {naming.place(server.address, server.port, protocol, _SERVER_WIDTH):<{_SERVER_WIDTH}}"
+    return f"  -> {naming.endpoint(server.address, server.port, protocol, _SERVER_WIDTH):<{_SERVER_WIDTH}}"
 
 
 # -- layouts of settings: the plain one, --tun-info, --thresholds, --persistent-conn ----------------------------------
@@ -164,7 +164,7 @@ _COLUMNS = {
 """The columns of each layout, by its option."""
 
 
-def _setting_lines(table: Services, request: Request, naming: Naming) -> Iterator[str]:
+def _setting_lines(table: Services, request: Request, naming: NameFormatter) -> Iterator[str]:
     columns = _COLUMNS[request.format]
     titles = " ".join(column.title.ljust(column.width) for column in columns)
     if _FORWARD in columns:  # ipvsadm prints the titles of these layouts in the second line, and the others in the first
@@ -232,7 +232,7 @@ _COUNTERS = {
 """The columns of each layout, by its option: their titles, and their fields of ``Counters``."""
 
 
-def _counter_lines(table: Services, request: Request, naming: Naming) -> Iterator[str]:
+def _counter_lines(table: Services, request: Request, naming: NameFormatter) -> Iterator[str]:
     fields = _COUNTERS[request.format]
     cell = _exact if request.has("exact") else _scaled
 
@@ -267,16 +267,16 @@ def _exact(number: int) -> str:
 # -- connections, timeouts and sync daemons --------------------------------------------------------------------------
 
 
-def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: Naming) -> Iterable[str]:
+def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: NameFormatter) -> Iterable[str]:
     """Yield the lines of connections, in the order given; with ``engines`` also the data of their persistence engines."""
     yield "IPVS connection entries\n"
     title = f"pro expire {'state':<11} {'source':<18} {'virtual':<18} "
     yield f"{title}{'destination':<18} {'pe name':<16} pe_data\n" if engines else f"{title}destination\n"
     for line in lines:
         protocol = line.protocol.lower()
-        source = naming.place(line.client, line.client_port, protocol)
-        virtual = naming.place(line.virtual, line.virtual_port, protocol)
-        server = naming.place(line.server, line.server_port, protocol)
+        source = naming.endpoint(line.client, line.client_port, protocol)
+        virtual = naming.endpoint(line.virtual, line.virtual_port, protocol)
+        server = naming.endpoint(line.server, line.server_port, protocol)
         expires = f"{line.expires_s // 60:02}:{line.expires_s % 60:02}"
         text = f"{line.protocol:<3} {expires:<6} {line.state:<11} {source:<18} {virtual:<18} "
         if engines and line.engine:
@@ -285,9 +285,9 @@ def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: Namin
             yield f"{text}{server}\n"
 
 
-def timeouts(present: Timeouts) -> str:
+def timeouts(current: Timeouts) -> str:
     """Return the line of timeouts."""
-    return f"Timeout (tcp tcpfin udp): {present.tcp_s} {present.tcp_fin_s} {present.udp_s}\n"
+    return f"Timeout (tcp tcpfin udp): {current.tcp_s} {current.tcp_fin_s} {current.udp_s}\n"
 
 
 def daemons(running: Iterable[Daemon]) -> str:

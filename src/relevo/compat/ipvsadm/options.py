@@ -30,8 +30,8 @@ class Number(NamedTuple):
     """A numeric argument. An invalid value is reported as "illegal ``noun``"."""
 
     noun: str
-    least: int
-    most: int
+    minimum: int
+    maximum: int
 
 
 class Option(NamedTuple):
@@ -96,8 +96,8 @@ LIST_KINDS: Final = ("service-address", "connection", "timeout", "daemon")
 """Options that choose what is listed. They exclude each other."""
 CHECKSUMS: Final = ("tun-nocsum", "tun-csum", "tun-remcsum")
 TUNNEL: Final = ("tun-type", "tun-port", *CHECKSUMS)
-_OF_SERVICE: Final = ("scheduler", "persistent", "netmask", "ops", "pe", "sched-flags")
-_OF_SERVER: Final = ("forwarding-method", "weight", "u-threshold", "l-threshold", *TUNNEL)
+_SERVICE_OPTIONS: Final = ("scheduler", "persistent", "netmask", "ops", "pe", "sched-flags")
+_SERVER_OPTIONS: Final = ("forwarding-method", "weight", "u-threshold", "l-threshold", *TUNNEL)
 
 
 class Syntax(NamedTuple):
@@ -109,14 +109,14 @@ class Syntax(NamedTuple):
 
 
 COMMANDS: Final = {
-    "add-service": Syntax("A", required=("service-address",), allowed=_OF_SERVICE),
-    "edit-service": Syntax("E", required=("service-address",), allowed=_OF_SERVICE),
+    "add-service": Syntax("A", required=("service-address",), allowed=_SERVICE_OPTIONS),
+    "edit-service": Syntax("E", required=("service-address",), allowed=_SERVICE_OPTIONS),
     "delete-service": Syntax("D", required=("service-address",)),
     "flush": Syntax("C"),
     "restore": Syntax("R"),
     "save": Syntax("S", allowed=("numeric",)),
-    "add-server": Syntax("a", required=("service-address", "real-server"), allowed=_OF_SERVER),
-    "edit-server": Syntax("e", required=("service-address", "real-server"), allowed=_OF_SERVER),
+    "add-server": Syntax("a", required=("service-address", "real-server"), allowed=_SERVER_OPTIONS),
+    "edit-server": Syntax("e", required=("service-address", "real-server"), allowed=_SERVER_OPTIONS),
     "delete-server": Syntax("d", required=("service-address", "real-server")),
     "list": Syntax("L", allowed=("numeric", "nosort", "syncid", "exact", *FORMATS, *LIST_KINDS)),
     "zero": Syntax("Z", allowed=("service-address",)),
@@ -147,7 +147,7 @@ SCHEDULER_FLAGS: Final = {
 }
 
 
-class Usage(Exception):
+class UsageError(Exception):
     """An invalid command line; ``str`` is the message for standard error, ``status`` the exit status."""
 
     def __init__(self, message: str, status: int = USAGE) -> None:
@@ -156,19 +156,21 @@ class Usage(Exception):
 
 
 def check(command: str, options: Collection[str]) -> None:
-    """Check options against those the command requires and allows, in the order of ``NAMES``; ``Usage`` for the first error."""
+    """Check the required and allowed options of a command, in the order of ``NAMES``. Raise ``UsageError`` for the first
+    error.
+    """
     _, required, allowed = COMMANDS[command]
     kind = ""
     for name in NAMES:
         if name not in options:
             if name in required:
-                raise Usage(f"You need to supply the '{name}' option for the '{command}' command")
+                raise UsageError(f"You need to supply the '{name}' option for the '{command}' command")
             continue
         if name not in required and name not in allowed:
-            raise Usage(f"Illegal '{name}' option with the '{command}' command")
+            raise UsageError(f"Illegal '{name}' option with the '{command}' command")
         if command == "list" and name in LIST_KINDS:
             if kind:
-                raise Usage(f"The option '{name}' conflicts with the '{kind}' option in the '{command}' command")
+                raise UsageError(f"The option '{name}' conflicts with the '{kind}' option in the '{command}' command")
             kind = name
     if command == "list":
         _check_list(options)
@@ -180,4 +182,4 @@ def _check_list(options: Collection[str]) -> None:
     lists_services = not lists_settings and "connection" not in options
     has_counters = any(name in options for name in ("stats", "rate", "thresholds"))
     if (has_counters and not lists_services) or (lists_settings and "persistent-conn" in options):
-        raise Usage("options conflicts in the list command")
+        raise UsageError("options conflicts in the list command")

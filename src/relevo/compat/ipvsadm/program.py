@@ -22,20 +22,20 @@ from typing import Final, TextIO
 import msgspec
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.compat.ipvsadm import grammar, listing, save_format
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
-from relevo.compat.ipvsadm.grammar import Names, Request
-from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
-from relevo.compat.ipvsadm.tables import Table, table_in_charge
+from relevo.compat.ipvsadm.grammar import Request, Resolvers
+from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, UsageError
+from relevo.compat.ipvsadm.tables import Table, active_table
 from relevo.errors import ControlError, HostError, PlaneError
 from relevo.host.files.run_dir import directory_of_daemon
-from relevo.host.files.text_encoding import NoText, text_lines
+from relevo.host.files.text_encoding import InvalidText, text_lines
 from relevo.model import ServiceKey
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot
 from relevo.planes.ipvs.convert import FULLNAT, key_of
-from relevo.wire.ipvs_netlink import Command, Identity, Service
+from relevo.wire.ipvs_netlink import Command, Service, ServiceId
 
 VERSION = "ipvsadm v1.31 2019/12/24 (compiled with popt and IPVS v1.2.1)"
 HELP = """\
@@ -71,12 +71,12 @@ def main(words: list[str] | None = None) -> int:
     """Run ``relevo-ipvsadm``; return the exit status."""
     words = sys.argv[1:] if words is None else words
     as_json = words[:1] == ["-j"]
-    program = Program(table_in_charge, sys.stdin, sys.stdout, sys.stderr, as_json=as_json)
+    program = Program(active_table, sys.stdin, sys.stdout, sys.stderr, as_json=as_json)
     try:
         status = program.run(words[1:] if as_json else words)
         if sys.stdout is not None:  # the caller may have closed it
             sys.stdout.flush()
-        notice = of_changes(program.changed, flushed=program.flushed)
+        notice = revert_warning(program.changed, flushed=program.flushed)
         if notice:
             sys.stderr.write(f"{notice}\n")
         return status
@@ -103,7 +103,7 @@ class Program:
         self._open = cache(table)
         self._in, self._out, self._err = in_, out, err
         self._json = as_json
-        self.changed: set[Identity] = set()
+        self.changed: set[ServiceId] = set()
         """The services that this run has changed or removed."""
         self.flushed = False
         """Whether this run has removed all services."""
@@ -114,10 +114,10 @@ class Program:
             if not words or words[0] not in _WITHOUT_TABLE:
                 self._open()  # like ipvsadm, before parsing the command line
             return self._execute_or_report(_parse(words))
-        except Usage as refused:
+        except UsageError as refused:
             self._report(str(refused))
             return refused.status
-        except NoText as error:
+        except InvalidText as error:
             self._report(f"cannot read the saved table: {error}")
             return REFUSED
         except PlaneError as error:
@@ -131,7 +131,7 @@ class Program:
         except BrokenPipeError:  # an output error, not a table error
             raise
         except OSError as error:
-            self._report(message(request.command, error.errno or 0))
+            self._report(error_message(request.command, error.errno or 0))
         except ControlError as error:
             self._report(str(error))
         return FAILED if request.command == "list" else REFUSED
@@ -176,7 +176,7 @@ class Program:
         errors = self._open().change(changes)
         for request, change, error_number in zip(requests, changes, errors, strict=True):
             if error_number:
-                self._report(message(request.command, error_number))
+                self._report(error_message(request.command, error_number))
             else:
                 self.changed.add(change.service.identity)
         return REFUSED if errors[-1] else 0
@@ -202,7 +202,7 @@ class Program:
 
 
 def _parse(words: Sequence[str]) -> Request:
-    return grammar.parse(words, Names(find_host, find_port))
+    return grammar.parse(words, Resolvers(find_host, find_port))
 
 
 def _batches(saved: TextIO) -> Iterator[list[Request]]:
@@ -214,15 +214,15 @@ def _batches(saved: TextIO) -> Iterator[list[Request]]:
     lines = text_lines(saved.buffer) if isinstance(saved, TextIOWrapper) else saved
     try:
         for request in map(_parse_line, lines):
-            stands_alone = request is not None and request.command not in _CHANGES
-            if request is not None and not stands_alone:
+            is_standalone = request is not None and request.command not in _CHANGES
+            if request is not None and not is_standalone:
                 changes.append(request)
-            if changes and (stands_alone or len(changes) == BATCH or _pauses(saved)):
+            if changes and (is_standalone or len(changes) == BATCH or _input_is_idle(saved)):
                 yield changes
                 changes = []
-            if request is not None and stands_alone:
+            if request is not None and is_standalone:
                 yield [request]
-    except Usage:
+    except UsageError:
         if changes:  # the lines before an invalid line take effect
             yield changes
         raise
@@ -238,7 +238,7 @@ def _parse_line(line: str) -> Request | None:
     return _parse(words) if words else None
 
 
-def _pauses(stream: TextIO) -> bool:
+def _input_is_idle(stream: TextIO) -> bool:
     """Whether no further line is ready. A writer may keep its pipe open, and expects the lines so far to take effect."""
     try:
         readable, _, _ = select.select([stream], (), (), 0)
@@ -293,8 +293,8 @@ def _all_services(table: Table) -> listing.Services:
     return [(service, table.destinations(service.identity)) for service in table.services()]
 
 
-def _naming(request: Request) -> listing.Naming:
-    return listing.Naming() if request.has("numeric") else listing.Naming(host_name, port_name)
+def _naming(request: Request) -> listing.NameFormatter:
+    return listing.NameFormatter() if request.has("numeric") else listing.NameFormatter(host_name, port_name)
 
 
 # ipvsadm's messages for the kernel's error numbers.
@@ -322,7 +322,7 @@ _ERRORS = {
 }
 
 
-def message(command: str, error_number: int) -> str:
+def error_message(command: str, error_number: int) -> str:
     """Return the message for a command that has failed with this number."""
     if error_number == errno.EPERM:
         return "Permission denied (you must be root)"
@@ -337,19 +337,19 @@ def message(command: str, error_number: int) -> str:
 FULLNAT_SAVED: Final = "relevo: ipvsadm has no option for FULLNAT: such servers are saved with -m, and would be restored as NAT"
 
 
-def of_changes(changed: Collection[Identity], *, flushed: bool) -> str:
+def revert_warning(changed: Collection[ServiceId], *, flushed: bool) -> str:
     """Return a warning if the daemon will revert these changes to services in its configuration; else an empty string."""
     if not (changed or flushed):
         return ""
     try:
-        services = ask(directory_of_daemon(None), schema.Status()).balancer.services
+        services = send_request(directory_of_daemon(None), schema.Status()).balancer.services
     except (HostError, ControlError, msgspec.MsgspecError):  # no daemon is running, or it belongs to another user
         return ""
     names = {_name_of_key(key) for key in map(key_of, changed) if key is not None}
-    undone = [title(virtual) for virtual in services if flushed or _name(virtual) in names]
-    if not undone:
+    reverted = [title(virtual) for virtual in services if flushed or _name(virtual) in names]
+    if not reverted:
         return ""
-    what = f"{undone[0]} is" if len(undone) == 1 else f"{undone[0]} and {len(undone) - 1} more are"
+    what = f"{reverted[0]} is" if len(reverted) == 1 else f"{reverted[0]} and {len(reverted) - 1} more are"
     return (
         f"relevo: {what} in the daemon's configuration: the daemon will revert this change within 5 s\n  hint: for a "
         "lasting change, use 'relevo server SERVICE SERVER drain' (or 'weight N'), or edit the configuration and reload"

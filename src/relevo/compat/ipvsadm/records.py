@@ -1,7 +1,7 @@
 """Builds the kernel's records of services, servers and daemons from the options of a command line.
 
 ``grammar`` has checked each option by itself. The checks here concern several values together, such as a tunnel's type and its
-port. They raise ``Usage`` with the messages of ipvsadm 1.31, and in its order, because only the first error is reported.
+port. They raise ``UsageError`` with the messages of ipvsadm 1.31, and in its order, because only the first error is reported.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from relevo.compat.ipvsadm.options import CHECKSUMS, SCHEDULER_FLAGS, TUNNEL, TUNNEL_TYPES, Usage
+from relevo.compat.ipvsadm.options import CHECKSUMS, SCHEDULER_FLAGS, TUNNEL, TUNNEL_TYPES, UsageError
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Daemon, Destination, Identity, Method, Service, TunnelType
+from relevo.wire.ipvs_netlink import Daemon, Destination, Method, Service, ServiceId, TunnelType
 
 DEFAULT_SCHEDULER: Final = "wlc"
 DEFAULT_PERSISTENCE_S: Final = 360
@@ -30,11 +30,11 @@ class _Tunnel(NamedTuple):
     flags: int = 0
 
 
-class Given(msgspec.Struct):
+class ParsedOptions(msgspec.Struct):
     """The options parsed so far. ``options`` has every argument as text; the other fields have parsed values."""
 
     options: dict[str, str] = {}
-    identity: Identity | None = None
+    identity: ServiceId | None = None
     netmask: int | None = None
     method: Method = Method.ROUTE
     real_server: tuple[str, int | None] = ("", None)
@@ -51,10 +51,10 @@ class Given(msgspec.Struct):
             flags |= wire.PERSISTENT
             timeout_s = int(self.options["persistent"] or DEFAULT_PERSISTENCE_S)
         elif not (identity.mark or identity.port):
-            raise Usage("Zero port specified for non-persistent service")
+            raise UsageError("Zero port specified for non-persistent service")
         if "ops" in self.options:
             if not identity.mark and identity.protocol != wire.UDP:
-                raise Usage("One-Packet Scheduling is only for UDP virtual services")
+                raise UsageError("One-Packet Scheduling is only for UDP virtual services")
             flags |= wire.ONE_PACKET
         full_mask = 128 if identity.family == wire.AF_INET6 else 0xFFFFFFFF
         return Service(
@@ -70,10 +70,10 @@ class Given(msgspec.Struct):
         flags = 0
         for name in filter(None, self.options.get("sched-flags", "").split(",")):
             if name not in SCHEDULER_FLAGS:
-                raise Usage(f"invalid scheduler flag `{name}'")
+                raise UsageError(f"invalid scheduler flag `{name}'")
             only_for, position = SCHEDULER_FLAGS[name]
             if only_for and only_for != scheduler:
-                raise Usage(f"incompatible scheduler flag `{name}'")
+                raise UsageError(f"incompatible scheduler flag `{name}'")
             flags |= wire.SCHEDULER_FLAGS[position]
         return flags
 
@@ -86,7 +86,7 @@ class Given(msgspec.Struct):
         tunnel = self._tunnel() if adds_or_edits else _Tunnel()
         mixes_families = (":" in address) != (identity.family == wire.AF_INET6)
         if mixes_families and adds_or_edits and method != Method.TUNNEL:
-            raise Usage("Different address family is allowed only for tunneling servers")
+            raise UsageError("Different address family is allowed only for tunneling servers")
         if port is None or (adds_or_edits and not identity.mark and method in (Method.ROUTE, Method.TUNNEL)):
             port = identity.port  # DR and TUN cannot change the port, so a given one is ignored
         return Destination(
@@ -104,14 +104,14 @@ class Given(msgspec.Struct):
     def _tunnel(self) -> _Tunnel:
         if self.method != Method.TUNNEL:
             if any(name in self.options for name in TUNNEL):
-                raise Usage("Tunnel options conflict with forward method")
+                raise UsageError("Tunnel options conflict with forward method")
             return _Tunnel()
         kind = self.options.get("tun-type", "ipip")
         needs_port = "tun-port" in TUNNEL_TYPES[kind]
         if needs_port and "tun-port" not in self.options:
-            raise Usage(f"You need to supply the 'tun-port' option for the '{kind}' tunnel type")
+            raise UsageError(f"You need to supply the 'tun-port' option for the '{kind}' tunnel type")
         if not needs_port and "tun-port" in self.options:
-            raise Usage(f"Illegal 'tun-port' option with the '{kind}' tunnel type")
+            raise UsageError(f"Illegal 'tun-port' option with the '{kind}' tunnel type")
         return _Tunnel(TunnelType[kind.upper()], self._number("tun-port"), self._checksum_flags(kind))
 
     def _checksum_flags(self, kind: str) -> int:
@@ -121,9 +121,9 @@ class Given(msgspec.Struct):
             if name not in self.options:
                 continue
             if name not in TUNNEL_TYPES[kind]:
-                raise Usage(f"Illegal '{name}' option with the '{kind}' tunnel type")
+                raise UsageError(f"Illegal '{name}' option with the '{kind}' tunnel type")
             if chosen:
-                raise Usage(f"The option '{name}' conflicts with the '{chosen}' option in the '{kind}' tunnel type")
+                raise UsageError(f"The option '{name}' conflicts with the '{chosen}' option in the '{kind}' tunnel type")
             chosen = name
         return _CHECKSUM_FLAGS.get(chosen, 0)
 

@@ -11,16 +11,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from relevo.compat.ipvsadm.grammar import Request
-from relevo.compat.ipvsadm.listing import PROTOCOLS, Naming, Services, in_order, persistence_mask, scheduler_flags
+from relevo.compat.ipvsadm.listing import PROTOCOLS, NameFormatter, Services, in_order, persistence_mask, scheduler_flags
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Destination, Identity, Method, Service, TunnelType
+from relevo.wire.ipvs_netlink import Destination, Method, Service, ServiceId, TunnelType
 
 _PROTOCOL_SWITCHES = {wire.TCP: "-t", wire.UDP: "-u", wire.SCTP: "--sctp-service"}
 _METHOD_SWITCHES: dict[int, str] = {Method.TUNNEL: "-i", Method.ROUTE: "-g"}
 _CHECKSUM_SWITCHES = {wire.TUNNEL_CHECKSUM: "--tun-csum", wire.TUNNEL_REMOTE_CHECKSUM: "--tun-remcsum"}
 
 
-def command_lines(table: Services, request: Request, naming: Naming) -> str:
+def command_lines(table: Services, request: Request, naming: NameFormatter) -> str:
     """Return the command lines that recreate the table."""
     lines = []
     for service, servers in in_order(table, request):
@@ -30,11 +30,11 @@ def command_lines(table: Services, request: Request, naming: Naming) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _address_switches(identity: Identity, naming: Naming) -> str:
+def _address_switches(identity: ServiceId, naming: NameFormatter) -> str:
     if identity.mark:
         return f"-f {identity.mark}{' -6' if identity.family == wire.AF_INET6 else ''}"
     protocol = PROTOCOLS.get(identity.protocol, "?").lower()
-    return f"{_PROTOCOL_SWITCHES.get(identity.protocol, '-t')} {naming.place(identity.address, identity.port, protocol)}"
+    return f"{_PROTOCOL_SWITCHES.get(identity.protocol, '-t')} {naming.endpoint(identity.address, identity.port, protocol)}"
 
 
 def _service_switches(service: Service) -> Iterator[str]:
@@ -51,9 +51,9 @@ def _service_switches(service: Service) -> Iterator[str]:
         yield f"-b {flags}"
 
 
-def _server_switches(server: Destination, service_identity: Identity, naming: Naming) -> Iterator[str]:
-    place = naming.place(server.address, server.port, PROTOCOLS.get(service_identity.protocol, "tcp").lower())
-    yield f"-r {place} {_METHOD_SWITCHES.get(server.method, '-m')} -w {server.weight}"
+def _server_switches(server: Destination, service_identity: ServiceId, naming: NameFormatter) -> Iterator[str]:
+    endpoint = naming.endpoint(server.address, server.port, PROTOCOLS.get(service_identity.protocol, "tcp").lower())
+    yield f"-r {endpoint} {_METHOD_SWITCHES.get(server.method, '-m')} -w {server.weight}"
     if server.upper_threshold:
         yield f"-x {server.upper_threshold}"
     if server.lower_threshold:

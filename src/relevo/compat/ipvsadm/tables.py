@@ -14,15 +14,15 @@ from typing import Protocol
 import msgspec
 
 from relevo.api import schema
-from relevo.api.client import ask
-from relevo.api.schema import ANSWER_S
+from relevo.api.client import send_request
+from relevo.api.schema import RESPONSE_TIMEOUT_S
 from relevo.compat.ipvsadm.daemon_table import Change, DaemonTable
 from relevo.errors import ControlError, HostError, PlaneError
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon
-from relevo.planes.ipvs.kernel import PROC, Kernel
+from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.planes.registry import is_kernel_table
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Command, Daemon, Destination, Identity, Info, Service, Timeouts
+from relevo.wire.ipvs_netlink import Command, Daemon, Destination, Info, Service, ServiceId, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine, read_connections
 
 
@@ -35,10 +35,10 @@ class Table(Protocol):
     def services(self) -> list[Service]:
         """Return every service."""
 
-    def service(self, identity: Identity) -> Service:
+    def service(self, identity: ServiceId) -> Service:
         """Return a service; ``OSError`` ESRCH when there is none."""
 
-    def destinations(self, identity: Identity) -> list[Destination]:
+    def destinations(self, identity: ServiceId) -> list[Destination]:
         """Return a service's servers, newest first."""
 
     def change(self, changes: Sequence[Change]) -> list[int]:
@@ -62,7 +62,7 @@ class Table(Protocol):
     def stop_daemon(self, daemon: Daemon) -> None:
         """Stop the sync daemon of the same role."""
 
-    def zero(self, identity: Identity | None) -> None:
+    def zero(self, identity: ServiceId | None) -> None:
         """Zero the counters of a service, or of all."""
 
     def flush(self) -> None:
@@ -75,7 +75,7 @@ class Table(Protocol):
 class KernelTable:
     """The kernel's IPVS table in this network namespace."""
 
-    def __init__(self, kernel: Kernel) -> None:
+    def __init__(self, kernel: KernelIpvs) -> None:
         self._kernel = kernel
         # Methods with the same signature are delegated directly.
         self.info, self.services, self.service = kernel.info, kernel.services, kernel.service
@@ -111,7 +111,7 @@ class KernelTable:
         """Do nothing: the kernel always has rates."""
 
 
-def table_in_charge() -> Table:
+def active_table() -> Table:
     """Return the table in use on this host: that of a running daemon's data plane, or the kernel's.
 
     Raise ``PlaneError`` if a daemon is running but does not report its data plane, so that the wrong table is never changed.
@@ -119,18 +119,18 @@ def table_in_charge() -> Table:
     try:
         run_dir = directory_of_daemon(None)
     except (HostError, ControlError):
-        return KernelTable(Kernel())  # no daemon is running, or it belongs to another user
-    if not listens(run_dir / SOCKET_NAME):  # a killed daemon leaves its run directory behind
-        return KernelTable(Kernel())
+        return KernelTable(KernelIpvs())  # no daemon is running, or it belongs to another user
+    if not is_listening(run_dir / SOCKET_NAME):  # a killed daemon leaves its run directory behind
+        return KernelTable(KernelIpvs())
     try:
-        name = ask(run_dir, schema.Plane()).plane
+        name = send_request(run_dir, schema.Plane()).plane
     except (ControlError, msgspec.MsgspecError) as error:
         raise PlaneError(f"cannot determine the data plane of the daemon at {run_dir}: {error}") from error
-    return KernelTable(Kernel()) if is_kernel_table(name) else DaemonTable(run_dir)
+    return KernelTable(KernelIpvs()) if is_kernel_table(name) else DaemonTable(run_dir)
 
 
-def listens(control: Path) -> bool:
+def is_listening(control: Path) -> bool:
     """Whether a daemon may be listening on a control socket. Only ENOENT and ECONNREFUSED rule it out."""
     with socket.socket(socket.AF_UNIX) as probe:
-        probe.settimeout(ANSWER_S)
+        probe.settimeout(RESPONSE_TIMEOUT_S)
         return probe.connect_ex(str(control)) not in (errno.ENOENT, errno.ECONNREFUSED)

@@ -22,16 +22,16 @@ import msgspec
 
 from relevo import __version__
 from relevo.alerts.journal import FACILITIES
-from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, read
-from relevo.daemon.config.load_protocol import Reading
-from relevo.daemon.config.reader import read_apart
-from relevo.daemon.launch import Start, hand_over, split
+from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, parse_arguments
+from relevo.daemon.config.load_protocol import LoadResult
+from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.launch import Start, fork_parser, send_to_daemon
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.host.files import state_format
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.host.files.run_dir import private_directory, runtime_directory
-from relevo.host.files.state_dir import passed_over, state_directory
+from relevo.host.files.state_dir import fallback_warnings, state_directory
 from relevo.model.process import PlaneAtStop, Processes
 from relevo.observe.redacted_config import without_secrets
 
@@ -48,11 +48,11 @@ WITHOUT_DAEMON: Final = ("version", "help", "signum", "genhash", "config-test")
 def main() -> None:
     """Run keepalived's command line. If the options start a daemon, fork first (see ``relevo.daemon.launch``)."""
     try:
-        arguments = read(sys.argv[1:])
+        arguments = parse_arguments(sys.argv[1:])
     except BadOption as error:
         _fail(str(error))
     if not any(map(arguments.has, WITHOUT_DAEMON)):
-        split("keepalived")  # returns in the child; the parent waits for ``hand_over``, and then becomes the daemon
+        fork_parser("keepalived")  # returns in the child; the parent waits for ``hand_over``, and then becomes the daemon
     try:
         sys.exit(run(arguments))
     except RelevoError as error:
@@ -89,29 +89,31 @@ def run(arguments: Arguments) -> int:
         with _test_log(arguments.value("config-test")) as log:
             return _test_configuration(file, config_id, log)
     start = _prepare_start(arguments, file, config_id)
-    return hand_over(start)  # never returns: this child exits, and its parent runs the daemon
+    return send_to_daemon(start)  # never returns: this child exits, and its parent runs the daemon
 
 
 def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     """Check a file like ``keepalived -t``: write the diagnostics to ``out``, and return the exit status of the most severe."""
     # Imported late: the daemon loads this module but must not load the compiler, which `read_apart` runs in another process.
-    from relevo.config import STATUS_UNREADABLE, Places, Severity, exit_status, render
+    from relevo.config import STATUS_UNREADABLE, PositionIndex, Severity, exit_status, render
     from relevo.config.text.includes import INCLUDES
     from relevo.daemon.config.configuration import compile_file
     from relevo.daemon.config.preflight import Preflight
 
-    places = Places()
+    positions = PositionIndex()
     try:
-        compiled = compile_file(file, config_id, places)
+        compiled = compile_file(file, config_id, positions)
     except ConfigurationError as error:
         out.write(f"{error}\n")
         return STATUS_UNREADABLE
-    Preflight(compiled, places, file).look()
-    for finding in compiled.findings.in_order():
-        out.write(render(finding, compiled.sources) + "\n")
+    Preflight(compiled, positions, file).run()
+    for diagnostic in compiled.diagnostics.in_order():
+        out.write(render(diagnostic, compiled.sources) + "\n")
     # For keepalived, a missing include file does not affect the exit status: the file may be created later.
     return exit_status(
-        finding for finding in compiled.findings if not (finding.severity is Severity.WARNING and finding.keyword in INCLUDES)
+        diagnostic
+        for diagnostic in compiled.diagnostics
+        if not (diagnostic.severity is Severity.WARNING and diagnostic.keyword in INCLUDES)
     )
 
 
@@ -148,33 +150,33 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
     )
 
 
-def _read_or_exit(file: str, config_id: str | None) -> Reading:
+def _read_or_exit(file: str, config_id: str | None) -> LoadResult:
     """Load the configuration and print its diagnostics; exit if the daemon cannot start with it."""
-    reading = read_apart(file, config_id, strict=False)
+    reading = load_in_child(file, config_id, strict=False)
     if reading.error:
         _fail(f"keepalived: {reading.error}", EXIT_NO_CONFIG)
-    for finding in reading.rendered:
-        sys.stderr.write(finding + "\n")
+    for diagnostic in reading.rendered:
+        sys.stderr.write(diagnostic + "\n")
     if reading.blocking:
         _fail(f"keepalived: {reading.blocking}", EXIT_CONFIG)
     return reading
 
 
-def _options(arguments: Arguments, file: str, config_id: str | None, reading: Reading, pid_files: dict[str, Path]) -> Options:
+def _options(arguments: Arguments, file: str, config_id: str | None, reading: LoadResult, pid_files: dict[str, Path]) -> Options:
     """Translate keepalived's options into the daemon's, and create the daemon's directories."""
     umask = _parse_umask(arguments.value("umask")) if arguments.has("umask") else None
     if umask is not None:
         os.umask(umask)  # for the directories below; the daemon is another process and sets its own
     processes = reading.configuration.global_defs.processes
     name = daemon_name(arguments, processes, pid_files["main"])
-    runtime, state = make_folders(processes, name)
+    runtime, state = make_directories(processes, name)
     return Options(
         os.path.abspath(file),
         runtime,
         state,
         console=arguments.has("no-syslog"),
         echo=arguments.has("log-console"),
-        left_out=reading.left_out,
+        ignored_errors=reading.ignored_errors,
         config_id=config_id,
         scope=_scope(arguments),
         pid_files=pid_files,
@@ -184,9 +186,9 @@ def _options(arguments: Arguments, file: str, config_id: str | None, reading: Re
         umask=umask,
         facility=arguments.value("log-facility"),
         in_place_of_keepalived=True,
-        apart=name,
+        directory_suffix=name,
         log_file=_log_file(arguments.value("log-file")) if arguments.has("log-file") else "",
-        notes=passed_over(None),
+        notes=fallback_warnings(None),
     )
 
 
@@ -221,7 +223,7 @@ def _fail(text: str, status: int = EXIT_FATAL) -> NoReturn:
 # must separate Relevo daemons, so the PID files are at keepalived's paths, and each such daemon gets its own directories.
 
 
-PID_FOLDER: Final = "/run"
+PID_DIRECTORY: Final = "/run"
 MAX_NAME: Final = 40
 """The maximum length of the PID file stem in a directory name: a socket path is limited to 107 bytes (unix(7))."""
 DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
@@ -230,16 +232,16 @@ DAEMONS: Final = frozenset((b"keepalived", b"relevo", b"relevo-keepalived"))
 
 def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
     """Return the PID file of each process: the path given in the options, else keepalived's default."""
-    folder = Path(PID_FOLDER)
+    directory = Path(PID_DIRECTORY)
     namespace = _namespace(arguments, processes)
     if processes.use_pid_dir or processes.instance or namespace:
         # keepalived privately mounts the namespace's directory over its parent (core/namespaces.c, set_run_mount).
-        folder = folder / "keepalived" / os.path.basename(namespace)
+        directory = directory / "keepalived" / os.path.basename(namespace)
     suffix = f"_{processes.instance}" if processes.instance else ""
     return {  # the names that keepalived writes; its manual page has other names
-        "main": Path(arguments.value("pid") or folder / f"keepalived{suffix}.pid"),
-        "director": Path(arguments.value("vrrp_pid") or folder / f"vrrp{suffix}.pid"),
-        "balancer": Path(arguments.value("checkers_pid") or folder / f"checkers{suffix}.pid"),
+        "main": Path(arguments.value("pid") or directory / f"keepalived{suffix}.pid"),
+        "director": Path(arguments.value("vrrp_pid") or directory / f"vrrp{suffix}.pid"),
+        "balancer": Path(arguments.value("checkers_pid") or directory / f"checkers{suffix}.pid"),
     }
 
 
@@ -262,7 +264,7 @@ def running_daemon(pid_file: Path) -> int | None:
 def daemon_name(arguments: Arguments, processes: Processes, pid_file: Path) -> str:
     """Return a unique name for a daemon, derived from its PID file or else its namespace; empty for the default daemon."""
     path = os.path.realpath(pid_file)
-    if not arguments.has("pid") or path == os.path.realpath(f"{PID_FOLDER}/keepalived.pid"):
+    if not arguments.has("pid") or path == os.path.realpath(f"{PID_DIRECTORY}/keepalived.pid"):
         return _namespace(arguments, processes)
     # The stem is for readability. The digest distinguishes PID files of the same name in different directories.
     stem = re.sub("[^A-Za-z0-9.]+", "-", pid_file.stem)[:MAX_NAME]
@@ -270,28 +272,28 @@ def daemon_name(arguments: Arguments, processes: Processes, pid_file: Path) -> s
     return f"{stem}-{digest}"
 
 
-def make_folders(processes: Processes, name: str) -> tuple[Path, Path]:
+def make_directories(processes: Processes, name: str) -> tuple[Path, Path]:
     """Return the daemon's run directory and state directory. ``name`` is the result of ``daemon_name``.
 
     A named daemon gets its own directories, because an unnamed daemon may start later and need the default ones. There are two
     exceptions: a directory was chosen explicitly, or the default state directory already belongs to the named daemon.
     """
-    run_dir, state_dir = run_folder(processes), os.environ.get("RELEVO_STATE_DIR")
+    run_dir, state_dir = run_directory(processes), os.environ.get("RELEVO_STATE_DIR")
     runtime = runtime_directory(run_dir)
     state = state_directory(state_dir, runtime)
     is_chosen = run_dir is not None or state_dir is not None
-    if name and not is_chosen and not state_format.is_of(state, name):
+    if name and not is_chosen and not state_format.belongs_to(state, name):
         runtime = private_directory(runtime.with_name(f"{runtime.name}-{name}"))
         state = private_directory(state / name)
     return runtime, state
 
 
-def run_folder(processes: Processes) -> str | None:
+def run_directory(processes: Processes) -> str | None:
     """Return the run directory from the environment, or the one for a named ``instance``; ``None`` for the default."""
-    folder = os.environ.get("RELEVO_RUN_DIR")
-    if folder is None and processes.instance and os.geteuid() == 0:
+    directory = os.environ.get("RELEVO_RUN_DIR")
+    if directory is None and processes.instance and os.geteuid() == 0:
         return f"/run/relevo-{processes.instance}"
-    return folder
+    return directory
 
 
 def _namespace(arguments: Arguments, processes: Processes) -> str:

@@ -16,31 +16,31 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from relevo.compat.keepalived.options import OPTIONS, Arguments, BadOption, read
+from relevo.compat.keepalived.options import OPTIONS, Arguments, BadOption, parse_arguments
 from relevo.config import Severity
-from relevo.config.tools.model_diagnostics import Remark
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config import references
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
 from relevo.model.checks import MiscCheck
 from relevo.model.routes import Route
 
-PROCESSES: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgroup.procs")
+UNIT_PIDS_FILE: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgroup.procs")
 """The PIDs of keepalived.service. Its PID file may be anywhere, and other keepalived processes may belong to containers."""
-OWN_UNIT: Final = Path("/etc/systemd/system/keepalived.service")
+UNIT_ALIAS: Final = Path("/etc/systemd/system/keepalived.service")
 """The symlink that ``systemctl enable relevo-keepalived`` creates. Drop-ins in its ``.d`` directory then apply to Relevo."""
-DEFAULTS: Final = Path("/etc/default/keepalived")
+DEFAULTS_FILE: Final = Path("/etc/default/keepalived")
 """The file from which ``relevo-keepalived.service`` reads its options."""
 LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
 """The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
-ALWAYS: Final = ("dont-fork", "log-detail")
+ALWAYS_ON: Final = ("dont-fork", "log-detail")
 """Options that always apply: the unit passes --dont-fork, and the log is always detailed."""
 SHELL: Final = "/bin/sh"
 BASH_ONLY: Final = ("</dev/tcp/", "</dev/udp/")
 """Commands that keepalived passes to ``SHELL`` and that only work in bash."""
 
 
-def changeover(configuration: Configuration, file: str, config_id: str | None) -> Iterator[Remark]:
+def migration_diagnostics(configuration: Configuration, file: str, config_id: str | None) -> Iterator[ModelDiagnostic]:
     """Yield warnings for obstacles to replacing keepalived, and notes for visible changes in behaviour."""
     words = _options_of_keepalived()
     if words is None or (running := _parsed(words)) is None:
@@ -53,23 +53,27 @@ def changeover(configuration: Configuration, file: str, config_id: str | None) -
     yield from _conflicting_units()
     if _effective(running) != _effective(_parsed(_daemon_args()) or Arguments()):
         options = " ".join(word for word in words if word not in ("-n", "--dont-fork"))
-        message = f"keepalived is running with options that differ from those in {DEFAULTS}, which relevo-keepalived.service uses"
-        yield _remark(Severity.WARNING, message, f'set DAEMON_ARGS="{options}" in that file')
+        message = (
+            f"keepalived is running with options that differ from those in {DEFAULTS_FILE}, which relevo-keepalived.service uses"
+        )
+        yield _diagnostic(Severity.WARNING, message, f'set DAEMON_ARGS="{options}" in that file')
     for name, reason in running.without_effect():
-        yield _remark(Severity.NOTE, f"keepalived is running with the option '{name}', which has no effect in Relevo: {reason}")
-    if (their_id := running.given.get("config-id", config_id)) != config_id:
-        yield _remark(
+        yield _diagnostic(
+            Severity.NOTE, f"keepalived is running with the option '{name}', which has no effect in Relevo: {reason}"
+        )
+    if (keepalived_id := running.given.get("config-id", config_id)) != config_id:
+        yield _diagnostic(
             Severity.NOTE,
             "keepalived is running with a different config ID, so it uses other @ID lines than this check did",
-            f"add -i {their_id}",
+            f"add -i {keepalived_id}",
         )
     for message in _visible_differences(configuration, has_umask=running.has("umask")):
-        yield _remark(Severity.NOTE, message)
+        yield _diagnostic(Severity.NOTE, message)
 
 
 def _options_of_keepalived() -> list[str] | None:
-    """Return the arguments of the keepalived process in ``PROCESSES``; ``None`` if there is none."""
-    for pid in _text(PROCESSES).split():
+    """Return the arguments of the keepalived process in ``UNIT_PIDS_FILE``; ``None`` if there is none."""
+    for pid in _text(UNIT_PIDS_FILE).split():
         process = Path("/proc", pid)
         with contextlib.suppress(OSError):  # a script has exited, or the process belongs to another user
             if (process / "exe").readlink().name in ("keepalived", "keepalived (deleted)"):  # "(deleted)" after an upgrade
@@ -77,20 +81,22 @@ def _options_of_keepalived() -> list[str] | None:
     return None
 
 
-def _conflicting_units() -> Iterator[Remark]:
+def _conflicting_units() -> Iterator[ModelDiagnostic]:
     """Yield a warning for each systemd file that would still start keepalived."""
-    if OWN_UNIT.is_file() and not OWN_UNIT.is_symlink():
-        message = f"cannot enable relevo-keepalived.service: {OWN_UNIT} already uses the name that it needs as an alias"
-        yield _remark(Severity.WARNING, message, "move that file to /usr/local/lib/systemd/system")
-    for drop_in in sorted(Path(f"{OWN_UNIT}.d").glob("*.conf")):
+    if UNIT_ALIAS.is_file() and not UNIT_ALIAS.is_symlink():
+        message = f"cannot enable relevo-keepalived.service: {UNIT_ALIAS} already uses the name that it needs as an alias"
+        yield _diagnostic(Severity.WARNING, message, "move that file to /usr/local/lib/systemd/system")
+    for drop_in in sorted(Path(f"{UNIT_ALIAS}.d").glob("*.conf")):
         if re.search(r"^\s*ExecStart\s*=(?!.*relevo).*\S", _text(drop_in), re.MULTILINE):
             message = f"{drop_in} also applies to relevo-keepalived.service: its ExecStart would start keepalived again"
-            yield _remark(Severity.WARNING, message, f"remove ExecStart from that file, and put the options in {DEFAULTS}")
+            yield _diagnostic(
+                Severity.WARNING, message, f"remove ExecStart from that file, and put the options in {DEFAULTS_FILE}"
+            )
 
 
 def _daemon_args() -> list[str]:
     """Return the options that the unit would pass. systemd removes the quotes and splits their contents at whitespace."""
-    values = re.findall(r"^\s*DAEMON_ARGS\s*=(.*)", _text(DEFAULTS), re.MULTILINE)
+    values = re.findall(r"^\s*DAEMON_ARGS\s*=(.*)", _text(DEFAULTS_FILE), re.MULTILINE)
     try:
         return " ".join(shlex.split(values[-1])).split() if values else []
     except ValueError:  # unterminated quote
@@ -100,7 +106,7 @@ def _daemon_args() -> list[str]:
 def _effective(arguments: Arguments) -> dict[str, str]:
     """Return the options that affect Relevo."""
     options = {"use-file": DEFAULT_CONFIGURATION} | arguments.given
-    return {name: value for name, value in options.items() if name not in ALWAYS and not OPTIONS[name].unneeded}
+    return {name: value for name, value in options.items() if name not in ALWAYS_ON and not OPTIONS[name].no_effect_reason}
 
 
 def _visible_differences(configuration: Configuration, *, has_umask: bool) -> Iterator[str]:
@@ -145,13 +151,13 @@ def _gets_link_scope(route: Route) -> bool:
     return direct and route.scope is None and not route.is_ipv6
 
 
-def _remark(severity: Severity, message: str, hint: str = "") -> Remark:
-    return Remark(severity, message, hint, ("global_defs",), public=True)
+def _diagnostic(severity: Severity, message: str, hint: str = "") -> ModelDiagnostic:
+    return ModelDiagnostic(severity, message, hint, ("global_defs",), public=True)
 
 
 def _parsed(words: list[str]) -> Arguments | None:
     try:
-        return read(words)
+        return parse_arguments(words)
     except BadOption:
         return None
 

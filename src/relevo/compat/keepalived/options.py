@@ -25,11 +25,11 @@ class Value(enum.Enum):
 
 
 class Option(NamedTuple):
-    """The syntax of an option. If it has no effect in Relevo, ``unneeded`` gives the reason."""
+    """The syntax of an option. If it has no effect in Relevo, ``no_effect_reason`` gives the reason."""
 
     letter: str = ""
     value: Value = Value.NONE
-    unneeded: str = ""
+    no_effect_reason: str = ""
 
 
 OPTIONS: Final = {
@@ -57,21 +57,23 @@ OPTIONS: Final = {
     "genhash": Option("T"),
     "version": Option("v"),
     "help": Option("h"),
-    "no_bfd": Option("B", unneeded="there is no BFD process"),
-    "bfd_pid": Option("b", Value.REQUIRED, unneeded="there is no BFD process"),
-    "all": Option(unneeded="processes are started as the configuration requires"),
-    "release-vips": Option("X", unneeded="addresses are always removed"),
-    "dont-release-vrrp": Option("V", unneeded="addresses and routes are removed at every stop"),
-    "all-config": Option("e", unneeded="an unreadable include file is always reported, and the other files are still used"),
-    "snmp": Option("x", unneeded="there is no SNMP agent"),
-    "snmp-agent-socket": Option("A", Value.REQUIRED, unneeded="there is no SNMP agent"),
-    "core-dump-pattern": Option("M", Value.OPTIONAL, unneeded="the system's core dump pattern is always used"),
-    "flush-log-file": Option(unneeded="every log line is written immediately"),
-    "no-mem-check": Option(unneeded="there is no memory checker"),
-    "config-fd": Option(value=Value.REQUIRED, unneeded="the configuration is not passed between processes"),
-    "perf": Option(value=Value.OPTIONAL, unneeded="there is no built-in profiling"),
-    "debug": Option(value=Value.OPTIONAL, unneeded="there are no debugging options"),
-    "address-monitoring": Option("a", unneeded="address changes are always logged"),
+    "no_bfd": Option("B", no_effect_reason="there is no BFD process"),
+    "bfd_pid": Option("b", Value.REQUIRED, no_effect_reason="there is no BFD process"),
+    "all": Option(no_effect_reason="processes are started as the configuration requires"),
+    "release-vips": Option("X", no_effect_reason="addresses are always removed"),
+    "dont-release-vrrp": Option("V", no_effect_reason="addresses and routes are removed at every stop"),
+    "all-config": Option(
+        "e", no_effect_reason="an unreadable include file is always reported, and the other files are still used"
+    ),
+    "snmp": Option("x", no_effect_reason="there is no SNMP agent"),
+    "snmp-agent-socket": Option("A", Value.REQUIRED, no_effect_reason="there is no SNMP agent"),
+    "core-dump-pattern": Option("M", Value.OPTIONAL, no_effect_reason="the system's core dump pattern is always used"),
+    "flush-log-file": Option(no_effect_reason="every log line is written immediately"),
+    "no-mem-check": Option(no_effect_reason="there is no memory checker"),
+    "config-fd": Option(value=Value.REQUIRED, no_effect_reason="the configuration is not passed between processes"),
+    "perf": Option(value=Value.OPTIONAL, no_effect_reason="there is no built-in profiling"),
+    "debug": Option(value=Value.OPTIONAL, no_effect_reason="there are no debugging options"),
+    "address-monitoring": Option("a", no_effect_reason="address changes are always logged"),
 }
 """The options by their long names."""
 _LONG_NAMES: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
@@ -84,8 +86,8 @@ SIGNALS: Final = {
     "JSON": signal.SIGRTMIN + 2,
 }
 """The signals for ``--signum``. Scripts query the numbers because they differ between builds."""
-_UNNEEDED: Final = sorted(
-    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.unneeded
+_NO_EFFECT: Final = sorted(
+    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.no_effect_reason
 )
 HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in place of keepalived)
   -f, --use-file=FILE          Use the specified configuration file (default {DEFAULT_CONFIGURATION})
@@ -111,7 +113,7 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -t, --config-test[=LOG_FILE] Check the configuration
   -v, --version                Display the version number
   -h, --help                   Display this help message
-Accepted without effect: {" ".join(_UNNEEDED)}
+Accepted without effect: {" ".join(_NO_EFFECT)}
 """
 
 
@@ -135,43 +137,47 @@ class Arguments(msgspec.Struct):
 
     def without_effect(self) -> list[tuple[str, str]]:
         """Return the given options that have no effect in Relevo, each as its shortest name and the reason."""
-        return sorted((OPTIONS[name].letter or name, OPTIONS[name].unneeded) for name in self.given if OPTIONS[name].unneeded)
+        return sorted(
+            (OPTIONS[name].letter or name, OPTIONS[name].no_effect_reason)
+            for name in self.given
+            if OPTIONS[name].no_effect_reason
+        )
 
 
-def read(words: list[str]) -> Arguments:
+def parse_arguments(words: list[str]) -> Arguments:
     """Parse a command line; raise ``BadOption`` with keepalived's message if it is invalid."""
     arguments = Arguments()
-    waiting = list(words)
-    while waiting:
-        word = waiting.pop(0)
+    remaining = list(words)
+    while remaining:
+        word = remaining.pop(0)
         if word == "--":
-            arguments.rest += waiting
+            arguments.rest += remaining
             break
         if word.startswith("--"):
-            _long(word[2:], waiting, arguments)
+            _long(word[2:], remaining, arguments)
         elif word.startswith("-") and len(word) > 1:
-            _short(word[1:], waiting, arguments)
+            _short(word[1:], remaining, arguments)
         else:
             arguments.rest.append(word)
     return arguments
 
 
-def _long(text: str, waiting: list[str], arguments: Arguments) -> None:
-    """Parse a long option or an unambiguous prefix of one. Its value may be the next word in ``waiting``."""
-    beginning, equals, value = text.partition("=")
-    names = [beginning] if beginning in OPTIONS else [name for name in OPTIONS if name.startswith(beginning)]
+def _long(text: str, remaining: list[str], arguments: Arguments) -> None:
+    """Parse a long option or an unambiguous prefix of one. Its value may be the next word in ``remaining``."""
+    prefix, equals, value = text.partition("=")
+    names = [prefix] if prefix in OPTIONS else [name for name in OPTIONS if name.startswith(prefix)]
     if len(names) != 1:
         raise BadOption(f"Unknown option --{text}")
     [name] = names
     if OPTIONS[name].value is Value.REQUIRED:
-        if not equals and waiting:
-            value = waiting.pop(0)
+        if not equals and remaining:
+            value = remaining.pop(0)
         if not value:
             raise BadOption(f"Missing parameter for option --{name}")
     arguments.given[name] = "" if OPTIONS[name].value is Value.NONE else value
 
 
-def _short(letters: str, waiting: list[str], arguments: Arguments) -> None:
+def _short(letters: str, remaining: list[str], arguments: Arguments) -> None:
     """Parse combined short options. An option with a value takes the rest of the word: ``-nffile`` is ``-n -f file``."""
     while letters:
         letter, letters = letters[0], letters[1:]
@@ -182,8 +188,8 @@ def _short(letters: str, waiting: list[str], arguments: Arguments) -> None:
             arguments.given[name] = ""
             continue
         if OPTIONS[name].value is Value.REQUIRED and not letters:
-            if not waiting:
+            if not remaining:
                 raise BadOption(f"Missing parameter for option -{letter}")
-            letters = waiting.pop(0)
+            letters = remaining.pop(0)
         arguments.given[name] = letters
         return

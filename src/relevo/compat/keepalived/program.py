@@ -5,7 +5,7 @@ from relevo.host.processes import early_signals
 
 def main() -> None:
     """Run keepalived's command line."""
-    early_signals.remember()
+    early_signals.defer()
     from relevo.compat.keepalived import command
 
     command.main()

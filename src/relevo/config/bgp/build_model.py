@@ -15,14 +15,14 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from relevo.config.bgp.keywords import ANNOUNCE, BGP, CONTROL, DAEMON, DIRECTORS, KEY, Line
+from relevo.config.bgp.keywords import ANNOUNCE, BGP, CONTROL, DAEMON, DIRECTORS, KEY, AnnounceLine
 from relevo.config.language.fields import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Sysctl, VirtualServer
 from relevo.model.address_index import AddressIndex
-from relevo.model.bgp import CONTROLS, Announcement, Bgp, BgpRoute, RoutingDaemon
+from relevo.model.bgp import DEFAULT_CONTROL_PATHS, Announcement, Bgp, BgpRoute, RoutingDaemon
 
-_HASHING: Final = frozenset(("mh", "sh"))
+_HASH_SCHEDULERS: Final = frozenset(("mh", "sh"))
 """The schedulers with which every director chooses the same real server for a client."""
 
 
@@ -43,7 +43,9 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
         message = "'directors' has no key: an attacker who spoofs a majority of the nodes can make this node withdraw its routes"
         fields.report(Severity.WARNING, DIRECTORS.key, message, "add 'key file:PATH', with the same key on all nodes")
     daemon = RoutingDaemon(fields.effective(DAEMON))
-    return fields.into(Bgp, daemon=daemon, control=fields.effective(CONTROL) or CONTROLS[daemon], announcements=announcements)
+    return fields.into(
+        Bgp, daemon=daemon, control=fields.effective(CONTROL) or DEFAULT_CONTROL_PATHS[daemon], announcements=announcements
+    )
 
 
 def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> tuple[Announcement, ...]:
@@ -56,21 +58,21 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
     with_nat = {service.name for service in services if _uses_nat(service)}
     for line in fields.given(ANNOUNCE, ()):
         route = BgpRoute(line.value.prefix, line.value.communities, line.value.med, line.value.prepended)
-        at = line.at.place(1)
+        at = line.at.position(1)
         if route.prefix in announcements:
             message = f"duplicate announcement of {route.prefix}: ignored"
-            fields.findings.add(Severity.WARNING, at, message, "remove one of the two", ANNOUNCE.key)
+            fields.diagnostics.add(Severity.WARNING, at, message, "remove one of the two", ANNOUNCE.key)
             continue
         served = [services[position] for position in sorted(set(positions.within(route.prefix)))]
-        if refusal := _refusal(line.value, served, plane, with_nat):
-            message, hint = refusal
-            fields.findings.add(Severity.ERROR, at, f"{message}: the prefix is not announced", hint, ANNOUNCE.key)
+        if rejection := _rejection_reason(line.value, served, plane, with_nat):
+            message, hint = rejection
+            fields.diagnostics.add(Severity.ERROR, at, f"{message}: the prefix is not announced", hint, ANNOUNCE.key)
             continue
         announcements[route.prefix] = Announcement(route, tuple(service.name for service in served), line.value.any_service)
-        not_hashed = [service.name for service in served if service.scheduler not in _HASHING]
+        not_hashed = [service.name for service in served if service.scheduler not in _HASH_SCHEDULERS]
         if not_hashed and not synced and plane != "proxy":
             message = f"connections to {not_hashed[0]} will break when routers move them to another node"
-            fields.findings.add(Severity.NOTE, at, message, "use lb_algo mh, or add lvs_sync_daemon", ANNOUNCE.key)
+            fields.diagnostics.add(Severity.NOTE, at, message, "use lb_algo mh, or add lvs_sync_daemon", ANNOUNCE.key)
         if plane != "proxy" and not line.value.symmetric:
             # This is only a warning: rejecting the prefix would also cut off the real servers, which work.
             for service in filter(_has_sorry_server_behind_nat, served):
@@ -78,7 +80,7 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
                 hint = (
                     "use sorry_server_lvs_method DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
                 )
-                fields.findings.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
+                fields.diagnostics.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
     return tuple(announcements.values())
 
 
@@ -90,7 +92,9 @@ def _has_sorry_server_behind_nat(service: VirtualServer) -> bool:
     return service.sorry_server is not None and (service.sorry_forwarding or service.forwarding) is Forwarding.NAT
 
 
-def _refusal(line: Line, served: Sequence[VirtualServer], plane: str, with_nat: Collection[str]) -> tuple[str, str] | None:
+def _rejection_reason(
+    line: AnnounceLine, served: Sequence[VirtualServer], plane: str, with_nat: Collection[str]
+) -> tuple[str, str] | None:
     """Return the message and hint if a prefix must not be announced. ``served`` are the virtual servers in the prefix."""
     if not served:
         return f"no virtual server has an address in {line.prefix}", "announce the address of a virtual server"
@@ -103,14 +107,14 @@ def _refusal(line: Line, served: Sequence[VirtualServer], plane: str, with_nat: 
     return None
 
 
-def announced(declared: Bgp | None, services: Sequence[VirtualServer]) -> tuple[VirtualServer, ...]:
+def with_bgp_settings(declared: Bgp | None, services: Sequence[VirtualServer]) -> tuple[VirtualServer, ...]:
     """Return all services, with the settings that the announced ones need."""
     announcements = declared.announcements if declared is not None else ()
     names = {name for announcement in announcements for name in announcement.services}
-    return tuple(_announced(service) if service.name in names else service for service in services)
+    return tuple(_with_bgp_settings(service) if service.name in names else service for service in services)
 
 
-def _announced(service: VirtualServer) -> VirtualServer:
+def _with_bgp_settings(service: VirtualServer) -> VirtualServer:
     changes: dict[str, Any] = {"wait_for_checks": True}  # attract no traffic before every check has a result
     if service.scheduler == "mh":
         # A failed server keeps its slots in the hash table, so only its own clients move to other servers.

@@ -29,14 +29,14 @@ from relevo.config.language.arguments import (
 )
 from relevo.config.language.cursor import Cursor, is_decimal
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.model.bgp import CONTROLS, FOLDER, Bgp, BgpRoute, Community, RoutingDaemon
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.model.bgp import DEFAULT_CONTROL_PATHS, DIRECTORY, Bgp, BgpRoute, Community, RoutingDaemon
 
 MAX_PREPENDED: Final = 32
 """Maximum number of AS numbers in one ``prepend``. Routers reject much longer paths."""
 
 
-class Line(BgpRoute, frozen=True):
+class AnnounceLine(BgpRoute, frozen=True):
     """An ``announce`` line: the route, and its ``any`` and ``symmetric`` options."""
 
     any_service: bool = False
@@ -46,15 +46,15 @@ class Line(BgpRoute, frozen=True):
 def _community(cursor: Cursor) -> Community:
     word = cursor.value_of("community", "a community")
     parts = word.split(":")
-    most = {2: 2**16 - 1, 3: MAX_UINT}.get(len(parts), 0)
-    if not most or not all(is_decimal(part, most) for part in parts):
+    maximum = {2: 2**16 - 1, 3: MAX_UINT}.get(len(parts), 0)
+    if not maximum or not all(is_decimal(part, maximum) for part in parts):
         raise cursor.reject(f"invalid BGP community '{word}'", "use a form such as 64500:80, or 64500:80:1 for a large community")
     return tuple(map(int, parts))
 
 
-def _number(cursor: Cursor, option: str, low: int, what: str) -> int:
-    cursor.need(option, what)
-    return cursor.integer(low, MAX_UINT, what, lenient=False)
+def _number(cursor: Cursor, option: str, low: int, expected: str) -> int:
+    cursor.require_value(option, expected)
+    return cursor.integer(low, MAX_UINT, expected, lenient=False)
 
 
 def _prepended(cursor: Cursor) -> tuple[int, ...]:
@@ -64,14 +64,14 @@ def _prepended(cursor: Cursor) -> tuple[int, ...]:
     return tuple(path)
 
 
-def _announce(cursor: Cursor) -> tuple[Located[Line], ...]:
+def _announce(cursor: Cursor) -> tuple[Located[AnnounceLine], ...]:
     word = cursor.word("an address or a prefix")
     prefix = cursor.as_network(word, "an address or a prefix", ipv6=":" in word)
     communities: list[Community] = []
     med: int | None = None
     prepended: tuple[int, ...] = ()
     any_service = symmetric = False
-    while cursor.more():
+    while cursor.has_more():
         match option := cursor.word():
             case "community":
                 communities.append(_community(cursor))
@@ -85,7 +85,7 @@ def _announce(cursor: Cursor) -> tuple[Located[Line], ...]:
                 symmetric = True
             case _:
                 raise cursor.reject(f"unknown announce option '{option}'", "one of: community med prepend any symmetric")
-    line = Line(prefix, tuple(sorted(set(communities))), med, prepended, any_service, symmetric)
+    line = AnnounceLine(prefix, tuple(sorted(set(communities))), med, prepended, any_service, symmetric)
     return (Located(line, cursor.statement),)
 
 
@@ -95,35 +95,35 @@ ANNOUNCE: Final = Keyword(
     "address or prefix to announce while all its virtual servers have quorum; `any`: while at least one has quorum; "
     "`symmetric`: declares that replies of NAT servers return through the same node; `community`, `med`, `prepend`: "
     "BGP attributes of the route",
-    again=Again.JOIN,
-    since=OURS,
+    repeat=Repeat.JOIN,
+    since=RELEVO_ONLY,
 )
 DAEMON: Final = Keyword(
     "daemon",
     choice(tuple(RoutingDaemon), "a routing daemon"),
     "routing daemon that announces the routes to the BGP neighbours",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 CONTROL: Final = Keyword(
     "control",
     text("a path"),
     "BIRD's control socket, FRR's socket directory, or for ExaBGP the socket that `relevo exabgp` uses",
-    default_text="{}, {} or {}".format(*CONTROLS.values()),
-    since=OURS,
+    default_text="{}, {} or {}".format(*DEFAULT_CONTROL_PATHS.values()),
+    since=RELEVO_ONLY,
 )
 FILE: Final = Keyword(
     "file",
     text("a path"),
     "file to which the routes for BIRD are written; BIRD's configuration must `include` it",
-    default=f"{FOLDER}/bird.conf",
-    since=OURS,
+    default=f"{DIRECTORY}/bird.conf",
+    since=RELEVO_ONLY,
 )
 DRAIN_TIME: Final = Keyword(
     "drain_time",
     seconds(0, 3600, "a time"),
     "time limit for draining at a stop or planned failover: the node first makes its routes less preferred, then withdraws them",
     target="drain_time_s",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 NOTIFY: Final = Keyword(
@@ -131,16 +131,16 @@ NOTIFY: Final = Keyword(
     script(),
     "script to run when a route is announced or withdrawn; arguments: ROUTE, prefix, state, reason",
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 DIRECTORS: Final = Keyword(
     "directors",
     addresses("a node address"),
     "addresses of all nodes that announce the same prefixes, including this node; the nodes compare their virtual servers",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 KEY: Final = Keyword(
     "key",
@@ -148,19 +148,19 @@ KEY: Final = Keyword(
     "file with the shared key that authenticates messages between the BGP nodes",
     target="key_file",
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-DIFFERING: Final = Keyword(
+ANNOUNCE_DIFFERING: Final = Keyword(
     "announce_differing",
     flag(),
     "announce routes even if this node's virtual servers differ from those of the majority of nodes",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 BGP: Final[Keyword[Any]] = Keyword(
     "bgp",
-    in_braces(Block("bgp", (DAEMON, CONTROL, FILE, DRAIN_TIME, NOTIFY, ANNOUNCE, DIRECTORS, KEY, DIFFERING), (Bgp,))),
+    in_braces(Block("bgp", (DAEMON, CONTROL, FILE, DRAIN_TIME, NOTIFY, ANNOUNCE, DIRECTORS, KEY, ANNOUNCE_DIFFERING), (Bgp,))),
     "routes that a routing daemon announces for this node, for active-active operation",
-    again=Again.JOIN,
-    since=OURS,
+    repeat=Repeat.JOIN,
+    since=RELEVO_ONLY,
 )

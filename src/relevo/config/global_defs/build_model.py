@@ -12,8 +12,8 @@ from relevo.config.global_defs.keywords import (
     DIRECTORS_KEY,
     ENABLE_SCRIPT_SECURITY,
     FENCE_SCRIPT,
+    NO_QUORUM_POLICY,
     SCRIPT_USER,
-    WITHOUT_PROOF,
     WITNESS,
 )
 from relevo.config.global_defs.process import fifos, processes
@@ -35,7 +35,7 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
     identity = defaults.given(SCRIPT_USER)
     key_file = defaults.given(SYNC_KEY, "")
     if daemon is None or not key_file:
-        _look_at_waiting(instances)
+        _check_preempt_when_synced(instances)
     else:
         daemon = msgspec.structs.replace(daemon, key_file=key_file)
     return defaults.into(
@@ -58,21 +58,21 @@ def _directors(defaults: Fields) -> Directors:
         tuple(dict.fromkeys(defaults.given(DIRECTORS, ()))),  # a duplicate must not count twice for a majority
         defaults.given(DIRECTORS_KEY, ""),
         defaults.given(WITNESS, ()),
-        defaults.given(WITHOUT_PROOF, False),
+        defaults.given(NO_QUORUM_POLICY, False),
         defaults.given(FENCE_SCRIPT),
     )
     if not directors.addresses:
-        for keyword in (WITNESS, WITHOUT_PROOF, FENCE_SCRIPT):
+        for keyword in (WITNESS, NO_QUORUM_POLICY, FENCE_SCRIPT):
             if defaults.given(keyword):
                 message = f"{keyword.key} has no effect without directors"
                 defaults.report(Severity.WARNING, keyword.key, message, "add 'directors' with the addresses of all nodes")
     elif directors.yields_without_proof and not directors.witnesses and len(directors.addresses) < 3:
         message = "no_quorum_policy yield is ignored for two nodes without a witness: if one failed, the other would yield"
-        defaults.report(Severity.WARNING, WITHOUT_PROOF.key, message, "add a witness, such as the clients' router")
+        defaults.report(Severity.WARNING, NO_QUORUM_POLICY.key, message, "add a witness, such as the clients' router")
     return directors
 
 
-def _look_at_waiting(instances: Sequence[Fields]) -> None:
+def _check_preempt_when_synced(instances: Sequence[Fields]) -> None:
     """Warn about ``preempt_when_synced``: without a key, a node cannot determine whether connection sync is complete."""
     for fields in instances:
         if fields.given(PREEMPT_WHEN_SYNCED) is not None:
@@ -82,11 +82,13 @@ def _look_at_waiting(instances: Sequence[Fields]) -> None:
             fields.report(Severity.WARNING, PREEMPT_WHEN_SYNCED.key, message, "add both keywords to global_defs")
 
 
-def look_at_scripts(root: Fields, defaults: Fields) -> None:
+def check_script_security(root: Fields, defaults: Fields) -> None:
     """Warn once that scripts run without ``enable_script_security`` (keepalived's status 6)."""
     if defaults.given(ENABLE_SCRIPT_SECURITY):
         return
-    blocks: list[Fields] = [fields for row in (INSTANCES, SYNC_GROUPS, SERVICES, SCRIPTS) for fields in root.given(row, [])]
+    blocks: list[Fields] = [
+        fields for keyword_def in (INSTANCES, SYNC_GROUPS, SERVICES, SCRIPTS) for fields in root.given(keyword_def, [])
+    ]
     servers = [server for fields in blocks for server in fields.given(REAL_SERVERS, [])]
     commands = [check for server in servers for check in server.get(CHECKS, ()) if check.block is MISC_CHECK]
     blocks += (*servers, *commands, defaults)
@@ -95,4 +97,4 @@ def look_at_scripts(root: Fields, defaults: Fields) -> None:
     if first is not None:
         message = "scripts run without enable_script_security: any user who can modify a script can gain root"
         hint = "add enable_script_security and script_user to global_defs"
-        root.findings.add(Severity.SECURITY, first.place(), message, hint, first.keyword)
+        root.diagnostics.add(Severity.SECURITY, first.position(), message, hint, first.keyword)

@@ -20,16 +20,16 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_UINT, Argument, choice, flag, full_path, integer, secret_file
+from relevo.config.language.arguments import MAX_UINT, Argument, absolute_path, choice, flag, integer, secret_file
 from relevo.config.language.cursor import Cursor, Rejected, is_decimal, is_multicast
-from relevo.config.language.registry import OURS, Again, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import PlaneTimeouts, SyncDaemon, Sysctl, sysctls
 from relevo.model.configuration import KERNEL_TIMEOUTS
 
 # -- lvs_sync_daemon -------------------------------------------------------------------------------------------------
 
-_NUMBERS: Final = {
+_NUMERIC_OPTIONS: Final = {
     # option: its field of ``SyncDaemon``, minimum, maximum, and description in messages
     "id": ("sync_id", 0, 255, "a sync id"),
     "maxlen": ("max_length", 1, 65_507, "a length"),
@@ -41,7 +41,7 @@ _NUMBERS: Final = {
 def _sync_daemon(cursor: Cursor) -> SyncDaemon:
     """Read an interface and its options. As in keepalived, an invalid option is ignored and the rest of the line applies."""
     options: dict[str, Any] = {"interface": cursor.interface()}
-    while cursor.more():
+    while cursor.has_more():
         try:
             _sync_option(cursor, options)
         except Rejected:
@@ -51,9 +51,9 @@ def _sync_daemon(cursor: Cursor) -> SyncDaemon:
 
 def _sync_option(cursor: Cursor, options: dict[str, Any]) -> None:
     word = cursor.word()
-    if word in _NUMBERS:
-        field, least, most, what = _NUMBERS[word]
-        options[field] = cursor.integer(least, most, what, lenient=False)
+    if word in _NUMERIC_OPTIONS:
+        field, minimum, maximum, expected = _NUMERIC_OPTIONS[word]
+        options[field] = cursor.integer(minimum, maximum, expected, lenient=False)
     elif word == "inst":
         options["instance"] = cursor.word("an instance")
     elif word == "group":
@@ -91,18 +91,18 @@ SYNC_DAEMON: Final = Keyword(
     "synchronise connections with other nodes over this interface, so that they survive a failover; `inst`: VRRP "
     "instance whose master sends them; `id`: sync ID; `maxlen`, `port`, `ttl`: size, UDP port and TTL of the messages; "
     "`group`, `peer`: multicast or unicast destination",
-    again=Again.FIRST,
+    repeat=Repeat.FIRST,
 )
 SYNC_KEY: Final = Keyword(
     "lvs_sync_key",
     secret_file("key"),
     "file with the shared key that authenticates connection sync between Relevo nodes",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 # -- timeouts, sysctls and tables ------------------------------------------------------------------------------------
 
-_LONGEST_S: Final = 31 * 86_400
+_MAX_TIMEOUT_S: Final = 31 * 86_400
 _TIMEOUTS: Final = {"tcp": "tcp_s", "tcpfin": "tcp_fin_s", "udp": "udp_s"}
 
 
@@ -110,22 +110,22 @@ def _timeouts(cursor: Cursor) -> PlaneTimeouts:
     """Read pairs of a name and a timeout. An invalid pair is ignored, and 0 leaves a timeout unchanged."""
     timeouts = {}
     cursor.expect_more("tcp, tcpfin or udp and a timeout")
-    while cursor.more():
+    while cursor.has_more():
         try:
             field = _TIMEOUTS[cursor.choice(_TIMEOUTS, "a timeout name")]
-            timeouts[field] = cursor.integer(0, _LONGEST_S, "a timeout in seconds (up to 31 days)", lenient=False)
+            timeouts[field] = cursor.integer(0, _MAX_TIMEOUT_S, "a timeout in seconds (up to 31 days)", lenient=False)
         except Rejected:
             continue
     return PlaneTimeouts(**timeouts)
 
 
-def _join_timeouts(former: PlaneTimeouts, latter: PlaneTimeouts, cursor: Cursor) -> PlaneTimeouts:
+def _merge_timeouts(previous: PlaneTimeouts, later: PlaneTimeouts, cursor: Cursor) -> PlaneTimeouts:
     """Merge two lines. A timeout that the later line omits keeps its earlier value."""
-    pairs = zip(msgspec.structs.astuple(latter), msgspec.structs.astuple(former), strict=True)
+    pairs = zip(msgspec.structs.astuple(later), msgspec.structs.astuple(previous), strict=True)
     return PlaneTimeouts(*(new or old for new, old in pairs))
 
 
-def _timeouts_as_written(timeouts: PlaneTimeouts) -> str:
+def _format_timeouts(timeouts: PlaneTimeouts) -> str:
     pairs = zip(_TIMEOUTS, msgspec.structs.astuple(timeouts), strict=True)
     return " ".join(f"{word} {seconds}" for word, seconds in pairs if seconds)
 
@@ -136,23 +136,23 @@ def _sysctls(cursor: Cursor) -> tuple[Sysctl, ...]:
         numbers = tuple(int(word) for word in line.args if is_decimal(word, MAX_UINT))
         # Any invalid word invalidates the line.
         sysctl = Sysctl(str(line.keyword), numbers if len(numbers) == len(line.args) else ())
-        fault = sysctls.fault(sysctl)
+        fault = sysctls.validate_sysctl(sysctl)
         if fault is None:
             usable[sysctl.name] = sysctl
         else:
             message, hint = fault
-            cursor.findings.add(Severity.ERROR, line.place(0), f"{message}: ignored", hint, "lvs_sysctls")
+            cursor.diagnostics.add(Severity.ERROR, line.position(0), f"{message}: ignored", hint, "lvs_sysctls")
     return tuple(usable.values())
 
 
-def _join_sysctls(former: tuple[Sysctl, ...], latter: tuple[Sysctl, ...], cursor: Cursor) -> tuple[Sysctl, ...]:
+def _merge_sysctls(previous: tuple[Sysctl, ...], later: tuple[Sysctl, ...], cursor: Cursor) -> tuple[Sysctl, ...]:
     """Merge two blocks. A sysctl that the later block omits keeps its earlier value."""
-    return tuple({sysctl.name: sysctl for sysctl in (*former, *latter)}.values())
+    return tuple({sysctl.name: sysctl for sysctl in (*previous, *later)}.values())
 
 
 def _flush_on_stop(cursor: Cursor) -> bool:
     """Return whether other programs' services are flushed too. ``VS`` means only Relevo's own, which are always removed."""
-    if not cursor.more():
+    if not cursor.has_more():
         return True
     cursor.choice(("VS",), "VS")
     return False
@@ -166,26 +166,26 @@ def _prime(cursor: Cursor) -> int:
     return value
 
 
-PLANE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "data plane that forwards the traffic; `ipvs`: the kernel's IPVS; `ebpf`: Relevo's eBPF programs; `proxy`: a user-space proxy; `memory`: forwards nothing, for tests; `auto`: chosen from the host's capabilities and the configuration", target="plane", since=OURS),
+PLANE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
+    Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "data plane that forwards the traffic; `ipvs`: the kernel's IPVS; `ebpf`: Relevo's eBPF programs; `proxy`: a user-space proxy; `memory`: forwards nothing, for tests; `auto`: chosen from the host's capabilities and the configuration", target="plane", since=RELEVO_ONLY),
     SYNC_DAEMON,
     SYNC_KEY,
     Keyword(
-        "lvs_timeouts", Argument(_timeouts, "[tcp N] [tcpfin N] [udp N]", "s", f"0..{_LONGEST_S}", written=_timeouts_as_written),
+        "lvs_timeouts", Argument(_timeouts, "[tcp N] [tcpfin N] [udp N]", "s", f"0..{_MAX_TIMEOUT_S}", format=_format_timeouts),
         "idle timeouts of connections; `tcp`: established TCP; `tcpfin`: TCP after a FIN; `udp`: UDP flows; 0 leaves a "
-        "timeout unchanged", merge=_join_timeouts,
-        default_text=f"the data plane's timeouts, {_timeouts_as_written(KERNEL_TIMEOUTS)} with IPVS",
+        "timeout unchanged", merge=_merge_timeouts,
+        default_text=f"the data plane's timeouts, {_format_timeouts(KERNEL_TIMEOUTS)} with IPVS",
     ),
-    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "IPVS sysctls to set, named without the prefix net.ipv4.vs", merge=_join_sysctls, since=OURS),
+    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "IPVS sysctls to set, named without the prefix net.ipv4.vs", merge=_merge_sysctls, since=RELEVO_ONLY),
     Keyword("lvs_flush", flag(), "at startup, also remove other programs' services from the kernel's IPVS table"),
     Keyword("lvs_flush_on_stop", Argument(_flush_on_stop, "[VS]"), "at shutdown, also remove other programs' services from the IPVS table; `VS`: remove only Relevo's own"),
     Keyword(
         "lvs_flush_onstop", Argument(_flush_on_stop, "[VS]"), "old spelling of lvs_flush_on_stop", alias_of="lvs_flush_on_stop",
         note="'lvs_flush_onstop' was renamed 'lvs_flush_on_stop' in keepalived 2.2.0",
     ),
-    Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "maximum number of entries in the connection table of the ebpf data plane", since=OURS),
-    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a hook mode", any_case=True), "attachment points of the ebpf data plane; `auto`: TC, and XDP where the driver supports it; `tc`: TC only; `xdp`: XDP also on software interfaces such as veth", since=OURS),
-    Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "number of slots in the Maglev table (`lb_algo mh`) of the ebpf data plane", since=OURS),
-    Keyword("deny_file", full_path("the file"), "deny list: file of addresses and prefixes, one per line, whose packets to virtual servers are dropped; re-read on reload", since=OURS),
-    Keyword("allow_file", full_path("the file"), "allow list: file of addresses and prefixes, one per line, that SYN flood protection always accepts; the longest matching prefix of the allow and deny lists wins", since=OURS),
+    Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "maximum number of entries in the connection table of the ebpf data plane", since=RELEVO_ONLY),
+    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a hook mode", any_case=True), "attachment points of the ebpf data plane; `auto`: TC, and XDP where the driver supports it; `tc`: TC only; `xdp`: XDP also on software interfaces such as veth", since=RELEVO_ONLY),
+    Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "number of slots in the Maglev table (`lb_algo mh`) of the ebpf data plane", since=RELEVO_ONLY),
+    Keyword("deny_file", absolute_path("the file"), "deny list: file of addresses and prefixes, one per line, whose packets to virtual servers are dropped; re-read on reload", since=RELEVO_ONLY),
+    Keyword("allow_file", absolute_path("the file"), "allow list: file of addresses and prefixes, one per line, that SYN flood protection always accepts; the longest matching prefix of the allow and deny lists wins", since=RELEVO_ONLY),
 )  # fmt: skip

@@ -17,17 +17,17 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.global_defs.data_plane import PLANE_ROWS
-from relevo.config.global_defs.mail import MAIL_ROWS
-from relevo.config.global_defs.process import KEYWORDS as PROCESS_ROWS
+from relevo.config.global_defs.data_plane import PLANE_KEYWORDS
+from relevo.config.global_defs.mail import MAIL_KEYWORDS
+from relevo.config.global_defs.process import KEYWORDS as PROCESS_KEYWORDS
 from relevo.config.language.arguments import addresses, flag, interface, script, seconds, secret_file, text, user, words_for
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.no_effect_keywords import GLOBALS as STANDING_ROWS
-from relevo.config.language.registry import ASSEMBLED, OURS, Again, Block, Keyword
-from relevo.config.vrrp.advanced_keywords import DEFAULTS as BEHAVIOUR_ROWS
-from relevo.config.vrrp.advert_keywords import GLOBAL_ROWS as ADVERT_ROWS
-from relevo.config.vrrp.garp import GLOBAL_ROWS as GARP_ROWS
-from relevo.config.vrrp.virtual_link_keywords import GLOBAL_ROWS as LINK_ROWS
+from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
+from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.vrrp.advanced_keywords import GLOBAL_KEYWORDS as ADVANCED_KEYWORDS
+from relevo.config.vrrp.advert_keywords import GLOBAL_KEYWORDS as ADVERT_KEYWORDS
+from relevo.config.vrrp.garp import GLOBAL_KEYWORDS as GARP_KEYWORDS
+from relevo.config.vrrp.virtual_link_keywords import GLOBAL_KEYWORDS as LINK_KEYWORDS
 from relevo.model import GarpPolicy, GlobalDefs, Mail
 from relevo.model.configuration import DumpFiles, Firewall
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
@@ -48,16 +48,16 @@ DIRECTORS: Final = Keyword(
     "addresses of all nodes of the cluster, including this node; enables heartbeats, which cut failover after a crash "
     "to 0.4 s and prevent split brain when adverts are lost",
     target=ASSEMBLED,
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 DIRECTORS_KEY: Final = Keyword(
     "directors_key",
     secret_file("key"),
     "file with the shared key that authenticates heartbeats and other messages between nodes",
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 WITNESS: Final = Keyword(
     "witness",
@@ -65,18 +65,18 @@ WITNESS: Final = Keyword(
     "host on the client network, such as its router, that breaks the tie in a network partition: the node that reaches "
     "it by ARP serves",
     target=ASSEMBLED,
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
     default_text="the default gateway, then any neighbour",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-WITHOUT_PROOF: Final = Keyword(
+NO_QUORUM_POLICY: Final = Keyword(
     "no_quorum_policy",
     words_for({"serve": False, "yield": True}, "a policy"),
     "behaviour of a node that reaches neither a majority of the nodes nor a witness; `serve`: it may be master, as in plain VRRP, at "
     "the risk of split brain; `yield`: it enters FAULT",
     target=ASSEMBLED,
     default_text="serve",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 FENCE_SCRIPT: Final = Keyword(
     "fence_script",
@@ -85,7 +85,7 @@ FENCE_SCRIPT: Final = Keyword(
     "has succeeded",
     target=ASSEMBLED,
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 GLOBAL_DEFS: Final = Block(
     "global_defs",
@@ -99,20 +99,20 @@ GLOBAL_DEFS: Final = Block(
         DIRECTORS,
         DIRECTORS_KEY,
         WITNESS,
-        WITHOUT_PROOF,
-        Keyword("without_proof", WITHOUT_PROOF.argument, "old name of no_quorum_policy", sets=WITHOUT_PROOF.key, since=OURS),
+        NO_QUORUM_POLICY,
+        Keyword("without_proof", NO_QUORUM_POLICY.argument, "old name of no_quorum_policy", sets=NO_QUORUM_POLICY.key, since=RELEVO_ONLY),
         FENCE_SCRIPT,
         SCRIPT_USER,
-        Keyword("script_timeout", seconds(0.1, 3600, "a timeout"), "timeout of notify scripts", target="script_timeout_s", since=OURS),
+        Keyword("script_timeout", seconds(0.1, 3600, "a timeout"), "timeout of notify scripts", target="script_timeout_s", since=RELEVO_ONLY),
         ENABLE_SCRIPT_SECURITY,
-        *MAIL_ROWS,
-        *ADVERT_ROWS,
-        *GARP_ROWS,
-        *BEHAVIOUR_ROWS,
-        *LINK_ROWS,
-        *PLANE_ROWS,
-        *PROCESS_ROWS,
-        *STANDING_ROWS,
+        *MAIL_KEYWORDS,
+        *ADVERT_KEYWORDS,
+        *GARP_KEYWORDS,
+        *ADVANCED_KEYWORDS,
+        *LINK_KEYWORDS,
+        *PLANE_KEYWORDS,
+        *PROCESS_KEYWORDS,
+        *NO_EFFECT_KEYWORDS,
     ),
     models=(GlobalDefs, Mail, Processes, NotifyFifos, ReloadSettings, DumpFiles, Firewall, GarpPolicy),
 )  # fmt: skip
@@ -120,5 +120,5 @@ GLOBALS: Final[Keyword[Any]] = Keyword(
     "global_defs",
     in_braces(GLOBAL_DEFS),
     "node identity, alerts, daemon settings and defaults for other blocks",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )

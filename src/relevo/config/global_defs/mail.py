@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import Argument, boolean, choice, entries, flag, secret_file, text, whole_seconds
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.registry import OURS, Again, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint
 from relevo.model.configuration import is_url
@@ -40,9 +40,9 @@ _SPECIALS: Final = frozenset('()<>[]:;@\\,"')
 def _recipients(cursor: Cursor) -> tuple[str, ...]:
     recipients, is_empty = [], True  # rejected addresses are already reported
     for line in entries(cursor):
-        while line.more():
+        while line.has_more():
             word, is_empty = line.word(), False
-            if _acceptable(line, word, "ignored"):
+            if _validate_address(line, word, "ignored"):
                 recipients.append(word)
     if is_empty:
         message = "notification_email has no recipient: no email is sent"
@@ -52,13 +52,13 @@ def _recipients(cursor: Cursor) -> tuple[str, ...]:
 
 def _sender(cursor: Cursor) -> str:
     word = cursor.word("an email address")
-    if _acceptable(cursor, word, "the default sender is used"):
+    if _validate_address(cursor, word, "the default sender is used"):
         return word
     cursor.rest()  # avoids a second diagnostic about the remaining words
     return ""
 
 
-def _acceptable(cursor: Cursor, word: str, otherwise: str) -> bool:
+def _validate_address(cursor: Cursor, word: str, consequence: str) -> bool:
     """Whether ``word`` can be a recipient. A name without a domain may be local to the mail server, and only gets a note."""
     if looks_like_address(word):
         if not word.rpartition("<")[2].isascii():  # RFC 2047 can encode the display name, but not the address
@@ -69,7 +69,7 @@ def _acceptable(cursor: Cursor, word: str, otherwise: str) -> bool:
         message = f"'{word}' has no domain: it must be a local name on the mail server"
         cursor.report(Severity.NOTE, message, "write user@host for a recipient on another server")
         return True
-    cursor.warn(f"invalid email address '{word}': {otherwise}", "write user@host")
+    cursor.warn(f"invalid email address '{word}': {consequence}", "write user@host")
     return False
 
 
@@ -100,7 +100,7 @@ def _server(cursor: Cursor) -> Endpoint:
         name, colon, port = host.rpartition(":")
         hint = f"write {name} {port}" if colon and port.isdecimal() else "write a name such as mail.example.com, or an address"
         raise cursor.reject(f"invalid mail server '{host}'", hint)
-    return Endpoint(host, cursor.port(1) if cursor.more() else SMTP_PORT)
+    return Endpoint(host, cursor.port(1) if cursor.has_more() else SMTP_PORT)
 
 
 def _looks_numeric(word: str) -> bool:
@@ -117,23 +117,23 @@ def _webhook(cursor: Cursor) -> str:
     raise cursor.reject("invalid webhook URL", "write https://HOST/PATH, or file:/full/path", word=1)
 
 
-def _last_webhook(former: str, url: str, cursor: Cursor) -> str:
-    if url != former:
+def _last_webhook(previous: str, url: str, cursor: Cursor) -> str:
+    if url != previous:
         hint = "to alert several chats, use a receiver that forwards the alerts"
         cursor.report(Severity.WARNING, "only one webhook is supported: the earlier webhook receives no alerts", hint, word=0)
     return url
 
 
-MAIL_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("notification_email", Argument(_recipients, "{ ADDRESS … }", takes_block=True), "recipients of email alerts", target="recipients", again=Again.JOIN),
+MAIL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
+    Keyword("notification_email", Argument(_recipients, "{ ADDRESS … }", takes_block=True), "recipients of email alerts", target="recipients", repeat=Repeat.JOIN),
     Keyword("notification_email_from", Argument(_sender, "ADDRESS"), "sender address of email alerts", target="sender", default_text="the daemon's user at the host's fully qualified name"),
     Keyword("smtp_server", Argument(_server, "HOST [PORT]", "", "1..65535"), "SMTP server for email alerts", target="server", default_text=f"port {SMTP_PORT}"),
     Keyword("smtp_helo_name", text("a name"), "name sent to the mail server in HELO or EHLO", target="helo_name", default_text="the host's fully qualified name"),
-    Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a timeout", least=1), "timeout of each step of the SMTP session", target="connect_timeout_s"),
-    Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start", target="security", since=OURS),
-    Keyword("smtp_user", text("a user"), "user name for SMTP authentication", target="user", since=OURS),
-    Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "URL to which every alert is posted as JSON, or a file that contains the URL; only one webhook is supported", default_text="none", merge=_last_webhook, since=OURS),
-    Keyword("smtp_password", secret_file("password"), "file with the password for SMTP authentication", target="password_file", since=OURS),
+    Keyword("smtp_connect_timeout", whole_seconds(0, 4294, "a timeout", clamp_min=1), "timeout of each step of the SMTP session", target="connect_timeout_s"),
+    Keyword("smtp_security", choice(("none", "starttls", "tls"), "an encryption mode", any_case=True), "encryption of the SMTP connection; `none`: plain text; `starttls`: upgrade with STARTTLS; `tls`: TLS from the start", target="security", since=RELEVO_ONLY),
+    Keyword("smtp_user", text("a user"), "user name for SMTP authentication", target="user", since=RELEVO_ONLY),
+    Keyword("webhook", Argument(_webhook, "URL | file:PATH"), "URL to which every alert is posted as JSON, or a file that contains the URL; only one webhook is supported", default_text="none", merge=_last_webhook, since=RELEVO_ONLY),
+    Keyword("smtp_password", secret_file("password"), "file with the password for SMTP authentication", target="password_file", since=RELEVO_ONLY),
     Keyword("smtp_alert", boolean(), "send email alerts for every block that has no `smtp_alert` of its own", default_text="{real_server.smtp_alert} for real servers"),
     Keyword("smtp_alert_vrrp", boolean(), "send email alerts for VRRP instances and sync groups that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),
     Keyword("smtp_alert_checker", boolean(), "send email alerts for virtual and real servers that have no `smtp_alert` of their own", default_text="the value of `smtp_alert`"),

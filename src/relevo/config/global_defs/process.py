@@ -25,18 +25,18 @@ import msgspec
 from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, integer, script, seconds, text, whole_seconds
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.fields import Fields
-from relevo.config.language.no_effect_keywords import unneeded
+from relevo.config.language.no_effect_keywords import no_effect
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY, NotifyFifo, NotifyFifos, Processes, ProcessSettings
 
 MAX_CPUS: Final = 8192
 """Maximum number of CPUs in a kernel (NR_CPUS)."""
-LONGEST_SCRIPT_S: Final = 1000
+MAX_SCRIPT_TIMEOUT_S: Final = 1000
 """Maximum timeout of the startup and shutdown scripts."""
-MARKER: Final = "/run/keepalived.reload"
+DEFAULT_RELOAD_FILE: Final = "/run/keepalived.reload"
 """The path of ``reload_file`` when none is given, as in keepalived."""
-MAX_TITLE: Final = 15
+MAX_PROCESS_NAME: Final = 15
 """Maximum length of a process name (prctl(2), PR_SET_NAME)."""
 _PERMISSIONS: Final = {
     "IRUSR": 0o400, "IWUSR": 0o200, "IXUSR": 0o100, "IRWXU": 0o700,
@@ -50,7 +50,7 @@ _PERMISSIONS: Final = {
 
 def _cpus(cursor: Cursor) -> tuple[int, ...]:
     cpus = [cursor.integer(0, MAX_CPUS - 1, "a CPU number", lenient=False)]
-    while cursor.more():
+    while cursor.has_more():
         cpus.append(cursor.integer(0, MAX_CPUS - 1, "a CPU number", lenient=False))
     return tuple(dict.fromkeys(cpus))
 
@@ -73,15 +73,15 @@ def _umask(cursor: Cursor) -> int:
     return mask
 
 
-def _title(cursor: Cursor) -> str:
+def _process_name(cursor: Cursor) -> str:
     word = cursor.word("a name")
-    if len(word.encode()) > MAX_TITLE:
-        cursor.warn(f"process name '{word}' is truncated to {MAX_TITLE} characters", "write a shorter name")
-    return word.encode()[:MAX_TITLE].decode("utf-8", "ignore")
+    if len(word.encode()) > MAX_PROCESS_NAME:
+        cursor.warn(f"process name '{word}' is truncated to {MAX_PROCESS_NAME} characters", "write a shorter name")
+    return word.encode()[:MAX_PROCESS_NAME].decode("utf-8", "ignore")
 
 
 def _auto_priority(cursor: Cursor) -> int:
-    return cursor.integer(-1, 99, "a real-time priority") if cursor.more() else 99
+    return cursor.integer(-1, 99, "a real-time priority") if cursor.has_more() else 99
 
 
 def _instance(cursor: Cursor) -> str:
@@ -102,14 +102,14 @@ def _fifo(cursor: Cursor) -> NotifyFifo:
     path = cursor.word("a FIFO")
     if not path.startswith("/"):
         raise cursor.reject(f"'{path}' is not an absolute path", "use the absolute path of the FIFO")
-    user = cursor.word() if cursor.more() else ""
-    return NotifyFifo(path=path, user=user, group=cursor.word().removeprefix(":") if cursor.more() else "")
+    user = cursor.word() if cursor.has_more() else ""
+    return NotifyFifo(path=path, user=user, group=cursor.word().removeprefix(":") if cursor.has_more() else "")
 
 
 # -- inside global_defs ----------------------------------------------------------------------------------------------
 
 
-def _worker_rows(prefix: str, worker: str, role: str) -> tuple[Keyword[Any], ...]:
+def _worker_keywords(prefix: str, worker: str, role: str) -> tuple[Keyword[Any], ...]:
     """Return the keywords that both workers have. ``worker`` is the name in descriptions, ``role`` the one in the process name."""
     return (
         Keyword(f"{prefix}_priority", integer(-20, 19, "a nice value"), f"nice value of the {worker} process"),
@@ -120,15 +120,15 @@ def _worker_rows(prefix: str, worker: str, role: str) -> tuple[Keyword[Any], ...
         ),
         Keyword(f"{prefix}_no_swap", flag(), f"lock the memory of the {worker} process so that it is never swapped out", default=ProcessSettings().no_swap),
         Keyword(f"{prefix}_cpu_affinity", Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}"), f"CPUs on which the {worker} process may run"),
-        Keyword(f"{prefix}_process_name", Argument(_title, "NAME"), f"name of the {worker} process in ps and top", default_text=f"relevo-{role}"),
+        Keyword(f"{prefix}_process_name", Argument(_process_name, "NAME"), f"name of the {worker} process in ps and top", default_text=f"relevo-{role}"),
     )  # fmt: skip
 
 
-_REALTIME: Final = integer(-(2**31), 2**31 - 1, "a real-time priority", least=1, most=99)
+_REALTIME: Final = integer(-(2**31), 2**31 - 1, "a real-time priority", clamp_min=1, clamp_max=99)
 _ALWAYS_REALTIME: Final = "the VRRP process has real-time priority from startup (vrrp_rt_priority)"
 _ALWAYS_NAMED: Final = "Relevo's processes always have distinct names"
 
-PIPES: Final = {
+FIFO_KEYWORDS: Final = {
     field: (
         Keyword(f"{prefix}notify_fifo", Argument(_fifo, "PATH [USER [GROUP]]"), meaning),
         Keyword(
@@ -146,26 +146,26 @@ PIPES: Final = {
 """The keywords of each FIFO and of its reader script, keyed by the field of ``NotifyFifos``."""
 
 KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("process_name", Argument(_title, "NAME"), "name of the supervisor process in ps and top", target="name", default_text="relevo"),
+    Keyword("process_name", Argument(_process_name, "NAME"), "name of the supervisor process in ps and top", target="name", default_text="relevo"),
     Keyword("vrrp_rt_priority", _REALTIME, "real-time priority of the VRRP process", default_text=f"{DEFAULT_REALTIME_PRIORITY} where the kernel allows it"),
-    unneeded("process_names", flag(), "give each process a distinct name", _ALWAYS_NAMED),
-    *_worker_rows("vrrp", "VRRP", "director"),
-    *_worker_rows("checker", "balancer", "balancer"),
+    no_effect("process_names", flag(), "give each process a distinct name", _ALWAYS_NAMED),
+    *_worker_keywords("vrrp", "VRRP", "director"),
+    *_worker_keywords("checker", "balancer", "balancer"),
     Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer process"),
     Keyword(
-        "lvs_process_name", Argument(_title, "NAME"), "old spelling of checker_process_name", alias_of="checker_process_name",
+        "lvs_process_name", Argument(_process_name, "NAME"), "old spelling of checker_process_name", alias_of="checker_process_name",
         note="'lvs_process_name' is the old spelling of 'checker_process_name'",
     ),
-    unneeded("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "highest real-time priority to which keepalived raises itself when its timers run late", _ALWAYS_REALTIME),
-    unneeded("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "timer delay above which keepalived raises its real-time priority", _ALWAYS_REALTIME),
+    no_effect("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "highest real-time priority to which keepalived raises itself when its timers run late", _ALWAYS_REALTIME),
+    no_effect("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "timer delay above which keepalived raises its real-time priority", _ALWAYS_REALTIME),
     Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permission bits that are cleared on the files that the daemon creates", default_text="inherited from the parent process"),
     Keyword("startup_script", script(), "script to run at startup, before anything else"),
-    Keyword("startup_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a timeout"), "timeout of startup_script", target="startup_script_timeout_s"),
+    Keyword("startup_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of startup_script", target="startup_script_timeout_s"),
     Keyword("shutdown_script", script(), "script to run at shutdown, after everything else"),
-    Keyword("shutdown_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a timeout"), "timeout of shutdown_script", target="shutdown_script_timeout_s"),
+    Keyword("shutdown_script_timeout", whole_seconds(1, MAX_SCRIPT_TIMEOUT_S, "a timeout"), "timeout of shutdown_script", target="shutdown_script_timeout_s"),
     Keyword("set_supplementary_groups", flag(), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
     Keyword("random_seed", integer(0, MAX_UINT, "a number"), "seed that makes the values of ${_RANDOM} repeatable"),
-    *(row for pair in PIPES.values() for row in pair),
+    *(keyword_def for pair in FIFO_KEYWORDS.values() for keyword_def in pair),
     Keyword("fifo_write_vrrp_states_on_reload", flag(), "write the state of each VRRP instance to the notify FIFOs again after a reload", target="states_on_reload"),
     Keyword("vrrp_notify_priority_changes", boolean(), "write changes of an instance's effective priority to the notify FIFOs"),
     Keyword("rs_init_notifies", boolean(), "at startup, run notify_up and write to the notify FIFOs for each real server that is up"),
@@ -174,8 +174,8 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("reload_time_file", Argument(_file, "PATH"), "file that contains the time of a scheduled reload: [[YY]YY-MM-DD ]HH:MM:SS[Z]", target="time_file", default_text="none"),
     Keyword("reload_repeat", flag(), "repeat the reload daily if the time in `reload_time_file` has no date; without this keyword the file is removed", target="repeat"),
     Keyword(
-        "reload_file", Argument(lambda cursor: _file(cursor) if cursor.more() else MARKER, "[PATH]"),
-        f"marker file that exists while the configuration is being read; {MARKER} if no path is given", target="marker", default_text="none",
+        "reload_file", Argument(lambda cursor: _file(cursor) if cursor.has_more() else DEFAULT_RELOAD_FILE, "[PATH]"),
+        f"marker file that exists while the configuration is being read; {DEFAULT_RELOAD_FILE} if no path is given", target="marker", default_text="none",
     ),
     *(
         Keyword(f"{name}_dump_file", text("a file"), f"file to which the {name} dump is written on {signal}, in keepalived's format", target=name, default_text="none with relevo run")
@@ -185,7 +185,7 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
 
 # -- outside any block -----------------------------------------------------------------------------------------------
 
-ROOT_ROWS: Final[tuple[Keyword[Any], ...]] = (
+ROOT_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("net_namespace", text("a network namespace"), "network namespace in which the daemon runs"),
     Keyword("child_wait_time", seconds(0, 4294, "a time"), "time that the supervisor waits for its child processes at shutdown", target="child_wait_time_s"),
     Keyword("instance", Argument(_instance, "NAME"), "name that distinguishes several daemons on one host; it becomes part of the PID file names"),
@@ -194,7 +194,7 @@ ROOT_ROWS: Final[tuple[Keyword[Any], ...]] = (
 
 # -- the models ------------------------------------------------------------------------------------------------------
 
-_WORKER: Final = {
+_WORKER_FIELDS: Final = {
     "process_name": "name",
     "priority": "nice",
     "rt_priority": "realtime_priority",
@@ -212,14 +212,14 @@ def processes(root: Fields, defaults: Fields) -> Processes:
 
 
 def _worker(defaults: Fields, prefix: str) -> ProcessSettings:
-    settings = {field: defaults.effective(defaults.block.table[f"{prefix}_{word}"]) for word, field in _WORKER.items()}
+    settings = {field: defaults.effective(defaults.block.table[f"{prefix}_{word}"]) for word, field in _WORKER_FIELDS.items()}
     return ProcessSettings(**{field: value for field, value in settings.items() if value is not None})
 
 
 def fifos(defaults: Fields) -> NotifyFifos:
     """Return the notify FIFOs. A duplicate path is rejected, because its reader would receive each event twice."""
     pipes: dict[str, NotifyFifo] = {}
-    for field, (fifo, reader) in PIPES.items():
+    for field, (fifo, reader) in FIFO_KEYWORDS.items():
         pipe, script = defaults.given(fifo), defaults.given(reader)
         if pipe is None:
             if script is not None:

@@ -17,7 +17,7 @@ import msgspec
 
 from relevo.config.language.cursor import FALSE, TRUE, Cursor, Rejected, is_multicast
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.position import Place
+from relevo.config.text.position import Position
 from relevo.config.text.tokenizer import Brace
 from relevo.config.text.tree import Statement
 from relevo.model import Script
@@ -28,11 +28,11 @@ MAX_INTERFACE_NAME: Final = 15
 """Characters of an interface's name or an address's label: IFNAMSIZ without the terminating zero."""
 MAX_UINT: Final = 2**32 - 1
 """Largest value of most counts in keepalived."""
-FOREVER_S: Final = 4294.967295
+MAX_TIME_S: Final = 4294.967295
 """Longest connect_timeout and gratuitous ARP delay of keepalived: 32 bits of microseconds."""
 
 
-def as_written(value: object) -> str:
+def format_value(value: object) -> str:
     """Format a value as it is written in a configuration; empty if it is not a single word."""
     if isinstance(value, bool):
         return "on" if value else "off"
@@ -54,7 +54,7 @@ class Argument(msgspec.Struct, Generic[T], frozen=True):
     takes_block: bool = False
     block: Any = None
     """The ``Block`` of keywords that follows, if any. It is untyped, because ``registry`` imports this module."""
-    written: Callable[[Any], str] = as_written
+    format: Callable[[Any], str] = format_value
     """The inverse of ``read``, for showing the default."""
     absent: T | None = None
     """The value of a switch that is not written, unless there is another default."""
@@ -85,11 +85,18 @@ def interface() -> Argument[str]:
 
 
 def integer(
-    low: int, high: int, expected: str, unit: str = "", *, lenient: bool = True, least: int | None = None, most: int | None = None
+    low: int,
+    high: int,
+    expected: str,
+    unit: str = "",
+    *,
+    lenient: bool = True,
+    clamp_min: int | None = None,
+    clamp_max: int | None = None,
 ) -> Argument[int]:
-    """A decimal integer from ``low`` to ``high``. Within that range it is clamped to ``least`` and ``most``, with a warning."""
-    bottom = low if least is None else least
-    top = high if most is None else most
+    """A decimal integer from ``low`` to ``high``. Within that range it is clamped to ``clamp_min`` and ``clamp_max``, with a warning."""
+    bottom = low if clamp_min is None else clamp_min
+    top = high if clamp_max is None else clamp_max
 
     def read(cursor: Cursor) -> int:
         value = cursor.integer(low, high, expected, lenient=lenient, words=True)
@@ -102,9 +109,9 @@ def integer(
     return Argument(read, "N", unit, _range(bottom, top))
 
 
-def whole_seconds(low: int, high: int, expected: str, *, least: int | None = None) -> Argument[float]:
+def whole_seconds(low: int, high: int, expected: str, *, clamp_min: int | None = None) -> Argument[float]:
     """A time in whole seconds. As in keepalived, a fraction is truncated with a warning."""
-    numbers = integer(low, high, expected, "s", least=least)
+    numbers = integer(low, high, expected, "s", clamp_min=clamp_min)
     return Argument(lambda cursor: float(numbers.read(cursor)), numbers.syntax, numbers.unit, numbers.limits)
 
 
@@ -113,11 +120,11 @@ def seconds(low: float, high: float, expected: str) -> Argument[float]:
     return Argument(lambda cursor: cursor.seconds(low, high, expected), "N", "s", _range(low, high))
 
 
-def seconds_or(otherwise: float, low: float, high: float) -> Argument[float]:
-    """An optional time in seconds; without it the value is ``otherwise``."""
+def seconds_or(default: float, low: float, high: float) -> Argument[float]:
+    """An optional time in seconds; without it the value is ``default``."""
 
     def read(cursor: Cursor) -> float:
-        return cursor.seconds(low, high, "a time") if cursor.more() else otherwise
+        return cursor.seconds(low, high, "a time") if cursor.has_more() else default
 
     return Argument(read, "[N]", "s", _range(low, high))
 
@@ -136,7 +143,7 @@ def words_for(values: Mapping[str, T], expected: str, syntax: str = "WORD") -> A
         syntax,
         "",
         " ".join(values),
-        written=words.__getitem__,
+        format=words.__getitem__,
     )
 
 
@@ -145,7 +152,7 @@ def boolean(*, value: bool = True) -> Argument[bool]:
     return Argument(
         lambda cursor: cursor.boolean() is value,
         "[on|off]",
-        written=lambda default: as_written(default is value),
+        format=lambda default: format_value(default is value),
         absent=not value,
     )
 
@@ -163,7 +170,7 @@ def flag(*, value: bool = True) -> Argument[bool]:
             cursor.report(severity, message, hint)
         return value
 
-    return Argument(read, written=lambda default: as_written(default is value), absent=not value)
+    return Argument(read, format=lambda default: format_value(default is value), absent=not value)
 
 
 def address(expected: str) -> Argument[str]:
@@ -212,13 +219,13 @@ def user() -> Argument[tuple[str, str]]:
 
     def read(cursor: Cursor) -> tuple[str, str]:
         name = cursor.word("a user")
-        group = cursor.word().removeprefix(":") if cursor.more() else ""
+        group = cursor.word().removeprefix(":") if cursor.has_more() else ""
         return name, group
 
     return Argument(read, "USER [GROUP]")
 
 
-def full_path(expected: str) -> Argument[str]:
+def absolute_path(expected: str) -> Argument[str]:
     """An absolute path, because the daemon's working directory differs from the administrator's."""
 
     def read(cursor: Cursor) -> str:
@@ -250,7 +257,7 @@ def addresses(expected: str) -> Argument[tuple[str, ...]]:
 
     def read(cursor: Cursor) -> tuple[str, ...]:
         listed = [cursor.as_address(cursor.word(expected), expected)]
-        while cursor.more():
+        while cursor.has_more():
             listed.append(cursor.as_address(cursor.word(expected), expected))
         return tuple(listed)
 
@@ -280,13 +287,13 @@ def entries(cursor: Cursor) -> Iterator[Cursor]:
         raise cursor.reject(f"'{cursor.statement.keyword}' needs a block", "open it with '{'", word=0)
     for line in cursor.statement.block:
         if line.block is not None:
-            cursor.findings.add(Severity.ERROR, line.place(), "unexpected block in this list: ignored")
+            cursor.diagnostics.add(Severity.ERROR, line.position(), "unexpected block in this list: ignored")
         if type(line.keyword) is Brace or not line.keyword:
             continue
-        yield Cursor(Entry(cursor.statement.keyword, [line.keyword, *line.args], line.source, line.first - 1), cursor.findings)
+        yield Cursor(Entry(cursor.statement.keyword, [line.keyword, *line.args], line.source, line.first - 1), cursor.diagnostics)
 
 
-def usable_entries(cursor: Cursor, read: Callable[[Cursor], T]) -> tuple[Located[T], ...]:
+def valid_entries(cursor: Cursor, read: Callable[[Cursor], T]) -> tuple[Located[T], ...]:
     """Parse each line of the block with ``read``. Rejected lines are ignored, as in keepalived."""
     usable = []
     for line in entries(cursor):
@@ -305,9 +312,9 @@ class Located(msgspec.Struct, Generic[T], frozen=True):
 class Entry(Statement):
     """A line of a list, presented as a statement with the list's keyword, so that all its words are arguments."""
 
-    def place(self, word: int = 0) -> Place:
+    def position(self, word: int = 0) -> Position:
         """Return the position of a word, counted from 1. The keyword is not on this line, so 0 also means the first word."""
-        return super().place(max(1, word))
+        return super().position(max(1, word))
 
 
 def _placeholder(expected: str) -> str:

@@ -3,7 +3,7 @@
 The parser of a keyword reads each argument by type, and does not handle errors itself::
 
     address = cursor.address()                          # "10.0.0.300": an error at that word
-    port = cursor.port() if cursor.more() else 0        # an optional argument
+    port = cursor.port() if cursor.has_more() else 0        # an optional argument
 
 A failed read records a diagnostic with the word's file, line and column, and raises ``Rejected``. ``evaluate`` catches the
 exception and skips the keyword. The design follows Caddy's dispenser.
@@ -21,8 +21,8 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.script_command import command_words, script_words, unlike_keepalived
+from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.script_command import command_words, keepalived_difference, script_words
 from relevo.config.text.tokenizer import Quoted, columns
 from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Script
@@ -48,8 +48,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     """Reads the arguments of ``statement`` from left to right."""
 
     statement: Statement
-    findings: Findings
-    instead: str = ""
+    diagnostics: Diagnostics
+    fallback: str = ""
     """The value that applies if the statement is rejected, for the error message."""
     position: int = 0
 
@@ -58,11 +58,11 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
     def report(self, severity: Severity, message: str, hint: str = "", *, word: int | None = None) -> None:
         """Record a diagnostic at argument ``word`` (0 is the keyword; by default the argument read last)."""
         at = self.position if word is None else word
-        self.findings.add(severity, self.statement.place(at), message, hint, self.statement.keyword)
+        self.diagnostics.add(severity, self.statement.position(at), message, hint, self.statement.keyword)
 
     def reject(self, message: str, hint: str = "", *, word: int | None = None) -> Rejected:
         """Record an error and return the exception to raise."""
-        consequence = f": using {self.instead}" if self.instead else ""
+        consequence = f": using {self.fallback}" if self.fallback else ""
         self.report(Severity.ERROR, message + consequence, hint, word=word)
         return Rejected()
 
@@ -72,19 +72,19 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     # -- words -------------------------------------------------------------------------------------------------
 
-    def more(self) -> bool:
+    def has_more(self) -> bool:
         """Whether an argument is left."""
         return self.position < len(self.statement.args)
 
     def peek(self) -> str:
         """Return the next argument without consuming it; empty at the end."""
-        return str(self.statement.args[self.position]) if self.more() else ""
+        return str(self.statement.args[self.position]) if self.has_more() else ""
 
     def word(self, expected: str = "a value") -> str:
         """Return the next argument. For most keywords a missing one is fatal in keepalived: exit status 2."""
         args = self.statement.args
         if self.position >= len(args):
-            raise self._lack(expected)
+            raise self._report_missing(expected)
         self.position += 1
         word = args[self.position - 1]
         if type(word) is not Quoted:
@@ -98,7 +98,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             return word.partition('"')[0]
         return str(word)
 
-    def takes(self, word: str) -> bool:
+    def accept(self, word: str) -> bool:
         """Consume the next argument if it is ``word``; return whether it was."""
         if self.peek() != word:
             return False
@@ -107,25 +107,25 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     def expect_more(self, expected: str) -> None:
         """Reject the statement, as ``word`` does, unless an argument is left."""
-        if not self.more():
-            raise self._lack(expected)
+        if not self.has_more():
+            raise self._report_missing(expected)
 
-    def _lack(self, expected: str) -> Rejected:
-        from relevo.config.language.keepalived_keywords import FORGIVEN  # imported late: rarely needed
+    def _report_missing(self, expected: str) -> Rejected:
+        from relevo.config.language.keepalived_keywords import MISSING_VALUE_TOLERATED  # imported late: rarely needed
 
         keyword = self.statement.keyword
-        severity = Severity.ERROR if keyword in FORGIVEN else Severity.MISSING
+        severity = Severity.ERROR if keyword in MISSING_VALUE_TOLERATED else Severity.MISSING
         self.report(severity, f"'{keyword}' needs {expected}", f"write: {keyword} <{_bare(expected)}>", word=0)
         return Rejected()
 
-    def need(self, option: str, expected: str) -> None:
+    def require_value(self, option: str, expected: str) -> None:
         """Reject the statement unless a value follows ``option``, which has just been read."""
         if not self.peek():
             raise self.reject(f"'{option}' needs {expected}: ignored", f"write {option} <{_bare(expected)}>", word=self.position)
 
     def value_of(self, option: str, expected: str) -> str:
         """Return the value that follows ``option``, as ``eth0`` follows ``dev``."""
-        self.need(option, expected)
+        self.require_value(option, expected)
         return self.word(expected)
 
     def rest(self) -> list[str]:
@@ -183,7 +183,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     def boolean(self) -> bool:
         """Read ``on true yes`` or ``off false no``; no argument means true."""
-        if not self.more():
+        if not self.has_more():
             return True
         text = self.word()
         if text in TRUE:
@@ -278,7 +278,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             self.position = 2
             return Endpoint(str(args[0]), _PORTS[args[1]])
         address = self.address(expected)
-        port = self.port() if self.more() else 0
+        port = self.port() if self.has_more() else 0
         _PORTS[str(port)] = port
         return Endpoint(address, port)
 
@@ -299,9 +299,9 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
             line = " ".join(f'"{word}"' if isinstance(word, Quoted) else word for word in raw)
             command, *names = script_words(line, escapes=False)
         else:
-            command, *names = self._unbroken(raw)
+            command, *names = self._join_adjacent(raw)
         argv = command_words(command)
-        if why := unlike_keepalived(command):
+        if why := keepalived_difference(command):
             self.report(Severity.NOTE, why, word=1)
         if names and not identity:
             message = f"'{' '.join(names)}' after the command is ignored, as in keepalived"
@@ -316,7 +316,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         user, group = [*owner, "", ""][:2]
         return Script(argv, user, group)
 
-    def _unbroken(self, words: list[str]) -> list[str]:
+    def _join_adjacent(self, words: list[str]) -> list[str]:
         """Join words that no whitespace separates. keepalived re-splits such a line like a shell: ``"a "b" c"`` is one word."""
         if len(words) == 1:
             return words
@@ -363,9 +363,9 @@ def _is_address(text: str) -> bool:
     return True
 
 
-def is_decimal(text: str, most: int) -> bool:
-    """Whether a text is a number up to ``most`` in ASCII digits; ``int`` would also accept non-ASCII digits."""
-    return text.isascii() and text.isdecimal() and len(text) <= MAX_DIGITS and int(text) <= most
+def is_decimal(text: str, maximum: int) -> bool:
+    """Whether a text is a number up to ``maximum`` in ASCII digits; ``int`` would also accept non-ASCII digits."""
+    return text.isascii() and text.isdecimal() and len(text) <= MAX_DIGITS and int(text) <= maximum
 
 
 def canonical_address(text: str) -> str:

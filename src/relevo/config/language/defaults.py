@@ -18,42 +18,42 @@ from relevo.config.language.registry import BLOCKS, Block, Keyword
 
 T = TypeVar("T")
 
-RowInBlock = tuple[Block, Keyword[Any]]
+KeywordInBlock = tuple[Block, Keyword[Any]]
 
 
-def default_of(block: Block, row: Keyword[T]) -> T:
+def default_of(block: Block, keyword_def: Keyword[T]) -> T:
     """Return the default of a keyword; ``None`` if it has none. A switch is off unless a default is declared."""
-    if row.key not in block.defaults:
-        candidates = {_declared_default(*owner) for owner in default_owners(block, row)}
+    if keyword_def.key not in block.defaults:
+        candidates = {_declared_default(*owner) for owner in default_owners(block, keyword_def)}
         if not candidates:
-            block.defaults[row.key] = row.argument.absent
+            block.defaults[keyword_def.key] = keyword_def.argument.absent
         elif len(candidates) == 1:
-            block.defaults[row.key] = candidates.pop()
+            block.defaults[keyword_def.key] = candidates.pop()
         else:  # each kind of checker has its own default for retry, so retry of a real server has none
-            block.defaults[row.key] = None
-    default: T = block.defaults[row.key]
+            block.defaults[keyword_def.key] = None
+    default: T = block.defaults[keyword_def.key]
     return default
 
 
-def default_owners(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
+def default_owners(block: Block, keyword_def: Keyword[Any]) -> list[KeywordInBlock]:
     """Return the nearest keywords that declare the default: the keyword itself, its sources, its inheritors, or theirs."""
-    if _declared_default(block, row) is not None:
-        return [(block, row)]
-    sources = [(BLOCKS[name], BLOCKS[name].table[keyword]) for name, keyword in row.sources]
-    siblings = [heir for source in sources for heir in heirs(*source)]
-    for relatives in (sources, heirs(block, row), siblings):
+    if _declared_default(block, keyword_def) is not None:
+        return [(block, keyword_def)]
+    sources = [(BLOCKS[name], BLOCKS[name].table[keyword]) for name, keyword in keyword_def.sources]
+    siblings = [inheritor for source in sources for inheritor in inheritors(*source)]
+    for relatives in (sources, inheritors(block, keyword_def), siblings):
         owners = [relative for relative in relatives if _declared_default(*relative) is not None]
         if owners:
             return owners
     return []
 
 
-def _declared_default(block: Block, row: Keyword[Any]) -> Any:
+def _declared_default(block: Block, keyword_def: Keyword[Any]) -> Any:
     """Return the default declared by the keyword or by its model field; ``None`` if neither has one."""
-    if row.default is not None:
-        return row.default
-    model = block.model_of(row)
-    return None if model is None else defaults_of(model).get(row.target or row.name)
+    if keyword_def.default is not None:
+        return keyword_def.default
+    model = block.model_of(keyword_def)
+    return None if model is None else defaults_of(model).get(keyword_def.target or keyword_def.name)
 
 
 @cache
@@ -64,22 +64,22 @@ def defaults_of(model: type[msgspec.Struct]) -> dict[str, Any]:
     return {name: value for name, value in pairs if value is not msgspec.NODEFAULT}
 
 
-def heirs(block: Block, row: Keyword[Any]) -> list[RowInBlock]:
-    """Return the keywords that inherit the value of ``row``."""
-    return _heirs_by_source().get((block.name, row.name), [])
+def inheritors(block: Block, keyword_def: Keyword[Any]) -> list[KeywordInBlock]:
+    """Return the keywords that inherit the value of ``keyword_def``."""
+    return _inheritors_by_source().get((block.name, keyword_def.name), [])
 
 
 @cache
 def inheritable(block_name: str) -> frozenset[str]:
     """Return the keywords of a block that other blocks inherit."""
-    return frozenset(keyword for name, keyword in _heirs_by_source() if name == block_name)
+    return frozenset(keyword for name, keyword in _inheritors_by_source() if name == block_name)
 
 
 @cache
-def _heirs_by_source() -> dict[tuple[str, str], list[RowInBlock]]:
-    by_source: dict[tuple[str, str], list[RowInBlock]] = {}
+def _inheritors_by_source() -> dict[tuple[str, str], list[KeywordInBlock]]:
+    by_source: dict[tuple[str, str], list[KeywordInBlock]] = {}
     for block in BLOCKS.values():
-        for row in block.keywords:
-            for source in row.sources:
-                by_source.setdefault(source, []).append((block, row))
+        for keyword_def in block.keywords:
+            for source in keyword_def.sources:
+                by_source.setdefault(source, []).append((block, keyword_def))
     return by_source

@@ -5,7 +5,7 @@ none. The order of the lines matters, because some keywords only take effect aft
 last occurrence wins.
 
 A configuration with ten thousand servers repeats the same few lines, so ``evaluate`` has two fast paths: one for an argument that
-the keyword has parsed before, and one for a block that is only appended to a list. Every other line goes through ``_take``, which
+the keyword has parsed before, and one for a block that is only appended to a list. Every other line goes through ``_evaluate_statement``, which
 applies all rules and would give the same result in these two cases.
 """
 
@@ -18,12 +18,12 @@ from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.defaults import default_of
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Block, Keyword, Standing
+from relevo.config.language.registry import Block, Keyword, Repeat, SupportLevel
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.tree import Statement
 from relevo.config.text.unbalanced_braces import Grammar
 
-MAX_KNOWN: Final = 1024
+MAX_CACHED: Final = 1024
 """The size limit of a keyword's value cache: unique values such as server names would otherwise fill the memory."""
 
 
@@ -34,8 +34,11 @@ def in_braces(declared: Block) -> Argument[Fields]:
 
 def grammar_of(declared: Block | None) -> Grammar:
     """Return, recursively, which keywords of a block open blocks; ``declared`` is ``None`` for a list of free-form lines."""
-    rows = () if declared is None else declared.keywords
-    return {row.name: grammar_of(row.argument.block) if row.argument.takes_block else None for row in rows}
+    keyword_defs = () if declared is None else declared.keywords
+    return {
+        keyword_def.name: grammar_of(keyword_def.argument.block) if keyword_def.argument.takes_block else None
+        for keyword_def in keyword_defs
+    }
 
 
 def read(declared: Block, cursor: Cursor) -> Fields:
@@ -59,76 +62,76 @@ def evaluate(statements: list[Statement], fields: Fields) -> None:
             if statement.keyword or statement.block is None:  # a brace without a keyword has already been reported
                 from relevo.config.language.suggestions import report_unknown  # most files have none
 
-                report_unknown(fields.block, statement, fields.findings)
+                report_unknown(fields.block, statement, fields.diagnostics)
             continue
-        known, args = keyword.known, statement.args
+        known, args = keyword.value_cache, statement.args
         if len(args) == 1 and args[0] in known and statement.block is None:  # a repeated `weight 1` needs no cursor
             key = keyword.key
             fields[key], origin[key] = known[args[0]], statement
-        elif keyword.listed:  # `real_server … { … }`: none of the rules of ``_take`` applies to it
-            cursor = Cursor(statement, fields.cursor.findings)
+        elif keyword.is_list_item:  # `real_server … { … }`: none of the rules of ``_evaluate_statement`` applies to it
+            cursor = Cursor(statement, fields.cursor.diagnostics)
             try:
                 value = keyword.argument.read(cursor)
             except Rejected:
                 continue
             if cursor.position < len(args):
-                _look_behind(keyword, cursor)
+                _report_extra_arguments(keyword, cursor)
             fields.setdefault(keyword.key, []).append(value)
             origin[keyword.key] = statement
         else:
-            _take(keyword, statement, fields)
+            _evaluate_statement(keyword, statement, fields)
 
 
-def _take(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
+def _evaluate_statement(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
     """Evaluate one statement into ``fields``."""
-    findings = fields.cursor.findings
+    diagnostics = fields.cursor.diagnostics
     if keyword.note:
         hint = f"write '{keyword.alias_of}' instead" if keyword.alias_of else ""
-        findings.add(Severity.WARNING, statement.place(), keyword.note, hint, keyword.name)
-    if keyword.below is not None and not _stands_below(keyword, fields, statement):
+        diagnostics.add(Severity.WARNING, statement.position(), keyword.note, hint, keyword.name)
+    if keyword.prerequisite is not None and not _check_prerequisite(keyword, fields, statement):
         return
-    if keyword.again is Again.JOIN and keyword.argument.block is not None and keyword.key in fields:
+    if keyword.repeat is Repeat.JOIN and keyword.argument.block is not None and keyword.key in fields:
         evaluate(statement.block or [], fields[keyword.key])  # a repeated block continues the first
         return
-    usual = default_of(fields.block, keyword) if keyword.resets else None
-    cursor = Cursor(statement, findings, "" if usual is None else f"{usual:g}")
-    findings_before = findings.added
+    default = default_of(fields.block, keyword) if keyword.resets else None
+    cursor = Cursor(statement, diagnostics, "" if default is None else f"{default:g}")
+    diagnostics_before = diagnostics.added
     try:
         value = keyword.argument.read(cursor)
     except Rejected:  # the cursor has recorded the reason
         if not keyword.resets:
             return
-        value = usual
+        value = default
     else:
         if cursor.position < len(statement.args) or (statement.block is not None and not keyword.argument.takes_block):
-            _look_behind(keyword, cursor)
-    if keyword.standing is not Standing.WORKS:  # the argument was still parsed, so that an invalid one is reported
-        _say_standing(keyword, cursor)
+            _report_extra_arguments(keyword, cursor)
+    if keyword.support is not SupportLevel.SUPPORTED:  # the argument was still parsed, so that an invalid one is reported
+        _report_unsupported(keyword, cursor)
         return
     _store(fields, keyword, value, cursor)
     # Only cache values without a diagnostic. ``added`` also counts the diagnostics beyond the list's limit.
-    if len(statement.args) == 1 and findings.added == findings_before:
-        _remember(keyword, statement.args[0], value)
+    if len(statement.args) == 1 and diagnostics.added == diagnostics_before:
+        _cache_value(keyword, statement.args[0], value)
 
 
-def _remember(keyword: Keyword[Any], word: str, value: Any) -> None:
+def _cache_value(keyword: Keyword[Any], word: str, value: Any) -> None:
     quotes = any(character in word for character in "'\"\\")  # their meaning depends on whether the word is quoted
-    if type(word) is str and not quotes and len(keyword.known) < MAX_KNOWN and keyword.plain:
-        keyword.known[word] = value
+    if type(word) is str and not quotes and len(keyword.value_cache) < MAX_CACHED and keyword.cacheable:
+        keyword.value_cache[word] = value
 
 
 def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) -> None:
     """Store a value according to the keyword's repeat policy, and record its statement for later diagnostics."""
-    key, again = keyword.key, keyword.again
-    if again is Again.EACH:
+    key, again = keyword.key, keyword.repeat
+    if again is Repeat.EACH:
         fields.setdefault(key, []).append(value)
     elif key not in fields:
         fields[key] = value
     elif keyword.merge is not None:
         fields[key] = keyword.merge(fields[key], value, cursor)
-    elif again is Again.JOIN:
+    elif again is Repeat.JOIN:
         fields[key] = (*fields[key], *value)
-    elif again is Again.FIRST:
+    elif again is Repeat.FIRST:
         message = f"duplicate '{keyword.name}' is ignored: the first occurrence applies, as in keepalived"
         cursor.report(Severity.WARNING, message, "remove one of the two", word=0)
         return
@@ -147,10 +150,10 @@ def read_name(cursor: Cursor, fields: Fields) -> None:
     fields.origin["name"] = cursor.statement
 
 
-def read_lone_name(cursor: Cursor, fields: Fields) -> None:
+def read_single_word_name(cursor: Cursor, fields: Fields) -> None:
     """Read the name of an instance or a group. keepalived ignores the whole block if more words follow."""
     fields["name"] = cursor.word("a name")
-    if cursor.more():
+    if cursor.has_more():
         message = f"'{' '.join(cursor.rest())}' after the name is ignored; keepalived would ignore the whole block"
         cursor.warn(message, "write one word, or quote the name", word=2)
     fields.origin["name"] = cursor.statement
@@ -164,34 +167,34 @@ def name_of(fields: Fields) -> str:
 # -- diagnostics -------------------------------------------------------------------------------------------------------
 
 
-def _say_standing(keyword: Keyword[Any], cursor: Cursor) -> None:
+def _report_unsupported(keyword: Keyword[Any], cursor: Cursor) -> None:
     """Report that a keyword has no effect, with the reason."""
-    if keyword.standing is Standing.NO_EFFECT:
-        cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect in Relevo: {keyword.why}", word=0)
+    if keyword.support is SupportLevel.NO_EFFECT:
+        cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect in Relevo: {keyword.reason}", word=0)
     else:
-        message = f"'{keyword.name}' is not implemented yet: {keyword.why or 'it is ignored'}"
+        message = f"'{keyword.name}' is not implemented yet: {keyword.reason or 'it is ignored'}"
         cursor.report(Severity.WARNING, message, "see relevo.conf(5) for the support level of each keyword", word=0)
 
 
-def _stands_below(keyword: Keyword[Any], fields: Fields, statement: Statement) -> bool:
+def _check_prerequisite(keyword: Keyword[Any], fields: Fields, statement: Statement) -> bool:
     """Whether the keyword that ``keyword`` needs precedes it; keepalived reads a block from top to bottom."""
-    assert keyword.below is not None
-    other, value = keyword.below
+    assert keyword.prerequisite is not None
+    other, value = keyword.prerequisite
     if other in fields and value in ("", fields[other]):
         return True
     needed = f"{other} {value}".strip()
     message = f"'{keyword.name}' is ignored because it must come after '{needed}', as in keepalived"
-    fields.findings.add(Severity.WARNING, statement.place(), message, "move or remove the line", keyword.name)
+    fields.diagnostics.add(Severity.WARNING, statement.position(), message, "move or remove the line", keyword.name)
     return False
 
 
-def _look_behind(keyword: Keyword[Any], cursor: Cursor) -> None:
+def _report_extra_arguments(keyword: Keyword[Any], cursor: Cursor) -> None:
     """Report words and blocks that the keyword did not read: keepalived silently ignores them."""
-    statement, findings = cursor.statement, cursor.findings
+    statement, diagnostics = cursor.statement, cursor.diagnostics
     if cursor.position < len(statement.args):
         word = statement.args[cursor.position]
         ignored = "the text after the secret" if keyword.secret else f"the text from '{word}' onwards"
-        place = statement.place(cursor.position + 1)
-        findings.add(Severity.NOTE, place, f"{ignored} on this line is ignored", "", keyword.name)
+        position = statement.position(cursor.position + 1)
+        diagnostics.add(Severity.NOTE, position, f"{ignored} on this line is ignored", "", keyword.name)
     if statement.block is not None and not keyword.argument.takes_block:
-        findings.add(Severity.ERROR, statement.place(), f"'{keyword.name}' takes no block: ignored")
+        diagnostics.add(Severity.ERROR, statement.position(), f"'{keyword.name}' takes no block: ignored")

@@ -3,7 +3,7 @@
 ``evaluate`` fills a ``Fields`` for each block. The model builder then links it to its enclosing blocks, and reads single values
 or whole models from it::
 
-    check.above = server.above.with_heritage(server)
+    check.above = server.above.with_block_if_inheritable(server)
     check.given(RETRY)        # the value set in this block, else None
     check.effective(RETRY)    # the value set in this block, else the inherited value, else the default
     check.into(TcpCheck)      # a model with the effective value of each keyword
@@ -22,7 +22,7 @@ from relevo.config.language.cursor import Cursor
 from relevo.config.language.defaults import default_of
 from relevo.config.language.inheritance import NO_BLOCKS, BlockValues, plan_of
 from relevo.config.language.registry import Block, Keyword
-from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.tree import Statement
 
 T = TypeVar("T")
@@ -33,13 +33,13 @@ S = TypeVar("S", bound=msgspec.Struct)
 class Fields(BlockValues):
     """The values set in one block, by ``Keyword.key``. ``block`` declares its keywords; ``cursor`` is at its first line."""
 
-    __slots__ = ("above", "cursor", "origin")
+    __slots__ = ("cursor", "enclosing", "origin")
 
     def __init__(self, cursor: Cursor, block: Block) -> None:
         self.cursor = cursor
         self.block = block
         self.origin: dict[str, Statement] = {}  # the statement that has set each value
-        self.above = NO_BLOCKS  # the blocks to inherit from
+        self.enclosing = NO_BLOCKS  # the blocks to inherit from
 
     def __repr__(self) -> str:
         """Show only the kind of block: the values may be secrets, and tracebacks may be logged."""
@@ -48,14 +48,14 @@ class Fields(BlockValues):
     # -- diagnostics -------------------------------------------------------------------------------------------
 
     @property
-    def findings(self) -> Findings:
+    def diagnostics(self) -> Diagnostics:
         """The diagnostics of the whole compilation."""
-        return self.cursor.findings
+        return self.cursor.diagnostics
 
     def report(self, severity: Severity, keyword: str, message: str, hint: str = "") -> None:
         """Record a diagnostic at the statement that set ``keyword``, or else at the first line of the block."""
         statement, word = self.located(keyword)
-        self.findings.add(severity, statement.place(word), message, hint, statement.keyword)
+        self.diagnostics.add(severity, statement.position(word), message, hint, statement.keyword)
 
     def located(self, keyword: str) -> tuple[Statement, int]:
         """Return the statement that set ``keyword`` and the index of its value; the block's first line if it is not set."""
@@ -67,24 +67,24 @@ class Fields(BlockValues):
     # -- one value ---------------------------------------------------------------------------------------------
 
     @overload
-    def given(self, row: Keyword[T]) -> T | None: ...
+    def given(self, keyword_def: Keyword[T]) -> T | None: ...
 
     @overload
-    def given(self, row: Keyword[T], otherwise: D) -> T | D: ...
+    def given(self, keyword_def: Keyword[T], default: D) -> T | D: ...
 
-    def given(self, row: Keyword[T], otherwise: Any = None) -> Any:
-        """Return the value written in this block, else ``otherwise``. Unlike ``effective``, it inherits nothing."""
-        return self.get(row.key, otherwise)
+    def given(self, keyword_def: Keyword[T], default: Any = None) -> Any:
+        """Return the value written in this block, else ``default``. Unlike ``effective``, it inherits nothing."""
+        return self.get(keyword_def.key, default)
 
-    def effective(self, row: Keyword[T]) -> T:
+    def effective(self, keyword_def: Keyword[T]) -> T:
         """Return the value that applies: the one written in this block, else the nearest inherited one, else the default."""
-        key, cached_defaults = row.key, self.block.defaults
+        key, cached_defaults = keyword_def.key, self.block.defaults
         value: T
         if key in self:
             value = self[key]
             return value
-        value = cached_defaults[key] if key in cached_defaults else default_of(self.block, row)
-        return self.above.value(row.sources, value) if row.sources else value
+        value = cached_defaults[key] if key in cached_defaults else default_of(self.block, keyword_def)
+        return self.enclosing.value(keyword_def.sources, value) if keyword_def.sources else value
 
     # -- a whole model -----------------------------------------------------------------------------------------
 
@@ -97,7 +97,7 @@ class Fields(BlockValues):
     def values_for(self, model: type[msgspec.Struct]) -> dict[str, Any]:
         """Return the written and inherited values by field of ``model``. A field with its own default may be missing."""
         plan = plan_of(self.block, model)
-        values = self.above.inherited(plan).values.copy()
+        values = self.enclosing.inherited(plan).values.copy()
         targets = plan.targets
         for key, value in self.items():
             if key in targets:
@@ -109,7 +109,7 @@ class Fields(BlockValues):
         plan = plan_of(self.block, model)
         if not plan.targets.keys().isdisjoint(self):
             return make(self.values_for(model))
-        inherited = self.above.inherited(plan)
+        inherited = self.enclosing.inherited(plan)
         if inherited.shared is None:
             inherited.shared = make(inherited.values.copy())
         shared: T = inherited.shared

@@ -12,10 +12,10 @@ In this configuration::
 
 the check inherits ``retry`` from the virtual server and ``log_all_failures`` from ``global_defs``, because the declaration of
 each keyword lists its sources in ``Keyword.inherits``. ``global_defs`` may come last in a file, so nothing is inherited during
-parsing: the model builder gives each block its ``Outer`` afterwards.
+parsing: the model builder gives each block its ``EnclosingBlocks`` afterwards.
 
-Thousands of servers inherit the same values, so two things are computed only once. A ``Plan`` lists where the fields of a model
-come from, and depends on the declarations alone. An ``Outer`` caches the values that it has looked up for each plan.
+Thousands of servers inherit the same values, so two things are computed only once. A ``FieldPlan`` lists where the fields of a model
+come from, and depends on the declarations alone. An ``EnclosingBlocks`` caches the values that it has looked up for each plan.
 """
 
 from __future__ import annotations
@@ -39,27 +39,27 @@ class BlockValues(dict[str, Any]):
     block: Block
 
 
-class Outer(msgspec.Struct, eq=False):
+class EnclosingBlocks(msgspec.Struct, eq=False):
     """The blocks from which a block inherits: the ``nearest``, and the ``rest`` around that. Siblings share one object."""
 
     nearest: BlockValues | None = None
-    rest: Outer | None = None
+    rest: EnclosingBlocks | None = None
     by_name: dict[str, BlockValues] = {}
     """All of these blocks, by the keyword that opens them."""
-    by_plan: dict[Plan, Inherited] = {}
+    by_plan: dict[FieldPlan, Inherited] = {}
     """The cache of ``inherited``."""
     checks: dict[Hashable, Any] = {}
     """A cache of the health checks that were built below these blocks, by their settings."""
 
-    def with_block(self, fields: BlockValues) -> Outer:
+    def with_block(self, fields: BlockValues) -> EnclosingBlocks:
         """Return these blocks with ``fields`` as the new nearest one."""
-        return Outer(fields, self, {**self.by_name, fields.block.name: fields})
+        return EnclosingBlocks(fields, self, {**self.by_name, fields.block.name: fields})
 
-    def with_heritage(self, fields: BlockValues) -> Outer:
+    def with_block_if_inheritable(self, fields: BlockValues) -> EnclosingBlocks:
         """Like ``with_block``, but keep this object and its caches if ``fields`` sets nothing inheritable, like most servers."""
         return self if inheritable(fields.block.name).isdisjoint(fields) else self.with_block(fields)
 
-    def serves(self, sibling: BlockValues) -> bool:
+    def is_reusable_for(self, sibling: BlockValues) -> bool:
         """Whether ``sibling`` has the same inheritable values as the nearest block, so that its inner blocks can share this."""
         nearest = self.nearest
         if nearest is None or nearest.block is not sibling.block:
@@ -76,14 +76,14 @@ class Outer(msgspec.Struct, eq=False):
                 return value
         return default
 
-    def inherited(self, plan: Plan) -> Inherited:
+    def inherited(self, plan: FieldPlan) -> Inherited:
         """Return the values that a model inherits from these blocks, and the defaults that the model does not declare."""
         inherited = self.by_plan.get(plan)
         if inherited is None:
             inherited = self.by_plan[plan] = self._look_up(plan)
         return inherited
 
-    def _look_up(self, plan: Plan) -> Inherited:
+    def _look_up(self, plan: FieldPlan) -> Inherited:
         if self.nearest is not None and self.rest is not None and not plan.inherits_from(self.nearest):
             return self.rest.inherited(plan)  # shared with the siblings of the nearest block
         values = {}
@@ -94,8 +94,8 @@ class Outer(msgspec.Struct, eq=False):
         return Inherited(values)
 
 
-NO_BLOCKS: Final = Outer()
-"""The ``Outer`` of a block that inherits nothing."""
+NO_BLOCKS: Final = EnclosingBlocks()
+"""The ``EnclosingBlocks`` of a block that inherits nothing."""
 
 
 class Inherited(msgspec.Struct, eq=False):
@@ -114,7 +114,7 @@ class Fallback(msgspec.Struct, frozen=True):
     """``None`` leaves the field to the model's own default."""
 
 
-class Plan(msgspec.Struct, frozen=True, eq=False):
+class FieldPlan(msgspec.Struct, frozen=True, eq=False):
     """How the keywords of a kind of block fill a model."""
 
     targets: dict[str, str] = {}
@@ -130,20 +130,22 @@ class Plan(msgspec.Struct, frozen=True, eq=False):
 
 
 @cache
-def plan_of(block: Block, model: type[msgspec.Struct]) -> Plan:
+def plan_of(block: Block, model: type[msgspec.Struct]) -> FieldPlan:
     """Return the plan for ``model``, one of ``block.models``."""
-    plan = Plan()
-    for row in block.keywords:
-        if row.key == row.name and block.model_of(row) is model:  # an alias stores its value under another keyword's key
-            _add_row(plan, model, block, row)
+    plan = FieldPlan()
+    for keyword_def in block.keywords:
+        if (
+            keyword_def.key == keyword_def.name and block.model_of(keyword_def) is model
+        ):  # an alias stores its value under another keyword's key
+            _add_keyword(plan, model, block, keyword_def)
     return plan
 
 
-def _add_row(plan: Plan, model: type[msgspec.Struct], block: Block, row: Keyword[Any]) -> None:
-    field = row.target or row.name
-    plan.targets[row.key] = field
-    default = row.default if field in defaults_of(model) else default_of(block, row)
-    if row.sources or default is not None:
-        plan.fallbacks.append(Fallback(field, row.sources, default))
-    for block_name, key in row.sources:
+def _add_keyword(plan: FieldPlan, model: type[msgspec.Struct], block: Block, keyword_def: Keyword[Any]) -> None:
+    field = keyword_def.target or keyword_def.name
+    plan.targets[keyword_def.key] = field
+    default = keyword_def.default if field in defaults_of(model) else default_of(block, keyword_def)
+    if keyword_def.sources or default is not None:
+        plan.fallbacks.append(Fallback(field, keyword_def.sources, default))
+    for block_name, key in keyword_def.sources:
         plan.source_keys.setdefault(block_name, set()).add(key)

@@ -306,7 +306,7 @@ REMOVED: Final = {
 }
 """Removed keywords that still occur in old files, with the reason why they have no effect."""
 
-_FORGIVEN: Final = """
+_MISSING_VALUE_TOLERATED: Final = """
     router_id default_interface notification_email_from smtp_helo_name lvs_sync_daemon lvs_timeouts reload_time_file
     vrrp_garp_extra_if vrrp_vmac_garp_intvl garp_extra_if vmac_garp_intvl tmp_config_directory snmp_socket snmp_name
     startup_script startup_script_timeout shutdown_script shutdown_script_timeout dbus_service_name
@@ -317,13 +317,13 @@ _FORGIVEN: Final = """
     process_monitor_rcv_bufs virtualhost status_code regex regex_options regex_min_offset regex_max_offset regex_stack
     helo_name payload
 """
-FORGIVEN: Final = frozenset(_FORGIVEN.split())
+MISSING_VALUE_TOLERATED: Final = frozenset(_MISSING_VALUE_TOLERATED.split())
 """Keywords whose line keepalived ignores if the value is missing, as happens with an empty template variable.
 
 keepalived tolerates a few more, but ignoring those would run a script as root, use the wrong namespace, or drop a block.
 """
 
 
-def known(block: str, word: str) -> str:
+def added_in(block: str, word: str) -> str:
     """Return the keepalived release that added ``word`` to ``block``; empty if keepalived has no such keyword there."""
     return KEEPALIVED_KEYWORDS.get(block, {}).get(word, "")

@@ -19,14 +19,14 @@ from typing import Any, Final
 from relevo.config.language.arguments import Argument, boolean, entries, flag, integer, seconds, text
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.registry import Block, Keyword, Standing
+from relevo.config.language.registry import Block, Keyword, SupportLevel
 
 
 def _rest(cursor: Cursor) -> tuple[str, ...]:
     return tuple(map(str, cursor.rest()))
 
 
-def _some(cursor: Cursor) -> tuple[str, ...]:
+def _one_or_more_words(cursor: Cursor) -> tuple[str, ...]:
     return (cursor.word("a value"), *map(str, cursor.rest()))
 
 
@@ -36,21 +36,21 @@ def _lines(cursor: Cursor) -> tuple[str, ...]:
 
 WORDS: Final = Argument(_rest, "[WORD …]")
 """Any words, or none."""
-SOME: Final = Argument(_some, "WORD …")
+ONE_OR_MORE_WORDS: Final = Argument(_one_or_more_words, "WORD …")
 """At least one word."""
 LINES: Final = Argument(_lines, "{ … }", takes_block=True)
 """A block of lines."""
 BUFFER: Final = integer(1, 2**31 - 1, "a size", "bytes")
 
 
-def unneeded(name: str, argument: Argument[Any], help_text: str, why: str) -> Keyword[Any]:
+def no_effect(name: str, argument: Argument[Any], help_text: str, why: str) -> Keyword[Any]:
     """Declare a keyword that Relevo does not need; ``why`` gives the reason."""
-    return Keyword(name, argument, help_text, standing=Standing.NO_EFFECT, why=why)
+    return Keyword(name, argument, help_text, support=SupportLevel.NO_EFFECT, reason=why)
 
 
-def later(name: str, argument: Argument[Any], help_text: str, why: str = "") -> Keyword[Any]:
+def not_implemented(name: str, argument: Argument[Any], help_text: str, why: str = "") -> Keyword[Any]:
     """Declare a keyword that is not implemented yet; ``why`` describes the behaviour without it."""
-    return Keyword(name, argument, help_text, standing=Standing.LATER, why=why)
+    return Keyword(name, argument, help_text, support=SupportLevel.NOT_IMPLEMENTED, reason=why)
 
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
@@ -66,7 +66,7 @@ _NO_MARKS: Final = "each address of a group is a separate service, so no firewal
 
 SNMP: Final = (
     *(
-        unneeded(name, flag(), f"enables {feature}", _SNMP)
+        no_effect(name, flag(), f"enables {feature}", _SNMP)
         for name, feature in (
             ("enable_snmp_vrrp", "keepalived's SNMP MIB for VRRP"),
             ("enable_snmp_keepalived", "keepalived's SNMP MIB for VRRP (deprecated name of enable_snmp_vrrp)"),
@@ -77,19 +77,19 @@ SNMP: Final = (
             ("enable_traps", "SNMP traps"),
         )
     ),
-    unneeded("snmp_socket", text("an address"), "address of the SNMP master agent", _SNMP),
-    unneeded("snmp_vs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches virtual server statistics", _SNMP),
-    unneeded("snmp_rs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches real server statistics", _SNMP),
+    no_effect("snmp_socket", text("an address"), "address of the SNMP master agent", _SNMP),
+    no_effect("snmp_vs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches virtual server statistics", _SNMP),
+    no_effect("snmp_rs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches real server statistics", _SNMP),
 )  # fmt: skip
 DBUS: Final = (
-    unneeded("enable_dbus", flag(), "enables the D-Bus interface", _DBUS),
-    unneeded("dbus_service_name", text("a name"), "name of the D-Bus service", _DBUS),
-    unneeded(
+    no_effect("enable_dbus", flag(), "enables the D-Bus interface", _DBUS),
+    no_effect("dbus_service_name", text("a name"), "name of the D-Bus service", _DBUS),
+    no_effect(
         "dbus_no_interface_name", text("a name"), "interface name to use on D-Bus for an instance that has no interface", _DBUS
     ),
 )
 BUFFERS: Final = tuple(
-    unneeded(f"{name}{force}", boolean() if force else BUFFER, f"{effect} {socket}", _BUFFERS)
+    no_effect(f"{name}{force}", boolean() if force else BUFFER, f"{effect} {socket}", _BUFFERS)
     for name, socket in (
         ("vrrp_netlink_cmd_rcv_bufs", "the VRRP process's netlink command socket"),
         ("vrrp_netlink_monitor_rcv_bufs", "the VRRP process's netlink monitor socket"),
@@ -100,17 +100,17 @@ BUFFERS: Final = tuple(
     for force, effect in (("", "receive buffer size of"), ("_force", "lets the receive buffer exceed net.core.rmem_max for"))
 )  # fmt: skip
 FIREWALL: Final = (
-    unneeded("vrrp_iptables", WORDS, "names of the iptables chains that block traffic to VIPs under no_accept", _FIREWALL),
-    unneeded("vrrp_ipsets", WORDS, "names of the ipsets that hold the VIPs blocked by no_accept", _FIREWALL),
-    unneeded("nftables_ifindex", flag(), "matches interfaces by index instead of by name in nftables rules", _FIREWALL),
-    unneeded("nftables_ipvs", WORDS, "uses nftables to set a firewall mark for each virtual server group", _NO_MARKS),
-    unneeded(
+    no_effect("vrrp_iptables", WORDS, "names of the iptables chains that block traffic to VIPs under no_accept", _FIREWALL),
+    no_effect("vrrp_ipsets", WORDS, "names of the ipsets that hold the VIPs blocked by no_accept", _FIREWALL),
+    no_effect("nftables_ifindex", flag(), "matches interfaces by index instead of by name in nftables rules", _FIREWALL),
+    no_effect("nftables_ipvs", WORDS, "uses nftables to set a firewall mark for each virtual server group", _NO_MARKS),
+    no_effect(
         "nftables_ipvs_priority",
         integer(-(2**31), 2**31 - 1, "a priority"),
         "priority of the nftables chains that mark virtual server groups",
         _NO_MARKS,
     ),
-    unneeded(
+    no_effect(
         "nftables_ipvs_start_fwmark",
         integer(1, 2**32 - 1, "a mark"),
         "first firewall mark that is assigned to virtual server groups",
@@ -118,18 +118,18 @@ FIREWALL: Final = (
     ),
 )
 BFD_PROCESS: Final = (
-    unneeded("bfd_cpu_affinity", SOME, "CPUs on which the BFD process may run", _BFD),
-    unneeded("bfd_no_swap", flag(), "locks the memory of the BFD process, so that it is not swapped out", _BFD),
-    unneeded("bfd_priority", integer(-20, 19, "a nice value"), "nice value of the BFD process", _BFD),
-    unneeded("bfd_process_name", text("a name"), "name of the BFD process", _BFD),
-    unneeded("bfd_rlimit_rttime", integer(1, 2**32 - 1, "a time"), "CPU time limit of the BFD process", _BFD),
-    unneeded(
+    no_effect("bfd_cpu_affinity", ONE_OR_MORE_WORDS, "CPUs on which the BFD process may run", _BFD),
+    no_effect("bfd_no_swap", flag(), "locks the memory of the BFD process, so that it is not swapped out", _BFD),
+    no_effect("bfd_priority", integer(-20, 19, "a nice value"), "nice value of the BFD process", _BFD),
+    no_effect("bfd_process_name", text("a name"), "name of the BFD process", _BFD),
+    no_effect("bfd_rlimit_rttime", integer(1, 2**32 - 1, "a time"), "CPU time limit of the BFD process", _BFD),
+    no_effect(
         "bfd_rlimit_rtime",
         integer(1, 2**32 - 1, "a time"),
         "CPU time limit of the BFD process (deprecated spelling of bfd_rlimit_rttime)",
         _BFD,
     ),
-    unneeded("bfd_rt_priority", integer(1, 99, "a real-time priority"), "real-time priority of the BFD process", _BFD),
+    no_effect("bfd_rt_priority", integer(1, 99, "a real-time priority"), "real-time priority of the BFD process", _BFD),
 )
 GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     *SNMP,
@@ -137,17 +137,17 @@ GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     *BUFFERS,
     *FIREWALL,
     *BFD_PROCESS,
-    unneeded("config_save_dir", text("a directory"), "directory in which the configuration is saved at each reload, for debugging", "every error and warning of a reload is logged"),
-    unneeded("tmp_config_directory", text("a directory"), "directory for the temporary copy of the configuration that the processes share", "the configuration is kept in memory"),
-    unneeded("use_symlink_paths", boolean(), "runs scripts by their configured path, without resolving symlinks", "scripts always run by their configured path"),
-    unneeded("vrrp_rx_bufs_policy", SOME, "how the receive buffer size of VRRP sockets is calculated", _RX_BUFFERS),
-    unneeded("vrrp_rx_bufs_multiplier", integer(1, 2**31 - 1, "a factor"), "multiplier for the receive buffer size of VRRP sockets", _RX_BUFFERS),
-    unneeded("data_use_instance", boolean(), "adds the daemon's instance name to the names of dump files", "each daemon writes dumps to its own run directory"),
-    unneeded("json_version", integer(1, 2, "a version"), "format version of the JSON dump", "the JSON dump always has the format of 'relevo status -j'"),
-    unneeded("reload_check_config", WORDS, "validates the configuration before a reload", "a reload always rejects an invalid file and keeps the running configuration"),
-    unneeded("iproute_etc_dir", text("a directory"), "directory with the local iproute2 name files, such as rt_tables", _TABLES),
-    unneeded("iproute_usr_dir", text("a directory"), "directory with the distribution's iproute2 name files, such as rt_tables", _TABLES),
-    unneeded("include_check", WORDS, "selects which include failures are fatal", "every failed include is reported"),
+    no_effect("config_save_dir", text("a directory"), "directory in which the configuration is saved at each reload, for debugging", "every error and warning of a reload is logged"),
+    no_effect("tmp_config_directory", text("a directory"), "directory for the temporary copy of the configuration that the processes share", "the configuration is kept in memory"),
+    no_effect("use_symlink_paths", boolean(), "runs scripts by their configured path, without resolving symlinks", "scripts always run by their configured path"),
+    no_effect("vrrp_rx_bufs_policy", ONE_OR_MORE_WORDS, "how the receive buffer size of VRRP sockets is calculated", _RX_BUFFERS),
+    no_effect("vrrp_rx_bufs_multiplier", integer(1, 2**31 - 1, "a factor"), "multiplier for the receive buffer size of VRRP sockets", _RX_BUFFERS),
+    no_effect("data_use_instance", boolean(), "adds the daemon's instance name to the names of dump files", "each daemon writes dumps to its own run directory"),
+    no_effect("json_version", integer(1, 2, "a version"), "format version of the JSON dump", "the JSON dump always has the format of 'relevo status -j'"),
+    no_effect("reload_check_config", WORDS, "validates the configuration before a reload", "a reload always rejects an invalid file and keeps the running configuration"),
+    no_effect("iproute_etc_dir", text("a directory"), "directory with the local iproute2 name files, such as rt_tables", _TABLES),
+    no_effect("iproute_usr_dir", text("a directory"), "directory with the distribution's iproute2 name files, such as rt_tables", _TABLES),
+    no_effect("include_check", WORDS, "selects which include failures are fatal", "every failed include is reported"),
 )  # fmt: skip
 
 # -- outside any block -----------------------------------------------------------------------------------------------
@@ -161,21 +161,21 @@ _TRACK_GROUP: Final = Block(
 )
 
 _LINKBEAT: Final = "the kernel reports link state changes, so polling is not needed"
-ROOT_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    unneeded("linkbeat_use_polling", flag(), "polls the link state of interfaces instead of using netlink events", _LINKBEAT),
-    unneeded("linkbeat_interfaces", LINES, "interfaces whose link state is polled", _LINKBEAT),
-    unneeded("namespace_with_ipsets", flag(), "allows the use of ipsets in a network namespace", _FIREWALL),
-    unneeded("track_group", in_braces(_TRACK_GROUP), "VRRP instances that track static addresses, routes and rules", "static addresses, routes and rules are restored immediately if another program removes them"),
-    later("net_namespace_ipvs", WORDS, "network namespace for the IPVS virtual servers", "virtual servers are created in the daemon's namespace (net_namespace)"),
+ROOT_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
+    no_effect("linkbeat_use_polling", flag(), "polls the link state of interfaces instead of using netlink events", _LINKBEAT),
+    no_effect("linkbeat_interfaces", LINES, "interfaces whose link state is polled", _LINKBEAT),
+    no_effect("namespace_with_ipsets", flag(), "allows the use of ipsets in a network namespace", _FIREWALL),
+    no_effect("track_group", in_braces(_TRACK_GROUP), "VRRP instances that track static addresses, routes and rules", "static addresses, routes and rules are restored immediately if another program removes them"),
+    not_implemented("net_namespace_ipvs", WORDS, "network namespace for the IPVS virtual servers", "virtual servers are created in the daemon's namespace (net_namespace)"),
 )  # fmt: skip
 
 
 # -- vrrp_instance and vrrp_sync_group -------------------------------------------------------------------------------
 
-INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    unneeded("debug", WORDS, "debug level of the instance", "keepalived ignores it too"),
-    unneeded("kernel_rx_buf_size", BUFFER, "receive buffer size of the instance's VRRP socket", _RX_BUFFERS),
-    unneeded(
+INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
+    no_effect("debug", WORDS, "debug level of the instance", "keepalived ignores it too"),
+    no_effect("kernel_rx_buf_size", BUFFER, "receive buffer size of the instance's VRRP socket", _RX_BUFFERS),
+    no_effect(
         "linkbeat_use_polling",
         flag(),
         "polls the link state of the instance's interface instead of using netlink events",
@@ -185,10 +185,10 @@ INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
 
 # -- virtual_server and real_server ----------------------------------------------------------------------------------
 
-SERVICE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    unneeded("hashed", flag(), "undocumented keepalived flag for the IPVS service", "it has no effect in keepalived either"),
-    unneeded("snmp_name", text("a name"), "name under which SNMP reports the server", _SNMP),
-    unneeded(
+SERVICE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
+    no_effect("hashed", flag(), "undocumented keepalived flag for the IPVS service", "it has no effect in keepalived either"),
+    no_effect("snmp_name", text("a name"), "name under which SNMP reports the server", _SNMP),
+    no_effect(
         "persistence_engine",
         text("a name"),
         "IPVS persistence engine, such as sip for persistence by SIP Call-ID",

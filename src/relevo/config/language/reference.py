@@ -9,19 +9,19 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.defaults import default_of, heirs
-from relevo.config.language.keepalived_keywords import known
-from relevo.config.language.registry import BLOCKS, OURS, Again, Block, Keyword, Standing
+from relevo.config.language.defaults import default_of, inheritors
+from relevo.config.language.keepalived_keywords import added_in
+from relevo.config.language.registry import BLOCKS, RELEVO_ONLY, Block, Keyword, Repeat, SupportLevel
 from relevo.config.root import ROOT
 
 REPEATED: Final = {
-    (Again.FIRST, False): "; if repeated, the first occurrence applies",
-    (Again.FIRST, True): "; if repeated, the first block applies",
-    (Again.JOIN, False): "; may be repeated, and the values are combined",
-    (Again.JOIN, True): "; may be repeated, and the blocks are merged",
+    (Repeat.FIRST, False): "; if repeated, the first occurrence applies",
+    (Repeat.FIRST, True): "; if repeated, the first block applies",
+    (Repeat.JOIN, False): "; may be repeated, and the values are combined",
+    (Repeat.JOIN, True): "; may be repeated, and the blocks are merged",
 }
 """The suffix for a keyword's description, by its repeat policy and whether it takes a block."""
-HOLE: Final = re.compile(r"\{(?P<row>[a-z_]+\.[a-z_]+)?\}")
+PLACEHOLDER: Final = re.compile(r"\{(?P<row>[a-z_]+\.[a-z_]+)?\}")
 """A placeholder in a text: ``{}`` for the keyword's own default, ``{block.keyword}`` for another keyword's."""
 
 
@@ -38,7 +38,7 @@ class Entry(msgspec.Struct, frozen=True):
     ours: bool  # whether it is a Relevo extension
     meaning: str
     instead: str  # the preferred keyword, if this is a deprecated name or a misspelling
-    standing: Standing
+    standing: SupportLevel
     why: str  # the reason, if the keyword has no effect
 
 
@@ -68,12 +68,12 @@ def entry(block: Block, keyword: Keyword[Any]) -> Entry:
         unit=argument.unit,
         limits=argument.limits,
         default=_default(block, keyword),
-        since=known(block.name, keyword.name),
-        ours=keyword.since == OURS,
-        meaning=keyword.help + REPEATED.get((keyword.again, argument.takes_block), ""),
+        since=added_in(block.name, keyword.name),
+        ours=keyword.since == RELEVO_ONLY,
+        meaning=keyword.help + REPEATED.get((keyword.repeat, argument.takes_block), ""),
         instead=keyword.alias_of,
-        standing=keyword.standing,
-        why=keyword.why,
+        standing=keyword.support,
+        why=keyword.reason,
     )
 
 
@@ -90,7 +90,7 @@ def similar(word: str) -> list[str]:
 def _default(block: Block, keyword: Keyword[Any]) -> str:
     """Describe the default of a keyword: the keywords that it inherits from, then its own default."""
     texts = [f"the value of `{source}`" for source in keyword.inherits]
-    if keyword.standing is Standing.WORKS and not (keyword.sets or keyword.alias_of):
+    if keyword.support is SupportLevel.SUPPORTED and not (keyword.sets or keyword.alias_of):
         texts.append(_value(block, keyword))
     return ", else ".join(filter(None, texts))
 
@@ -98,18 +98,18 @@ def _default(block: Block, keyword: Keyword[Any]) -> str:
 def _value(block: Block, keyword: Keyword[Any]) -> str:
     """Return the default as it would be written in a file, or the keyword's ``default_text``."""
     value = default_of(block, keyword)
-    written = "" if value is None else keyword.argument.written(value)
+    written = "" if value is None else keyword.argument.format(value)
     # A global keyword without a default text uses that of its inheritors, if they all have the same.
-    of_heirs = {row.default_text for _, row in heirs(block, keyword)} - {""}
-    text = keyword.default_text or (of_heirs.pop() if len(of_heirs) == 1 else "")
-    if HOLE.search(text):
-        return HOLE.sub(lambda hole: _value(*_named(hole["row"])) if hole["row"] else written, text)
+    inheritor_texts = {keyword_def.default_text for _, keyword_def in inheritors(block, keyword)} - {""}
+    text = keyword.default_text or (inheritor_texts.pop() if len(inheritor_texts) == 1 else "")
+    if PLACEHOLDER.search(text):
+        return PLACEHOLDER.sub(lambda placeholder: _value(*_resolve(placeholder["row"])) if placeholder["row"] else written, text)
     if value and written:
         return written
     return text or written  # for 0, "off" or no value, the text explains the meaning
 
 
-def _named(name: str) -> tuple[Block, Keyword[Any]]:
+def _resolve(name: str) -> tuple[Block, Keyword[Any]]:
     """Resolve ``block.keyword`` to its block and its keyword declaration."""
     block_name, _, keyword = name.partition(".")
     block = BLOCKS[block_name]

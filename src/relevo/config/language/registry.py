@@ -32,7 +32,7 @@ from relevo.config.text.secrets import is_secret
 
 T = TypeVar("T")
 
-OURS: Final = "Relevo"
+RELEVO_ONLY: Final = "Relevo"
 """``since`` of a keyword that keepalived does not have."""
 ASSEMBLED: Final = "assembled"
 """``target`` of a keyword that the model builder must read itself, although the model has a field of the same name."""
@@ -40,7 +40,7 @@ BLOCKS: Final[dict[str, Block]] = {}
 """Every block by name. It is used to resolve ``inherits``, and to find the block in which a misplaced keyword belongs."""
 
 
-class Again(enum.Enum):
+class Repeat(enum.Enum):
     """What happens when a keyword is repeated in a block. keepalived has all four behaviours, and documents few of them."""
 
     LAST = enum.auto()
@@ -53,13 +53,13 @@ class Again(enum.Enum):
     """Every occurrence is a separate value, as with ``real_server``."""
 
 
-class Standing(enum.Enum):
+class SupportLevel(enum.Enum):
     """Relevo's level of support for a keepalived keyword."""
 
-    WORKS = "works"
+    SUPPORTED = "works"
     NO_EFFECT = "accepted, no effect here"
-    """It is parsed and validated, but Relevo has no need for it. ``Keyword.why`` gives the reason."""
-    LATER = "comes with a later version"
+    """It is parsed and validated, but Relevo has no need for it. ``Keyword.reason`` gives the reason."""
+    NOT_IMPLEMENTED = "comes with a later version"
     """It is parsed and validated, but not implemented."""
 
 
@@ -82,7 +82,7 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     """
     inherits: tuple[str, ...] = ()
     """The keywords whose value applies when this one is absent, as ``block.keyword``, the nearest first."""
-    again: Again = Again.LAST
+    repeat: Repeat = Repeat.LAST
     resets: bool = False
     """Whether an invalid argument restores the default, as keepalived does for a few keywords. Otherwise the line is ignored,
     and an earlier valid line still applies."""
@@ -93,37 +93,37 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     note: str = ""
     """A warning that is reported for every use of the keyword."""
     since: str = ""
-    """``OURS`` for a keyword that keepalived does not have."""
-    below: tuple[str, str] | None = None
+    """``RELEVO_ONLY`` for a keyword that keepalived does not have."""
+    prerequisite: tuple[str, str] | None = None
     """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
-    """Combines the earlier value with that of a repetition, where no kind of ``Again`` fits."""
-    standing: Standing = Standing.WORKS
-    why: str = ""
-    """For a ``standing`` other than ``WORKS``: the consequence for the user."""
+    """Combines the earlier value with that of a repetition, where no kind of ``Repeat`` fits."""
+    support: SupportLevel = SupportLevel.SUPPORTED
+    reason: str = ""
+    """For a ``support`` other than ``SUPPORTED``: the consequence for the user."""
 
     # A declaration does not give the remaining fields. They are computed once, because parsing needs them for every line.
     key: str = ""
     """The name under which the block stores the value. Several keywords may share one."""
     sources: tuple[tuple[str, str], ...] = ()
     """``inherits`` as pairs of block and keyword."""
-    listed: bool = False
+    is_list_item: bool = False
     """Whether the keyword opens a block that is just appended to a list, as ``real_server`` does."""
-    known: dict[str, T] = {}
+    value_cache: dict[str, T] = {}
     """A cache of valid arguments and their values: ten thousand servers may have the same weight."""
 
     def __post_init__(self) -> None:
         # This runs for every keyword at the start of every command that reads a configuration: keep the common case short.
         force_setattr(self, "key", self.sets or self.alias_of or self.name)
-        if self.again is Again.EACH and self.argument.takes_block:
-            force_setattr(self, "listed", self._is_unconditional and not self.resets)
+        if self.repeat is Repeat.EACH and self.argument.takes_block:
+            force_setattr(self, "is_list_item", self._is_unconditional and not self.resets)
         if self.inherits:
             force_setattr(self, "sources", tuple([tuple(source.split(".", 1)) for source in self.inherits]))
 
     @property
     def _is_unconditional(self) -> bool:
         """Whether the keyword never causes a warning and does not depend on earlier lines."""
-        return not self.note and self.below is None and self.standing is Standing.WORKS
+        return not self.note and self.prerequisite is None and self.support is SupportLevel.SUPPORTED
 
     @property
     def secret(self) -> bool:
@@ -131,9 +131,9 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
         return is_secret(self.name)
 
     @property
-    def plain(self) -> bool:
-        """Whether the value depends on the argument alone, so that it may be cached in ``known``."""
-        overwrites = self.again is Again.LAST and self.merge is None
+    def cacheable(self) -> bool:
+        """Whether the value depends on the argument alone, so that it may be cached in ``value_cache``."""
+        overwrites = self.repeat is Repeat.LAST and self.merge is None
         return overwrites and self._is_unconditional and not self.argument.takes_block and not self.secret
 
 

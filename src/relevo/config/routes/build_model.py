@@ -13,7 +13,7 @@ from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
 from relevo.config.text.diagnostics import Severity
-from relevo.config.vrrp.addresses import STATIC_ADDRESSES, placed
+from relevo.config.vrrp.addresses import STATIC_ADDRESSES, with_device
 from relevo.model.configuration import StaticNetwork
 from relevo.model.routes import MAIN_TABLE, NextHop, Route, Rule
 
@@ -28,17 +28,19 @@ FIRST_PRIORITY: Final = 16_384
 _TABLES: Final = {"default": 253, "main": MAIN_TABLE, "local": 255}
 
 
-class RouteNames:
+class RouteBuilder:
     """Resolves routing table names, and assigns priorities to rules that have none, virtual rules first."""
 
     def __init__(self, tables: Mapping[str, int]) -> None:
         self._tables = {**_TABLES, **tables}
         self._next = FIRST_PRIORITY
 
-    def routes(self, fields: Fields, row: Keyword[tuple[Located[RouteLine], ...]], interface: str = "") -> tuple[Route, ...]:
+    def routes(
+        self, fields: Fields, keyword_def: Keyword[tuple[Located[RouteLine], ...]], interface: str = ""
+    ) -> tuple[Route, ...]:
         """Return the routes of a block. A next hop with neither a gateway nor a device uses ``interface``."""
         routes: dict[Route, None] = {}
-        for line, table in self._lines(fields, row):
+        for line, table in self._lines(fields, keyword_def):
             route = line.value.route
             unicast = route.kind == "unicast"
             hops = route.next_hops or ((NextHop(),) if unicast else ())
@@ -46,30 +48,34 @@ class RouteNames:
             hops = tuple(hop if hop.gateway or hop.device else msgspec.structs.replace(hop, device=interface) for hop in hops)
             if not all(hop.gateway or hop.device for hop in hops):
                 message = f"the route to {route.destination} has no gateway or interface: ignored"
-                fields.findings.add(Severity.ERROR, line.at.place(1), message, "add via ADDRESS or dev INTERFACE", row.name)
+                fields.diagnostics.add(
+                    Severity.ERROR, line.at.position(1), message, "add via ADDRESS or dev INTERFACE", keyword_def.name
+                )
                 continue
             if not any(hop.device for hop in route.next_hops) and "no_track" not in line.at.args:
                 message = f"the route to {route.destination} has no interface: Relevo monitors it, but keepalived does not"
                 hint = "add dev INTERFACE so that keepalived monitors it too" if unicast else ""
-                fields.findings.add(Severity.NOTE, line.at.place(1), message, hint, row.name)
+                fields.diagnostics.add(Severity.NOTE, line.at.position(1), message, hint, keyword_def.name)
             routes[msgspec.structs.replace(route, table=table, next_hops=hops)] = None
         return tuple(routes)
 
-    def rules(self, fields: Fields, row: Keyword[tuple[Located[RuleLine], ...]]) -> tuple[Rule, ...]:
+    def rules(self, fields: Fields, keyword_def: Keyword[tuple[Located[RuleLine], ...]]) -> tuple[Rule, ...]:
         """Return the rules of a block."""
         rules: dict[Rule, None] = {}
-        for line, table in self._lines(fields, row):
+        for line, table in self._lines(fields, keyword_def):
             priority = line.value.priority
             if priority is None:
                 priority, self._next = self._next, self._next - 1
                 message = f"the rule has no priority: {priority} is used; keepalived may assign a different one"
-                fields.findings.add(Severity.WARNING, line.at.place(1), message, f"write priority {priority}", row.name)
+                fields.diagnostics.add(
+                    Severity.WARNING, line.at.position(1), message, f"write priority {priority}", keyword_def.name
+                )
             rules[Rule(priority=priority, table=table, **line.value.values)] = None
         return tuple(rules)
 
-    def _lines(self, fields: Fields, row: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:
+    def _lines(self, fields: Fields, keyword_def: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:
         """Yield the lines of a block, each with its table number. Report and skip lines with an unknown table."""
-        for line in fields.given(row, ()):
+        for line in fields.given(keyword_def, ()):
             written = line.value.table
             table = self._tables.get(written) if isinstance(written, str) else written
             if table is not None:
@@ -77,14 +83,14 @@ class RouteNames:
                 continue
             message = f"unknown routing table '{written}' on this host: the line is ignored"
             hint = "use the table number, or define the name in /etc/iproute2/rt_tables"
-            fields.findings.add(Severity.ERROR, line.at.place(1), message, hint, row.name)
+            fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
 
 
-def static_network(root: Fields, defaults: Fields, names: RouteNames) -> StaticNetwork:
+def static_network(root: Fields, defaults: Fields, names: RouteBuilder) -> StaticNetwork:
     """Return the static addresses, routes and rules. An address without ``dev`` is on ``default_interface``."""
     interface = defaults.effective(DEFAULT_INTERFACE)
     written = (line.value for line in root.given(STATIC_ADDRESSES, ()))
-    addresses = dict.fromkeys(placed(address, address.device or interface) for address in written)
+    addresses = dict.fromkeys(with_device(address, address.device or interface) for address in written)
     return StaticNetwork(
         addresses=tuple(addresses), routes=names.routes(root, STATIC_ROUTES), rules=names.rules(root, STATIC_RULES)
     )

@@ -27,7 +27,7 @@ NO_EFFECT: Final = {
 }
 """Options that do not change a route or rule, each with the reason for its note. An empty reason means no note."""
 _WITH_VALUE: Final = ("track_group", "protocol", "expires", "ttl-propagate")
-_REFUSED: Final = {
+_UNSUPPORTED: Final = {
     "encap": "encapsulation is not supported",
     "vrf": "VRF names are not supported (use the VRF's table)",
     "nat": "Linux has not supported NAT routes since 2.6",
@@ -36,27 +36,27 @@ _REFUSED: Final = {
 }
 
 
-def as_number(word: str, most: int = MAX_UINT) -> int | None:
-    """Return the word as a number from 0 to ``most``, or ``None``. Hexadecimal is allowed, as in iproute2."""
+def as_number(word: str, maximum: int = MAX_UINT) -> int | None:
+    """Return the word as a number from 0 to ``maximum``, or ``None``. Hexadecimal is allowed, as in iproute2."""
     try:
         value = int(word, 0)
     except ValueError:
         return None
-    return value if 0 <= value <= most and word.isascii() and "_" not in word else None  # only Python accepts 1_000
+    return value if 0 <= value <= maximum and word.isascii() and "_" not in word else None  # only Python accepts 1_000
 
 
-def number(cursor: Cursor, option: str, most: int = MAX_UINT) -> int:
+def number(cursor: Cursor, option: str, maximum: int = MAX_UINT) -> int:
     """Return the number after an option."""
     word = cursor.value_of(option, "a number")
-    value = as_number(word, most)
+    value = as_number(word, maximum)
     if value is None:
-        raise cursor.reject(f"invalid number '{word}' for {option}: the line is ignored", f"the valid range is 0..{most}")
+        raise cursor.reject(f"invalid number '{word}' for {option}: the line is ignored", f"the valid range is 0..{maximum}")
     return value
 
 
-def up_to(most: int) -> Callable[[Cursor, str], int]:
+def up_to(maximum: int) -> Callable[[Cursor, str], int]:
     """Return a parser for a number with a maximum other than the 32-bit one."""
-    return lambda cursor, option: number(cursor, option, most)
+    return lambda cursor, option: number(cursor, option, maximum)
 
 
 def device(cursor: Cursor, option: str) -> str:
@@ -75,7 +75,7 @@ def table(cursor: Cursor, option: str) -> int | str:
     return word if value is None else value
 
 
-def skip(cursor: Cursor, word: str) -> None:
+def skip_option(cursor: Cursor, word: str) -> None:
     """Skip an option of ``NO_EFFECT`` and its value."""
     if word in _WITH_VALUE:
         cursor.value_of(word, "a value")
@@ -83,8 +83,10 @@ def skip(cursor: Cursor, word: str) -> None:
         cursor.report(Severity.NOTE, f"'{word}' has no effect: {NO_EFFECT[word]}")
 
 
-def refuse(cursor: Cursor, word: str, what: str) -> Rejected:
+def reject_option(cursor: Cursor, word: str, kind: str) -> Rejected:
     """Report an unsupported or unknown option of a route or rule, and return the exception to raise."""
-    if word in _REFUSED:
-        return cursor.reject(f"'{word}': {_REFUSED[word]}; the {what} is ignored", f"remove it, or add the {what} outside Relevo")
-    return cursor.reject(f"unknown {what} option '{word}': the {what} is ignored", "see ip-route(8) and ip-rule(8)")
+    if word in _UNSUPPORTED:
+        return cursor.reject(
+            f"'{word}': {_UNSUPPORTED[word]}; the {kind} is ignored", f"remove it, or add the {kind} outside Relevo"
+        )
+    return cursor.reject(f"unknown {kind} option '{word}': the {kind} is ignored", "see ip-route(8) and ip-rule(8)")

@@ -26,9 +26,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from relevo.config.language.arguments import Argument, Located, listing, usable_entries
+from relevo.config.language.arguments import Argument, Located, listing, valid_entries
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.registry import Again, Keyword
+from relevo.config.language.registry import Keyword, Repeat
 
 if TYPE_CHECKING:
     from relevo.config.routes.parse_route import RouteLine
@@ -38,13 +38,13 @@ if TYPE_CHECKING:
 def _routes(cursor: Cursor) -> tuple[Located[RouteLine], ...]:
     from relevo.config.routes.parse_route import read_route
 
-    return usable_entries(cursor, read_route)
+    return valid_entries(cursor, read_route)
 
 
 def _rules(cursor: Cursor) -> tuple[Located[RuleLine], ...]:
     from relevo.config.routes.parse_rule import read_rule
 
-    return usable_entries(cursor, read_rule)
+    return valid_entries(cursor, read_rule)
 
 
 _ROUTES: Final[Argument[tuple[Located[RouteLine], ...]]] = listing(
@@ -57,20 +57,20 @@ VIRTUAL_ROUTES: Final = Keyword(
     "virtual_routes",
     _ROUTES,
     "routes that are installed while the instance is master, in the syntax of ip-route(8)",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 VIRTUAL_RULES: Final = Keyword(
     "virtual_rules",
     _RULES,
     "policy routing rules that are installed while the instance is master, in the syntax of ip-rule(8)",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 STATIC_ROUTES: Final = Keyword(
-    "static_routes", _ROUTES, "routes that are installed while the daemon runs, whatever the VRRP state", again=Again.JOIN
+    "static_routes", _ROUTES, "routes that are installed while the daemon runs, whatever the VRRP state", repeat=Repeat.JOIN
 )
 STATIC_RULES: Final = Keyword(
     "static_rules",
     _RULES,
     "policy routing rules that are installed while the daemon runs, whatever the VRRP state",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )

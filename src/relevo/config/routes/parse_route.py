@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.routes.common_options import NO_EFFECT, Options, device, number, refuse, skip, table, up_to
+from relevo.config.routes.common_options import NO_EFFECT, Options, device, number, reject_option, skip_option, table, up_to
 from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.addresses import SCOPES
 from relevo.model.routes import MAIN_TABLE, NextHop, Route
@@ -50,8 +50,8 @@ class RouteLine(msgspec.Struct, frozen=True):
 
 def read_route(cursor: Cursor) -> RouteLine:
     draft = _Draft()
-    while cursor.more():
-        draft.take(cursor, cursor.word())
+    while cursor.has_more():
+        draft.apply_option(cursor, cursor.word())
     return RouteLine(draft.route(cursor), draft.table or MAIN_TABLE)  # the kernel also treats table 0 as main
 
 
@@ -72,7 +72,7 @@ class _Draft(msgspec.Struct):
     further_gateways: list[str] = []
     """The gateways after ``or`` in ``gw A or B``, the syntax for two next hops in old keepalived releases."""
 
-    def take(self, cursor: Cursor, word: str) -> None:
+    def apply_option(self, cursor: Cursor, word: str) -> None:
         """Apply an option, and read its value if it has one."""
         if word in _OPTIONS:
             field, read = _OPTIONS[word]
@@ -86,24 +86,24 @@ class _Draft(msgspec.Struct):
         elif word == "or":
             self.further_gateways.append(cursor.address("a gateway"))
         elif word in _METRICS:
-            self._take_metric(cursor, word)
+            self._read_metric(cursor, word)
         elif word == "table":
             self.table = table(cursor, word)
         elif word in _KINDS:
             self.kind = word
         elif word in NO_EFFECT:
-            skip(cursor, word)
+            skip_option(cursor, word)
         elif word not in ("inet", "inet6"):  # these only set the IP version of "default": see ``_destination``
             self.destination = _destination(cursor, word)
 
-    def _take_metric(self, cursor: Cursor, name: str) -> None:
+    def _read_metric(self, cursor: Cursor, name: str) -> None:
         if name == "features":
             cursor.choice(("ecn",), "a feature")
             self.metrics[name] = _ECN
         elif name == "fastopen_no_cookie" and cursor.peek() not in ("0", "1"):
             self.metrics[name] = 1
         else:
-            if cursor.takes("lock"):
+            if cursor.accept("lock"):
                 self.locked_metrics.append(name)
             self.metrics[name] = _milliseconds(cursor, name) if name in _TIMES else number(cursor, name)
 
@@ -141,7 +141,7 @@ def _destination(cursor: Cursor, word: str) -> str:
     if word == "to":
         word = cursor.value_of(word, "a network")
     elif not looks_like_network:
-        raise refuse(cursor, word, "route")
+        raise reject_option(cursor, word, "route")
     if word == "default6":  # deprecated in keepalived
         return "::/0"
     # "default" has the IP version of the other words of the line, which may follow it.
@@ -176,7 +176,7 @@ def _preference(cursor: Cursor, option: str) -> str:
 
 
 def _congestion_control(cursor: Cursor, option: str) -> str:
-    if cursor.takes("lock"):
+    if cursor.accept("lock"):
         cursor.report(Severity.NOTE, "'lock' has no effect in Relevo: unlike in keepalived, a program may select another congctl")
     return cursor.value_of(option, "a name")
 

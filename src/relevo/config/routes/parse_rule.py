@@ -20,7 +20,17 @@ import msgspec
 
 from relevo.config.language.arguments import MAX_UINT
 from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.routes.common_options import NO_EFFECT, Options, as_number, device, number, refuse, skip, table, up_to
+from relevo.config.routes.common_options import (
+    NO_EFFECT,
+    Options,
+    as_number,
+    device,
+    number,
+    reject_option,
+    skip_option,
+    table,
+    up_to,
+)
 from relevo.model.routes import MAIN_TABLE
 
 
@@ -51,13 +61,13 @@ def _mark(cursor: Cursor, option: str) -> tuple[int, int]:
     return value, bits
 
 
-def _range(most: int) -> Callable[[Cursor, str], tuple[int, int]]:
+def _range(maximum: int) -> Callable[[Cursor, str], tuple[int, int]]:
     def read(cursor: Cursor, option: str) -> tuple[int, int]:
         text = cursor.value_of(option, "a number or range")
         first, dash, last = text.partition("-")
         ends = (first, last if dash else first)
-        if not all(is_decimal(end, most) for end in ends) or int(ends[0]) > int(ends[1]):
-            raise cursor.reject(f"invalid range '{text}' for {option}: the rule is ignored", f"write N or N-N, up to {most}")
+        if not all(is_decimal(end, maximum) for end in ends) or int(ends[0]) > int(ends[1]):
+            raise cursor.reject(f"invalid range '{text}' for {option}: the rule is ignored", f"write N or N-N, up to {maximum}")
         return int(ends[0]), int(ends[1])
 
     return read
@@ -124,14 +134,14 @@ def read_rule(cursor: Cursor) -> RuleLine:
     values["ipv6"] = _is_ipv6(cursor, values)
     if values["ipv6"] and values.get("realms"):
         raise cursor.reject("realms apply only to IPv4: the rule is ignored", "remove the realms option")
-    _write_as_listed(values)
+    _normalise(values)
     # For other actions the kernel reports no table, even if one was given.
     return RuleLine(values, written_table if looks_up else MAIN_TABLE, priority)
 
 
 def _values(cursor: Cursor) -> dict[str, Any]:
     values: dict[str, Any] = {}
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.word()
         if word in _OPTIONS:
             field, read = _OPTIONS[word]
@@ -140,9 +150,9 @@ def _values(cursor: Cursor) -> dict[str, Any]:
             field, value = _FLAGS[word]
             values[field] = value
         elif word in NO_EFFECT:
-            skip(cursor, word)
+            skip_option(cursor, word)
         elif word != "type":  # "type" may precede an action
-            raise refuse(cursor, word, "rule")
+            raise reject_option(cursor, word, "rule")
     return values
 
 
@@ -156,7 +166,7 @@ def _is_ipv6(cursor: Cursor, values: dict[str, Any]) -> bool:
     return True in versions
 
 
-def _write_as_listed(values: dict[str, Any]) -> None:
+def _normalise(values: dict[str, Any]) -> None:
     """Remove values that the kernel does not report. Otherwise the VRRP process would never find the rule, and keep adding it."""
     for end in ("source", "destination"):
         if values.get(end, "").endswith("/0"):

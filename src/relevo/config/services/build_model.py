@@ -16,7 +16,7 @@ import msgspec
 
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.fields import Fields
-from relevo.config.language.inheritance import NO_BLOCKS, Outer
+from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
 from relevo.config.services.checkers.smtp import SMTP_CHECK
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.discovery import DISCOVER
@@ -40,23 +40,34 @@ from relevo.config.services.keywords import (
     endpoint_of,
 )
 from relevo.config.services.persistence import persistence
-from relevo.config.services.servers import KEEPS_PORT, MIXING, discovered, inherited_port, may_mix, real_servers
-from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.position import Places, Position
+from relevo.config.services.servers import (
+    KEEPS_PORT,
+    MIXED_VERSIONS_HINT,
+    discovered,
+    inherited_port,
+    may_mix_ip_versions,
+    real_servers,
+)
+from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
 from relevo.model.discovery import ANY, Discovery, Source, SourceKind
 
 
 def services(
-    blocks: Sequence[Fields], defaults: Fields, groups: Mapping[str, Group], local_groups: Mapping[str, Group], places: Places
+    blocks: Sequence[Fields],
+    defaults: Fields,
+    groups: Mapping[str, Group],
+    local_groups: Mapping[str, Group],
+    places: PositionIndex,
 ) -> tuple[VirtualServer, ...]:
     """Return the usable services. ``groups`` are the ``virtual_server_group``s by name, ``local_groups`` those for FULLNAT."""
     table = _ServiceTable()
     above_services = above_servers = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
-        fields.above = above_services
-        if not above_servers.serves(fields):  # many services can share the settings that their servers inherit
+        fields.enclosing = above_services
+        if not above_servers.is_reusable_for(fields):  # many services can share the settings that their servers inherit
             above_servers = above_services.with_block(fields)
         declared = _service(fields, above_servers, groups, local_groups)
         service = None if declared is None else table.add(declared, fields)
@@ -74,25 +85,25 @@ class _ServiceTable:
     def __init__(self) -> None:
         self.by_declared_keys: dict[frozenset[ServiceKey], VirtualServer] = {}
         self._owners: dict[ServiceKey, str] = {}  # the name of the service that has each key
-        self._namesakes: Counter[tuple[str, int]] = Counter()  # counts services per group and mark, to make names unique
+        self._name_collisions: Counter[tuple[str, int]] = Counter()  # counts services per group and mark, to make names unique
 
     def add(self, service: VirtualServer, fields: Fields) -> VirtualServer | None:
         """Add a service and return it as stored, or ``None`` if all its keys belong to earlier services."""
         keys, head = frozenset(service.keys), (service.group, service.mark)
         if keys in self.by_declared_keys:
-            joined = self.by_declared_keys[keys] = _joined(self.by_declared_keys[keys], service, fields)
-            return joined
-        if (service.group or service.mark) and self._namesakes[head]:
-            service = msgspec.structs.replace(service, namesakes=self._namesakes[head])
-        remaining = _without_taken(service, self._owners, fields)
+            merged = self.by_declared_keys[keys] = _merged(self.by_declared_keys[keys], service, fields)
+            return merged
+        if (service.group or service.mark) and self._name_collisions[head]:
+            service = msgspec.structs.replace(service, namesakes=self._name_collisions[head])
+        remaining = _without_conflicts(service, self._owners, fields)
         if remaining is not None:
             self.by_declared_keys[keys] = remaining
             self._owners.update(dict.fromkeys(remaining.keys, remaining.name))
-            self._namesakes[head] += 1
+            self._name_collisions[head] += 1
         return remaining
 
 
-def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
+def _merged(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
     """Merge two blocks with the same keys. keepalived has the same result: it adds the service twice and ignores EEXIST."""
     message = f"virtual server {first.name} is declared twice: the real servers of both blocks are merged"
     same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
@@ -106,7 +117,7 @@ def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> Virt
     return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
 
 
-def _without_taken(service: VirtualServer, taken: Mapping[ServiceKey, str], fields: Fields) -> VirtualServer | None:
+def _without_conflicts(service: VirtualServer, taken: Mapping[ServiceKey, str], fields: Fields) -> VirtualServer | None:
     """Return the service without the addresses and marks of other services, or ``None`` if none remain."""
     conflict = next((key for key in service.keys if key in taken), None)
     if conflict is None:
@@ -118,7 +129,7 @@ def _without_taken(service: VirtualServer, taken: Mapping[ServiceKey, str], fiel
     return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
 
 
-def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
+def _positions(fields: Fields, service: VirtualServer) -> Iterator[DeclarationSite]:
     """Yield the source positions of the service's settings, for the diagnostics of later checks."""
     block = ("virtual_server", service.name)
     for keyword in (*fields.origin, ""):
@@ -132,10 +143,10 @@ def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
 
 
 def _service(
-    fields: Fields, above_servers: Outer, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
+    fields: Fields, above_servers: EnclosingBlocks, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
 ) -> VirtualServer | None:
     """Build a virtual server from its block. If it is unusable, report that and return ``None``."""
-    follow_the_order(fields)
+    apply_line_order(fields)
     members = members_of(fields, groups)
     protocol = _protocol(fields)
     if not members:
@@ -144,7 +155,7 @@ def _service(
     client_ports = {member.endpoint.port for member in members if not member.mark}
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
-        message = f"virtual server {_head_as_written(fields, endpoint)} has no real server: ignored, as in keepalived"
+        message = f"virtual server {_describe_header(fields, endpoint)} has no real server: ignored, as in keepalived"
         fields.report(Severity.WARNING if is_empty(fields) else Severity.ERROR, "", message, "add a real_server block")
         return None
     method = fields.effective(KIND)
@@ -177,7 +188,7 @@ def _service(
         real_servers=servers,
         discovery=_discovery(fields, sources) if sources else None,
         discovered=template,
-        **_without_effect(fields, protocol, members),
+        **_disable_inapplicable_flags(fields, protocol, members),
     )
 
 
@@ -185,9 +196,9 @@ def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_
     """Return the destination of the sorry server's packets. With DR and TUN that is the service's port, as for real servers."""
     port = inherited_port(fields, service)
     forwarding = fields.given(SORRY_METHOD, fields.effective(KIND)).forwarding
-    if (":" in declared.address) != (":" in service.address) and not may_mix(fields, forwarding):
+    if (":" in declared.address) != (":" in service.address) and not may_mix_ip_versions(fields, forwarding):
         message = f"sorry server {declared} and the virtual server have different IP versions: ignored"
-        fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXING)
+        fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXED_VERSIONS_HINT)
         return None
     if forwarding not in KEEPS_PORT:
         if declared.port:
@@ -223,7 +234,7 @@ def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template
     )
 
 
-def _without_effect(fields: Fields, protocol: Protocol, members: Sequence[Member]) -> dict[str, bool]:
+def _disable_inapplicable_flags(fields: Fields, protocol: Protocol, members: Sequence[Member]) -> dict[str, bool]:
     """Report the flags that cannot apply to this service, and return overrides that disable them."""
     off = {}
     if HA_SUSPEND.key in fields and any(member.mark for member in members):
@@ -236,7 +247,7 @@ def _without_effect(fields: Fields, protocol: Protocol, members: Sequence[Member
     return off
 
 
-def _head_as_written(fields: Fields, endpoint: Endpoint) -> str:
+def _describe_header(fields: Fields, endpoint: Endpoint) -> str:
     if "group" in fields:
         return f"group {fields['group']}"
     return f"fwmark {fields['mark']}" if "mark" in fields else str(endpoint)
@@ -318,12 +329,12 @@ def _group_members(fields: Fields, group: Group) -> tuple[Member, ...]:
     first = next((member for member in group.members if not member.any_version), None)
     ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
     members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
-    fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
-    if len(fitting) == len(members) or _all_may_mix(fields):
+    same_version = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
+    if len(same_version) == len(members) or _all_may_mix_ip_versions(fields):
         return members
     message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4}, the version of its first member, is used"
-    fields.report(Severity.ERROR, "", message, f"use one group per IP version; {MIXING}")
-    return fitting
+    fields.report(Severity.ERROR, "", message, f"use one group per IP version; {MIXED_VERSIONS_HINT}")
+    return same_version
 
 
 def _mark(number: int, *, ipv6: bool) -> Member:
@@ -344,10 +355,10 @@ def _marks_are_ipv6(fields: Fields) -> bool:
     return bool(servers) and all(":" in address for address, _ in servers)
 
 
-def _all_may_mix(fields: Fields) -> bool:
+def _all_may_mix_ip_versions(fields: Fields) -> bool:
     """Whether every real server and the sorry server may have a different IP version than the clients."""
     methods = {forwarding for _, forwarding in _destinations(fields)} or {fields.effective(KIND).forwarding}
-    return all(may_mix(fields, method) for method in methods)
+    return all(may_mix_ip_versions(fields, method) for method in methods)
 
 
 def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
@@ -385,24 +396,24 @@ def keys_of(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, 
 _TIMEOUT: Final = "connect_timeout"
 
 
-def follow_the_order(service: Fields) -> None:
+def apply_line_order(service: Fields) -> None:
     """Set the method of the servers between two ``lb_kind`` lines, and report a ``connect_timeout`` below an ``SMTP_CHECK``."""
     servers: list[Fields] = service.given(REAL_SERVERS, [])
     if KIND.key in service:
-        _hand_down_methods(service, servers)
+        _assign_methods_by_position(service, servers)
     for server in servers:
         if _TIMEOUT in server or _TIMEOUT in service:
             _note_late_timeouts(service, server)
 
 
-def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
+def _assign_methods_by_position(service: Fields, servers: list[Fields]) -> None:
     """Handle the servers above the last ``lb_kind``. Those below it, or above the first, simply inherit the last."""
     method = None
     methods: dict[Statement, Method] = {}  # the method that is in force at each line
     for line in _lines_above(service, KIND.key):
         if line.keyword in (KIND.name, METHOD.name):
             with contextlib.suppress(Rejected):
-                method = KIND.argument.read(Cursor(line, Findings()))  # the first parse already reported errors
+                method = KIND.argument.read(Cursor(line, Diagnostics()))  # the first parse already reported errors
         elif method is not None and line is service.origin.get(SORRY_SERVER.key):
             service.setdefault(SORRY_METHOD.key, method)
         elif method is not None:
@@ -418,8 +429,8 @@ def _note_late_timeouts(service: Fields, server: Fields) -> None:
     for check in server.get(CHECKS, ()):
         if check.block.name != SMTP_CHECK.name or _TIMEOUT in check:
             continue
-        giver, heir = (server, check) if _TIMEOUT in server else (service, server)
-        if heir.cursor.statement in _lines_above(giver, _TIMEOUT):
+        owner, inheritor = (server, check) if _TIMEOUT in server else (service, server)
+        if inheritor.cursor.statement in _lines_above(owner, _TIMEOUT):
             message = "this SMTP_CHECK inherits the connect_timeout that is set below it; in keepalived it does not"
             check.report(Severity.NOTE, "", message, "set connect_timeout inside the check")
 

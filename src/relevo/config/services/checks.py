@@ -20,26 +20,26 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.config.language.arguments import FOREVER_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
+from relevo.config.language.arguments import MAX_TIME_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check, Endpoint
-from relevo.model.checks import NEVER, CheckTiming
+from relevo.model.checks import EVENT_DRIVEN, CheckTiming
 from relevo.model.discovery import ANY
 
 CHECKS: Final = "checks"
 """The key under which a server's block stores its checks of all types, in file order."""
-LONGEST_DELAY_S: Final = 31 * 86_400.0
+MAX_DELAY_S: Final = 31 * 86_400.0
 """Maximum interval or delay of a check."""
-SHORTEST_S: Final = 0.001
+MIN_INTERVAL_S: Final = 0.001
 """Minimum timeout or interval of a check. keepalived accepts one microsecond, which no check can meet."""
 
 # ``virtual_server`` and ``real_server`` also use these arguments.
-DELAY: Final = seconds(0.0, LONGEST_DELAY_S, "a delay")
-DELAY_LOOP: Final = seconds(SHORTEST_S, LONGEST_DELAY_S, "an interval")
-CONNECT_TIMEOUT: Final = seconds(SHORTEST_S, FOREVER_S, "a timeout")
+DELAY: Final = seconds(0.0, MAX_DELAY_S, "a delay")
+DELAY_LOOP: Final = seconds(MIN_INTERVAL_S, MAX_DELAY_S, "an interval")
+CONNECT_TIMEOUT: Final = seconds(MIN_INTERVAL_S, MAX_TIME_S, "a timeout")
 
 CONNECT_IP: Final = Keyword(
     "connect_ip",
@@ -108,7 +108,7 @@ def timing(*, retry: int = 1, delay_before_retry_s: float | None = 1.0) -> tuple
     )  # fmt: skip
 
 
-class Common(msgspec.Struct, frozen=True):
+class CommonSettings(msgspec.Struct, frozen=True):
     """The settings that every check has, including inherited ones."""
 
     timing: CheckTiming
@@ -116,7 +116,7 @@ class Common(msgspec.Struct, frozen=True):
     bind: Endpoint | None
     declared: Endpoint
     """The server's address as configured. A check type with several connections needs it for each of them."""
-    without_port: int
+    fallback_port: int
     """The port to connect to if the server has none."""
 
 
@@ -150,34 +150,34 @@ def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
     return Endpoint(address, fields.given(BIND_PORT, 0))
 
 
-class Kind(msgspec.Struct, frozen=True):
+class CheckType(msgspec.Struct, frozen=True):
     """A health check type."""
 
     name: str
     """Its keyword."""
     help: str
     block: Block
-    build: Callable[[Fields, Common], Check | list[Check] | None]
+    build: Callable[[Fields, CommonSettings], Check | list[Check] | None]
     """Builds the checks of a block. It returns ``None`` for a block that it has reported as unusable."""
     over_network: bool = True
     """Whether the check connects to an endpoint."""
     since: str = ""
-    alike: bool = False
+    copyable: bool = False
     """Whether checks with the same settings differ only in their endpoint, so that they can be built by copying."""
 
 
-KINDS: Final[dict[str, Kind]] = {}
+CHECK_TYPES: Final[dict[str, CheckType]] = {}
 """The check types by keyword, in registration order."""
 
 
-def register(kind: Kind) -> None:
+def register(kind: CheckType) -> None:
     """Register a health check type."""
-    KINDS[kind.name] = kind
+    CHECK_TYPES[kind.name] = kind
 
 
 # -- the checks of a server -------------------------------------------------------------------------------------------
 
-_OWN_ENDS: Final = frozenset((CONNECT_IP.key, BINDTO.key, BIND_PORT.key))
+_ENDPOINT_KEYS: Final = frozenset((CONNECT_IP.key, BINDTO.key, BIND_PORT.key))
 """Settings that prevent copying a check: they change its target, or may cause a diagnostic."""
 
 
@@ -189,12 +189,12 @@ def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Che
     blocks = server.get(CHECKS)
     if not blocks:
         return ()
-    above = server.above.with_heritage(server)
+    above = server.enclosing.with_block_if_inheritable(server)
     built: list[Check] = []
     for fields in blocks:
-        fields.above = above
+        fields.enclosing = above
         check = _check(fields, declared, inherited_port)
-        fields.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
+        fields.enclosing = NO_BLOCKS  # a cycle would keep the whole tree in memory
         if isinstance(check, list):  # an old-style SMTP_CHECK yields a check for each ``host``
             built += check
         elif check is not None:
@@ -203,10 +203,10 @@ def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Che
 
 
 def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | list[Check] | None:
-    kind = KINDS[fields.block.name]
+    kind = CHECK_TYPES[fields.block.name]
     # Within the same outer blocks, checks with the same settings differ only in their server, so the first one is copied.
-    cache = fields.above.checks
-    settings = (kind.name, *fields.items()) if kind.alike and declared.port else None
+    cache = fields.enclosing.checks
+    settings = (kind.name, *fields.items()) if kind.copyable and declared.port else None
     original: Check | None = cache.get(settings)
     if original is not None:
         return replace(original, connect=Endpoint(declared.address, fields.get(CONNECT_PORT.key, declared.port)))
@@ -214,12 +214,12 @@ def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | l
     if kind.over_network:
         connect = connect_to(fields, kind.name, declared, inherited_port)
         bind = bind_to(fields, connect)
-    if fields.get(LOG_ALL.key) is False and fields.above.value(LOG_ALL.sources, False):
+    if fields.get(LOG_ALL.key) is False and fields.enclosing.value(LOG_ALL.sources, False):
         message = "Relevo honours log_all_failures off; keepalived still logs every failure if checker_log_all_failures is set"
         fields.report(Severity.NOTE, LOG_ALL.key, message)
-    schedule = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else NEVER
-    check = kind.build(fields, Common(schedule, connect, bind, declared, inherited_port))
-    if settings is not None and _OWN_ENDS.isdisjoint(fields):
+    schedule = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else EVENT_DRIVEN
+    check = kind.build(fields, CommonSettings(schedule, connect, bind, declared, inherited_port))
+    if settings is not None and _ENDPOINT_KEYS.isdisjoint(fields):
         cache[settings] = check
     return check
 

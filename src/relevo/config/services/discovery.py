@@ -16,21 +16,21 @@ from typing import Any, Final
 
 from relevo.config.language.arguments import Argument
 from relevo.config.language.cursor import Cursor
-from relevo.config.language.registry import OURS, Again, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.model import Endpoint, Script
 from relevo.model.configuration import is_url
 from relevo.model.discovery import Source, SourceKind
 
 DNS_PORT: Final = 53
-FASTEST_S, SLOWEST_S = 0.1, 86_400.0
+MIN_INTERVAL_S, MAX_INTERVAL_S = 0.1, 86_400.0
 """Minimum and maximum polling interval of a source."""
-_NAMED: Final = {
+_NAME_ARGUMENTS: Final = {
     SourceKind.CONSUL: "a service name",
     SourceKind.ETCD: "a key prefix",
     SourceKind.KUBERNETES: "NAMESPACE/SERVICE[:PORT]",
 }
 """Sources that hold many services, each with a description of the argument that selects one."""
-_URLS: Final = frozenset((SourceKind.HTTP, *_NAMED))
+_URL_SOURCES: Final = frozenset((SourceKind.HTTP, *_NAME_ARGUMENTS))
 
 
 def _url(cursor: Cursor, word: str) -> str:
@@ -53,11 +53,11 @@ def _source(cursor: Cursor) -> tuple[Source, ...]:
             )
         return (Source(kind=kind, at=argv[0], command=Script(tuple(argv)), **_options(cursor)),)
     at = cursor.word("a name, path or URL")
-    if kind in _URLS:
+    if kind in _URL_SOURCES:
         at = _url(cursor, at)
     elif kind is SourceKind.FILE and not at.startswith("/"):
         raise cursor.reject(f"'{at}' is not an absolute path", "start the path with /")
-    name = cursor.word(_NAMED[kind]) if kind in _NAMED else ""
+    name = cursor.word(_NAME_ARGUMENTS[kind]) if kind in _NAME_ARGUMENTS else ""
     if kind is SourceKind.KUBERNETES and (name.count("/") != 1 or name.startswith("/") or name.endswith("/")):
         raise cursor.reject(
             f"invalid service '{name}': expected NAMESPACE/SERVICE[:PORT]", "write default/web or default/web:http"
@@ -67,11 +67,11 @@ def _source(cursor: Cursor) -> tuple[Source, ...]:
 
 def _options(cursor: Cursor) -> dict[str, Any]:
     options: dict[str, Any] = {}
-    while cursor.more():
+    while cursor.has_more():
         match option := cursor.word():
             case "every":
-                cursor.need(option, "a time")
-                options["every_s"] = cursor.seconds(FASTEST_S, SLOWEST_S, "a time")
+                cursor.require_value(option, "a time")
+                options["every_s"] = cursor.seconds(MIN_INTERVAL_S, MAX_INTERVAL_S, "a time")
             case "token":
                 path = cursor.value_of(option, "file:PATH")
                 if not path.startswith("file:/"):
@@ -98,7 +98,7 @@ DISCOVER: Final = Keyword(
     "service discovery source that supplies real servers; `real_server *` holds their settings; `every`: polling "
     "interval in seconds; `token`: file with an access token; `ca`: CA certificates for HTTPS; `server`: DNS server to "
     "query",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )

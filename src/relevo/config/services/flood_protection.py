@@ -20,13 +20,13 @@ from relevo.config.language.arguments import MAX_UINT, Argument
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.defaults import default_of
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import OURS, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, Shield
 
-OFFICE_CONNECTIONS: Final = 6000
+DEFAULT_CONN_LIMIT: Final = 6000
 """The default limit admits an office behind one address: a thousand browsers that each open six connections at once."""
-OFFICE_RATE: Final = 200
+DEFAULT_CONN_RATE: Final = 200
 """The default rate: the new connections per second that such an office may sustain."""
 MAX_CONN_RATE: Final = 1_000_000
 DEFAULT_PREFIXES: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
@@ -36,73 +36,75 @@ DEFAULT_PREFIXES: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
 class ConnectionRate(msgspec.Struct, frozen=True):
     """A rate of new connections per second, and the burst size."""
 
-    rate: int = OFFICE_RATE
-    burst: int = OFFICE_CONNECTIONS
+    rate: int = DEFAULT_CONN_RATE
+    burst: int = DEFAULT_CONN_LIMIT
 
 
-def _syn_proof(cursor: Cursor) -> int | None:
-    word = cursor.choice(("on", "off", "above"), "a SYN challenge mode") if cursor.more() else "on"
+def _syn_challenge(cursor: Cursor) -> int | None:
+    word = cursor.choice(("on", "off", "above"), "a SYN challenge mode") if cursor.has_more() else "on"
     if word == "above":
         return cursor.integer(1, MAX_UINT, "a number of SYNs per second", lenient=False)
     return 0 if word == "on" else None
 
 
 def _conn_rate(cursor: Cursor) -> ConnectionRate:
-    if not cursor.more():
+    if not cursor.has_more():
         return ConnectionRate()
     rate = burst = cursor.integer(1, MAX_CONN_RATE, "a number of connections per second", lenient=False)
-    if cursor.more():
+    if cursor.has_more():
         cursor.choice(("burst",), "a rate option")
         burst = cursor.integer(1, MAX_CONN_RATE, "a number of connections", lenient=False)
     return ConnectionRate(rate, burst)
 
 
 def _conn_cur(cursor: Cursor) -> int:
-    return cursor.integer(1, MAX_UINT, "a number of connections", lenient=False) if cursor.more() else OFFICE_CONNECTIONS
+    return cursor.integer(1, MAX_UINT, "a number of connections", lenient=False) if cursor.has_more() else DEFAULT_CONN_LIMIT
 
 
 def _ipmask(cursor: Cursor) -> tuple[int, int]:
     v4 = cursor.integer(1, 32, "a prefix length", lenient=False)
     # A host chooses the last 64 bits of its IPv6 address, and can change them at any time.
-    v6 = cursor.integer(1, 64, "a prefix length", lenient=False) if cursor.more() else Shield().src_prefix_v6
+    v6 = cursor.integer(1, 64, "a prefix length", lenient=False) if cursor.has_more() else Shield().src_prefix_v6
     return v4, v6
 
 
-SYN_PROOF: Final[Keyword[int | None]] = Keyword(
+SYN_CHALLENGE: Final[Keyword[int | None]] = Keyword(
     "syn_challenge",
-    Argument(_syn_proof, "[on|off|above N]", "SYNs/s", "1..2³²-1"),
+    Argument(_syn_challenge, "[on|off|above N]", "SYNs/s", "1..2³²-1"),
     "SYN flood protection (ebpf data plane): an unverified client must answer a challenge before it reaches a real server; `on`: "
     "always; `above N`: while unverified clients send more than N SYNs per second; `off`: never",
     target="syn_proof",
     default_text="off",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-_OLD_NAME: Final = Keyword("syn_proof", SYN_PROOF.argument, "old name of syn_challenge", sets=SYN_PROOF.key, since=OURS)
+_OLD_NAME: Final = Keyword(
+    "syn_proof", SYN_CHALLENGE.argument, "old name of syn_challenge", sets=SYN_CHALLENGE.key, since=RELEVO_ONLY
+)
 SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "src_conn_rate",
     Argument(_conn_rate, "[N [burst N]]", "/s", f"1..{MAX_CONN_RATE}"),
     "limit on new connections per second from each source (ebpf data plane); `burst`: connections allowed at once; without a value "
-    f"{OFFICE_RATE} burst {OFFICE_CONNECTIONS}, which suits an office behind one address",
+    f"{DEFAULT_CONN_RATE} burst {DEFAULT_CONN_LIMIT}, which suits an office behind one address",
     default_text="no limit",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 SRC_CONN_CUR: Final[Keyword[int]] = Keyword(
     "src_conn_cur",
     Argument(_conn_cur, "[N]", "", "1..2³²-1"),
-    f"limit on open connections of each source (ebpf data plane); without a value {OFFICE_CONNECTIONS}, which suits an "
+    f"limit on open connections of each source (ebpf data plane); without a value {DEFAULT_CONN_LIMIT}, which suits an "
     "office behind one address",
     default_text="no limit",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 SRC_IPMASK: Final[Keyword[tuple[int, int]]] = Keyword(
     "src_ipmask",
-    Argument(_ipmask, "N [N]", "bits", "1..32 1..64", written=lambda lengths: " ".join(map(str, lengths))),
+    Argument(_ipmask, "N [N]", "bits", "1..32 1..64", format=lambda lengths: " ".join(map(str, lengths))),
     "IPv4 and IPv6 prefix lengths that define one source for `src_conn_rate` and `src_conn_cur`",
     default=DEFAULT_PREFIXES,
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-SHIELD_ROWS: Final = (SYN_PROOF, _OLD_NAME, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
-_KEYS: Final = frozenset(row.key for row in SHIELD_ROWS)
+FLOOD_PROTECTION_KEYWORDS: Final = (SYN_CHALLENGE, _OLD_NAME, SRC_CONN_RATE, SRC_CONN_CUR, SRC_IPMASK)
+_KEYS: Final = frozenset(keyword_def.key for keyword_def in FLOOD_PROTECTION_KEYWORDS)
 
 
 def shield(fields: Fields, protocol: Protocol) -> Shield:
@@ -110,13 +112,13 @@ def shield(fields: Fields, protocol: Protocol) -> Shield:
     v4, v6 = fields.effective(SRC_IPMASK)
     if _KEYS.isdisjoint(fields):  # the common case; there may be ten thousand services
         return Shield(src_prefix_v4=v4, src_prefix_v6=v6)
-    syn_proof, rate, open_ones = fields.effective(SYN_PROOF), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
+    syn_proof, rate, max_open = fields.effective(SYN_CHALLENGE), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
     if syn_proof is not None and protocol is not Protocol.TCP:
-        fields.report(Severity.WARNING, SYN_PROOF.key, "syn_challenge applies only to TCP: ignored", "remove the line")
+        fields.report(Severity.WARNING, SYN_CHALLENGE.key, "syn_challenge applies only to TCP: ignored", "remove the line")
         syn_proof = None
-    if SRC_IPMASK.key in fields and rate is None and not open_ones:
+    if SRC_IPMASK.key in fields and rate is None and not max_open:
         message = "src_ipmask has no effect without src_conn_rate or src_conn_cur"
         fields.report(Severity.WARNING, SRC_IPMASK.key, message, "remove the line")
         v4, v6 = default_of(fields.block, SRC_IPMASK)
     limits = {} if rate is None else {"src_conn_rate": rate.rate, "src_conn_burst": rate.burst}
-    return Shield(syn_proof=syn_proof, src_conn_cur=open_ones, src_prefix_v4=v4, src_prefix_v6=v6, **limits)
+    return Shield(syn_proof=syn_proof, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits)

@@ -29,13 +29,13 @@ class Method(msgspec.Struct, frozen=True):
 
 
 def _method(cursor: Cursor) -> Method:
-    if cursor.takes("FNAT"):
+    if cursor.accept("FNAT"):
         cursor.report(Severity.NOTE, "'FNAT' (DPVS syntax) is treated as FULLNAT; keepalived ignores the line", "write FULLNAT")
         return Method(Forwarding.FULLNAT)
     forwarding = Forwarding(cursor.choice(tuple(Forwarding), "a forwarding method"))
     if forwarding is not Forwarding.TUN:
         return Method(forwarding)
-    cursor.instead = "a tunnel of type ipip"
+    cursor.fallback = "a tunnel of type ipip"
     try:
         return Method(forwarding, _tunnel(cursor))
     except Rejected:
@@ -46,13 +46,13 @@ def _method(cursor: Cursor) -> Method:
 def _tunnel(cursor: Cursor) -> Tunnel:
     """Read ``[type ipip|gre|gue port N] [nocsum|csum|remcsum]``."""
     kind, port, checksum = TunnelKind.IPIP, 0, TunnelChecksum.NONE
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.choice(("type", "port", *TunnelChecksum), "a tunnel option")
         if word == "type":
-            cursor.need(word, "a tunnel type")
+            cursor.require_value(word, "a tunnel type")
             kind = TunnelKind(cursor.choice(tuple(TunnelKind), "a tunnel type"))
         elif word == "port":
-            cursor.need(word, "a port number")
+            cursor.require_value(word, "a port number")
             port = cursor.integer(1, 65535, "a port number", lenient=False)
         else:
             checksum = TunnelChecksum(word)
@@ -72,5 +72,5 @@ METHOD_ARGUMENT: Final = Argument(
     "METHOD [type ipip|gre|gue port N] [csum|remcsum]",
     "",
     " ".join(forwarding.value for forwarding in Forwarding),
-    written=lambda method: str(method.forwarding.value),
+    format=lambda method: str(method.forwarding.value),
 )

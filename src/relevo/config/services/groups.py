@@ -29,7 +29,7 @@ import msgspec
 from relevo.config.language.arguments import Located, entries, listing
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import OURS, Again, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, ServiceKey
 
@@ -71,15 +71,15 @@ def addresses(cursor: Cursor) -> list[str]:
     from ipaddress import ip_address
 
     first = ip_address(address)
-    last = _end(cursor, first, last_text)
+    last = _range_end(cursor, first, last_text)
     if last < int(first):
         raise cursor.reject(f"invalid range {word}: the end is below the start", "write the lower address first")
     if last == int(first):
         cursor.warn(f"the range '{word}' contains a single address; keepalived ignores the line", f"write {first}")
-    return _counted(cursor, word, first, last - int(first) + 1)
+    return _expand(cursor, word, first, last - int(first) + 1)
 
 
-def _end(cursor: Cursor, first: IPv4Address | IPv6Address, text: str) -> int:
+def _range_end(cursor: Cursor, first: IPv4Address | IPv6Address, text: str) -> int:
     """Return the last address of a range; its end is an address or the last byte of one (IPv6: last 16 bits, hexadecimal)."""
     digits, base, bits = ("[0-9]{1,9}", 10, 8) if first.version == 4 else ("[0-9a-fA-F]+", 16, 16)
     if re.fullmatch(digits, text) and int(text, base) < 1 << bits:
@@ -102,10 +102,10 @@ def _network(cursor: Cursor, word: str) -> list[str]:
     if not word.startswith(f"{network.network_address}/"):
         message = f"'{word}' is treated as the network {network}; keepalived ignores the line"
         cursor.warn(message, f"write {network}")
-    return _counted(cursor, word, network.network_address, network.num_addresses)
+    return _expand(cursor, word, network.network_address, network.num_addresses)
 
 
-def _counted(cursor: Cursor, word: str, first: IPv4Address | IPv6Address, count: int) -> list[str]:
+def _expand(cursor: Cursor, word: str, first: IPv4Address | IPv6Address, count: int) -> list[str]:
     if count > MAX_MEMBERS:  # check before expanding: a /64 would never finish
         raise cursor.reject(f"{word} contains {count} addresses: the maximum is {MAX_MEMBERS}", "use a firewall mark instead")
     return [str(first + offset) for offset in range(count)]
@@ -117,16 +117,16 @@ def mark(cursor: Cursor) -> int:
 
 
 def _service_members(line: Cursor) -> Iterator[Member]:
-    if line.takes("fwmark"):
+    if line.accept("fwmark"):
         number = mark(line)
-        family = line.choice(("inet", "inet6"), "an IP version") if line.more() else ""
+        family = line.choice(("inet", "inet6"), "an IP version") if line.has_more() else ""
         yield Member(ServiceKey.of_mark(number, ipv6=family == "inet6").endpoint, number, any_version=not family)
         return
     listed, ports = addresses(line), _ports(line)
     if (count := len(listed) * len(ports)) > MAX_MEMBERS:
         message = f"the line has {count} members: the maximum is {MAX_MEMBERS}"
         raise line.reject(message, "use a firewall mark instead, or omit the port to serve all ports")
-    if line.more():
+    if line.has_more():
         line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
     for address in listed:
         for port in ports:
@@ -137,7 +137,7 @@ def _ports(line: Cursor) -> Sequence[int]:
     """Read ``PORT`` or ``PORT-LAST``. The default is 0, which means every port."""
     ends = PORT_RANGE.fullmatch(line.peek())
     if ends is None:
-        return (line.port() if line.more() else 0,)
+        return (line.port() if line.has_more() else 0,)
     word = line.word()
     first, last = map(int, ends.groups())
     if not 1 <= first <= last <= 65_535:
@@ -148,7 +148,7 @@ def _ports(line: Cursor) -> Sequence[int]:
 def _local_members(line: Cursor) -> Iterator[Member]:
     for address in addresses(line):
         yield Member(Endpoint(address))
-    if line.more():
+    if line.has_more():
         line.warn(
             f"interface '{line.word()}' is ignored: the address is used on whichever interface has it", "remove the interface"
         )
@@ -172,15 +172,15 @@ def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Loc
     return Located(Group(name, tuple(listed)), cursor.statement)
 
 
-def named_groups(root: Fields, row: Keyword[Any]) -> dict[str, Group]:
-    """Return the groups that ``row`` declares, by name."""
+def named_groups(root: Fields, keyword_def: Keyword[Any]) -> dict[str, Group]:
+    """Return the groups that ``keyword_def`` declares, by name."""
     groups: dict[str, Group] = {}
-    declared: list[Located[Group]] = root.given(row, [])
+    declared: list[Located[Group]] = root.given(keyword_def, [])
     for group in declared:
         name = group.value.name
         if name in groups:
-            message = f"duplicate {row.name} '{name}': ignored"
-            root.findings.add(Severity.ERROR, group.at.place(1), message, "rename one of the two", row.name)
+            message = f"duplicate {keyword_def.name} '{name}': ignored"
+            root.diagnostics.add(Severity.ERROR, group.at.position(1), message, "rename one of the two", keyword_def.name)
         groups.setdefault(name, group.value)
     return groups
 
@@ -191,12 +191,12 @@ SERVICE_GROUPS: Final[Keyword[Any]] = Keyword(
     "virtual_server_group",
     _SERVICE_GROUP,
     "named list of addresses, ports and firewall marks that one `virtual_server group NAME` serves",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )
 LOCAL_GROUPS: Final[Keyword[Any]] = Keyword(
     "local_address_group",
     _LOCAL_GROUP,
     "named list of source addresses for FULLNAT, selected with `laddr_group_name`",
-    again=Again.EACH,
-    since=OURS,
+    repeat=Repeat.EACH,
+    since=RELEVO_ONLY,
 )

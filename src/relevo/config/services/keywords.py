@@ -25,12 +25,12 @@ from relevo.config.language.arguments import (
 from relevo.config.language.cursor import Cursor, Rejected, is_decimal
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.no_effect_keywords import SERVICE_ROWS, unneeded
-from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.config.services.checkers import KINDS
+from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS, no_effect
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.services.checkers import CHECK_TYPES
 from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP
 from relevo.config.services.discovery import DISCOVER
-from relevo.config.services.flood_protection import SHIELD_ROWS
+from relevo.config.services.flood_protection import FLOOD_PROTECTION_KEYWORDS
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
 from relevo.config.services.groups import PORT_RANGE, mark
 from relevo.config.services.persistence import GRANULARITY, PERSISTENCE
@@ -54,12 +54,12 @@ _METHODS: Final = (
     "`NAT`: destination NAT; `DR`: direct routing (direct server return); `TUN`: IP tunnel; `FULLNAT`: source and destination NAT"
 )
 PROXY_PROTOCOL: Final = words_for({"v1": 1, "v2": 2, "off": 0}, "a PROXY protocol version", "VERSION")
-PERCENT: Final = Argument(_percent, "N%", "", "1%..100%", written="{}%".format)
+PERCENT: Final = Argument(_percent, "N%", "", "1%..100%", format="{}%".format)
 
 
-def _inherited(name: str, argument: Argument[Any], help_text: str, **more: Any) -> Keyword[Any]:
+def _inherited(name: str, argument: Argument[Any], help_text: str, **options: Any) -> Keyword[Any]:
     """Declare a ``real_server`` keyword that inherits its default from ``virtual_server``."""
-    return Keyword(name, argument, help_text, inherits=(f"virtual_server.{name}",), **more)
+    return Keyword(name, argument, help_text, inherits=(f"virtual_server.{name}",), **options)
 
 
 # -- real_server -----------------------------------------------------------------------------------------------------
@@ -75,10 +75,10 @@ def _inherited(name: str, argument: Argument[Any], help_text: str, **more: Any) 
 #     }
 
 
-def _server_head(cursor: Cursor, fields: Fields) -> None:
+def _server_header(cursor: Cursor, fields: Fields) -> None:
     if ANY.address in cursor.statement.args[:1]:  # the template for all servers that ``discover`` finds
         cursor.word()
-        fields["endpoint"] = Endpoint(ANY.address, cursor.port() if cursor.more() else 0)
+        fields["endpoint"] = Endpoint(ANY.address, cursor.port() if cursor.has_more() else 0)
         return
     fields["endpoint"] = cursor.endpoint("a real server's address")
 
@@ -116,7 +116,7 @@ SLOW_START: Final = _inherited(
     "time over which the weight of this real server ramps up when it enters service",
     target="slow_start_s",
     default_text="off",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 REAL_SERVER: Final = Block(
@@ -133,18 +133,18 @@ REAL_SERVER: Final = Block(
         _inherited("warmup", DELAY, "maximum random delay before the first health check"),
         _inherited("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails"),
         _inherited("delay_loop", DELAY_LOOP, "interval between health checks"),
-        _inherited("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to this server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=OURS),
+        _inherited("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to this server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=RELEVO_ONLY),
         Keyword("smtp_alert", boolean(), "send an email when the real server goes up or down", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
         SLOW_START,
         UTHRESHOLD,
         LTHRESHOLD,
-        Keyword("notify_up", script(), "script to run when the real server comes up", again=Again.FIRST),
-        Keyword("notify_down", script(), "script to run when the real server goes down", again=Again.FIRST),
-        unneeded("snmp_name", text("a name"), "name in the SNMP MIB", "Relevo has no SNMP agent"),
-        *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, again=Again.EACH, since=kind.since) for kind in KINDS.values()),
+        Keyword("notify_up", script(), "script to run when the real server comes up", repeat=Repeat.FIRST),
+        Keyword("notify_down", script(), "script to run when the real server goes down", repeat=Repeat.FIRST),
+        no_effect("snmp_name", text("a name"), "name in the SNMP MIB", "Relevo has no SNMP agent"),
+        *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, repeat=Repeat.EACH, since=kind.since) for kind in CHECK_TYPES.values()),
     ),
     models=(RealServer,),
-    header=_server_head,
+    header=_server_header,
     syntax="ADDRESS [PORT]",
 )  # fmt: skip
 
@@ -196,7 +196,7 @@ _SCHEDULER_FLAGS: Final = {
 }
 
 
-def _service_head(cursor: Cursor, fields: Fields) -> None:
+def _service_header(cursor: Cursor, fields: Fields) -> None:
     if cursor.peek() == "fwmark":
         cursor.word()
         fields["mark"] = mark(cursor)
@@ -208,7 +208,7 @@ def _service_head(cursor: Cursor, fields: Fields) -> None:
         if PORT_RANGE.fullmatch(written := cursor.statement.args[cursor.position - 1]):
             hint = f"put the line '{fields['endpoint'].address} {written}' in a group, and use: virtual_server group NAME"
             cursor.report(Severity.NOTE, "a port range requires a virtual_server_group", hint)
-    if cursor.more():  # published files have ``dev eth0`` here
+    if cursor.has_more():  # published files have ``dev eth0`` here
         message = f"'{' '.join(cursor.rest())}' at the end of the virtual_server line is ignored"
         cursor.warn(message, "set the interface on the VIP in virtual_ipaddress", word=3)
 
@@ -231,10 +231,12 @@ def _scheduler_flag(name: str) -> Keyword[str]:
     """Declare a scheduler flag. A flag of a specific scheduler applies only after its ``lb_algo`` line."""
     scheduler = name.partition("-")[0]
     below = ("lb_algo", scheduler) if scheduler in SCHEDULERS else None
-    return Keyword(name, Argument(_flag_name), _SCHEDULER_FLAGS[name], sets="scheduler_flags", again=Again.EACH, below=below)
+    return Keyword(
+        name, Argument(_flag_name), _SCHEDULER_FLAGS[name], sets="scheduler_flags", repeat=Repeat.EACH, prerequisite=below
+    )
 
 
-_OF_HAPROXY: Final = {
+_HAPROXY_ALGORITHMS: Final = {
     "roundrobin": "wrr, or rr without weights",
     "static-rr": "wrr, or rr without weights",
     "leastconn": "wlc, or lc without weights",
@@ -244,9 +246,9 @@ _OF_HAPROXY: Final = {
 
 
 def _scheduler(cursor: Cursor) -> str:
-    if (word := cursor.peek()) in _OF_HAPROXY:
+    if (word := cursor.peek()) in _HAPROXY_ALGORITHMS:
         cursor.word("a scheduler")
-        raise cursor.reject(f"'{word}' is not a scheduler", f"write {_OF_HAPROXY[word]}")
+        raise cursor.reject(f"'{word}' is not a scheduler", f"write {_HAPROXY_ALGORITHMS[word]}")
     return cursor.choice(SCHEDULERS, "a scheduler")
 
 
@@ -281,7 +283,7 @@ LOCAL_GROUP: Final = Keyword(
     text("the name of a local_address_group"),
     "local_address_group that supplies the source addresses for FULLNAT",
     default_text="the node's own address",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 QUORUM: Final = Keyword(
     "quorum", Argument(_quorum, "N", "", "1..2³²-1"), "total weight of live real servers that the service needs to be up"
@@ -295,7 +297,7 @@ SORRY_SERVER: Final = Keyword(
     "sorry_server", Argument(lambda cursor: cursor.endpoint("a sorry server's address"), "ADDRESS [PORT]"), "fallback server that receives the traffic while the service has no quorum"
 )  # fmt: skip
 SORRY_METHOD: Final = Keyword(
-    "sorry_server_lvs_method", METHOD_ARGUMENT, f"forwarding method for the sorry server; {_METHODS}", default_text="the value of `lb_kind`", below=("sorry_server", "")
+    "sorry_server_lvs_method", METHOD_ARGUMENT, f"forwarding method for the sorry server; {_METHODS}", default_text="the value of `lb_kind`", prerequisite=("sorry_server", "")
 )  # fmt: skip
 HA_SUSPEND: Final = Keyword("ha_suspend", flag(), "run the health checks only while this node has the virtual server's address")
 MAX_UNAVAILABLE: Final = Keyword(
@@ -303,7 +305,7 @@ MAX_UNAVAILABLE: Final = Keyword(
     PERCENT,
     "maximum share of the real servers that failed checks may take out of service; further failed servers stay in service",
     default_text="100%",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 MAX_LEAVING: Final = Keyword(
     "max_leaving",
@@ -311,17 +313,17 @@ MAX_LEAVING: Final = Keyword(
     "maximum share of the discovered servers that one answer of a source may remove; a larger removal is held back for "
     "at least five minutes",
     default_text="{}; 100% if all sources are `kubernetes`",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 REAL_SERVERS: Final[Keyword[Any]] = Keyword(
     "real_server",
     in_braces(REAL_SERVER),
     "backend server of the virtual server; with `*` as the address, the template for all servers that `discover` finds",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )
 SCHEDULER_FLAGS: Final = tuple(map(_scheduler_flag, _SCHEDULER_FLAGS))
 
-_SERVICE_ROWS: tuple[Keyword[Any], ...] = (
+_SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     SCHEDULER,
     Keyword("lvs_sched", _SCHEDULER, "synonym of `lb_algo`: the scheduler that selects the real server for each new connection", sets="lb_algo"),
     KIND,
@@ -329,8 +331,8 @@ _SERVICE_ROWS: tuple[Keyword[Any], ...] = (
     *SCHEDULER_FLAGS,
     PROTOCOL,
     ONE_PACKET,
-    Keyword("refuse_with", words_for({"icmp": False, "reset": True}, "a rejection method"), "response to a client when no server is available; `icmp`: an ICMP error; `reset`: a TCP reset", target="refuses_by_reset", since=OURS),
-    *SHIELD_ROWS,
+    Keyword("refuse_with", words_for({"icmp": False, "reset": True}, "a rejection method"), "response to a client when no server is available; `icmp`: an ICMP error; `reset`: a TCP reset", target="refuses_by_reset", since=RELEVO_ONLY),
+    *FLOOD_PROTECTION_KEYWORDS,
     IP_FAMILY,
     LOCAL_GROUP,
     PERSISTENCE,
@@ -344,31 +346,31 @@ _SERVICE_ROWS: tuple[Keyword[Any], ...] = (
     Keyword("alpha", flag(), "keep the real servers out of service at startup until their checks have passed"),
     Keyword("inhibit_on_failure", flag(), "when a health check fails, set the server's weight to 0 instead of removing it, so that it keeps its connections"),
     Keyword("weight", integer(1, MAX_WEIGHT, "a weight"), "default weight of the real servers"),
-    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to the real servers, but not the sorry server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=OURS),
+    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to the real servers, but not the sorry server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=RELEVO_ONLY),
     Keyword("smtp_alert", boolean(), "send an email when the service gains or loses quorum", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
     Keyword("omega", flag(), "run the notify_down and quorum_down scripts at shutdown"),
     QUORUM,
     HYSTERESIS,
-    Keyword("quorum_up", script(), "script to run when the service gains quorum", again=Again.FIRST),
-    Keyword("quorum_down", script(), "script to run when the service loses quorum", again=Again.FIRST),
+    Keyword("quorum_up", script(), "script to run when the service gains quorum", repeat=Repeat.FIRST),
+    Keyword("quorum_down", script(), "script to run when the service loses quorum", repeat=Repeat.FIRST),
     SORRY_SERVER,
-    Keyword("sorry_server_inhibit", flag(), "while the service has quorum, keep the sorry server at weight 0 instead of removing it", below=("sorry_server", "")),
+    Keyword("sorry_server_inhibit", flag(), "while the service has quorum, keep the sorry server at weight 0 instead of removing it", prerequisite=("sorry_server", "")),
     SORRY_METHOD,
     HA_SUSPEND,
-    Keyword("slow_start", DELAY, "time over which the weight of a real server ramps up when it enters service", since=OURS),
+    Keyword("slow_start", DELAY, "time over which the weight of a real server ramps up when it enters service", since=RELEVO_ONLY),
     MAX_UNAVAILABLE,
     DISCOVER,
     MAX_LEAVING,
-    Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=OURS),
+    Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=RELEVO_ONLY),
     REAL_SERVERS,
-    *SERVICE_ROWS,
+    *SERVICE_KEYWORDS,
 )  # fmt: skip
 
 VIRTUAL_SERVER: Final = Block(
     "virtual_server",
-    _SERVICE_ROWS,
+    _SERVICE_KEYWORDS,
     (VirtualServer, Shield, Discovery),
-    header=_service_head,
+    header=_service_header,
     syntax="ADDRESS [PORT] | fwmark N | group NAME",
 )
 
@@ -377,5 +379,5 @@ SERVICES: Final[Keyword[Any]] = Keyword(
     "virtual_server",
     in_braces(VIRTUAL_SERVER),
     "load-balanced service: an address and port, firewall mark or group, with its real servers",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )

@@ -23,15 +23,15 @@ from relevo.config.text.diagnostics import Severity
 
 MAX_PERSISTENCE_S: Final = 31 * 86400
 """keepalived's limit."""
-USUAL_PERSISTENCE_S: Final = 360
+DEFAULT_PERSISTENCE_S: Final = 360
 """The timeout of ``persistence_timeout`` without a value, as in keepalived."""
 _MASK: Final = r"[0-9]{1,10}(\.[0-9]{1,10}){0,3}"
 """The netmask syntax that keepalived accepts, with any bits set: one to four numbers (inet_aton(3))."""
 
 
 def _timeout(cursor: Cursor) -> int:
-    if not cursor.more():
-        return USUAL_PERSISTENCE_S
+    if not cursor.has_more():
+        return DEFAULT_PERSISTENCE_S
     value = cursor.integer(0, MAX_PERSISTENCE_S, "a persistence timeout", lenient=False)
     if value == 0:
         cursor.warn("persistence_timeout 0 disables persistence", "remove the line")
@@ -59,14 +59,14 @@ def _length(cursor: Cursor) -> int:
 
 PERSISTENCE: Final = Keyword(
     "persistence_timeout",
-    Argument(_timeout, "[N]", "s", f"1..{MAX_PERSISTENCE_S}", written=lambda seconds: str(seconds or "off")),
+    Argument(_timeout, "[N]", "s", f"1..{MAX_PERSISTENCE_S}", format=lambda seconds: str(seconds or "off")),
     "time for which new connections of a client go to the same real server",
     target="persistence_timeout_s",
-    default_text=f"{{}}; {USUAL_PERSISTENCE_S} without a value",
+    default_text=f"{{}}; {DEFAULT_PERSISTENCE_S} without a value",
 )
 GRANULARITY: Final = Keyword(
     "persistence_granularity",
-    Argument(_length, "NETMASK | LENGTH", written=lambda length: "one address" if length in (32, 128) else str(length)),
+    Argument(_length, "NETMASK | LENGTH", format=lambda length: "one address" if length in (32, 128) else str(length)),
     "netmask or prefix length of the clients that share one real server; enables persistence",
 )
 
@@ -76,14 +76,14 @@ def persistence(fields: Fields, members: Sequence[Member]) -> tuple[int, int]:
     ipv6 = ":" in members[0].endpoint.address
     timeout_s, length = fields.effective(PERSISTENCE), _declared_length(fields, ipv6=ipv6)
     if not timeout_s and length is not None:
-        message = f"persistence_granularity enables persistence, as in keepalived: a timeout of {USUAL_PERSISTENCE_S} s is used"
+        message = f"persistence_granularity enables persistence, as in keepalived: a timeout of {DEFAULT_PERSISTENCE_S} s is used"
         fields.report(Severity.NOTE, GRANULARITY.key, message, "add persistence_timeout")
-        timeout_s = USUAL_PERSISTENCE_S
+        timeout_s = DEFAULT_PERSISTENCE_S
     if not timeout_s and any(not (member.endpoint.port or member.mark) for member in members):
         # IPVS accepts such a service without persistence, but then refuses every connection.
-        message = f"a service on all ports must be persistent: a timeout of {USUAL_PERSISTENCE_S} s is used"
+        message = f"a service on all ports must be persistent: a timeout of {DEFAULT_PERSISTENCE_S} s is used"
         fields.report(Severity.WARNING, "", message, "add persistence_timeout")
-        timeout_s = USUAL_PERSISTENCE_S
+        timeout_s = DEFAULT_PERSISTENCE_S
     if length is None:
         return timeout_s, 128 if ipv6 else default_of(fields.block, GRANULARITY)
     return timeout_s, length

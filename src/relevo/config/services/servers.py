@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from relevo.config.language.defaults import default_of
 from relevo.config.language.fields import Fields
-from relevo.config.language.inheritance import NO_BLOCKS, Outer
+from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
 from relevo.config.services.checks import CHECKS, checks
 from relevo.config.services.discovery import DISCOVER
 from relevo.config.services.forwarding import Method
@@ -42,15 +42,15 @@ from relevo.model.discovery import ANY
 
 KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
 """The forwarding methods that cannot change the port: the server receives the client's packet unmodified."""
-MIXING: Final = "mixing IP versions requires lb_kind TUN, lb_kind FULLNAT or data_plane proxy"
+MIXED_VERSIONS_HINT: Final = "mixing IP versions requires lb_kind TUN, lb_kind FULLNAT or data_plane proxy"
 _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
 """The settings of a plain server. Most ``real_server`` blocks have no others."""
-_STREAMS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
-_DATAGRAMS: Final = (UdpCheck, DnsCheck)
+_TCP_CHECKS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
+_UDP_CHECKS: Final = (UdpCheck, DnsCheck)
 """The checks over TCP, and those over UDP."""
 
 
-def real_servers(fields: Fields, above: Outer, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
+def real_servers(fields: Fields, above: EnclosingBlocks, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
     """Return the real servers of a service. Duplicates, and servers of an IP version that cannot be reached, are rejected.
 
     The servers inherit from ``above``. ``client_ports`` are the ports of the service's addresses; a firewall-mark service has none.
@@ -65,28 +65,29 @@ def real_servers(fields: Fields, above: Outer, service: Endpoint, client_ports: 
             if DISCOVER.key not in fields:
                 block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "add a discover line")
             continue
-        block.above = above
+        block.enclosing = above
         server = _server(block, declared, service, defaults)
         server = _with_proxy_header(server, fields, server.endpoint.port or service.port)
-        block.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
-        _look_at_agent(block, server)
-        if (":" in server.endpoint.address) != ipv6 and not may_mix(fields, server.forwarding):
+        block.enclosing = NO_BLOCKS  # a cycle would keep the whole tree in memory
+        _check_agent_weight(block, server)
+        if (":" in server.endpoint.address) != ipv6 and not may_mix_ip_versions(fields, server.forwarding):
             message = f"real server {server.endpoint} and the virtual server have different IP versions: ignored"
-            block.report(Severity.ERROR, "", message, MIXING)
+            block.report(Severity.ERROR, "", message, MIXED_VERSIONS_HINT)
         elif servers.setdefault(server.endpoint, server) is not server:
             message = f"duplicate real server {server.endpoint}: ignored"
             block.report(Severity.ERROR, "", message, "remove one of the two")
     return tuple(servers.values())
 
 
-def may_mix(service: Fields, forwarding: Forwarding) -> bool:
+def may_mix_ip_versions(service: Fields, forwarding: Forwarding) -> bool:
     """Whether a server may have a different IP version than its clients.
 
     In keepalived's syntax only a tunnel allows this. A line that keepalived ignores must not make Relevo select another data
     plane.
     """
     return (
-        forwarding in (Forwarding.TUN, Forwarding.FULLNAT) or service.above.value((("global_defs", "data_plane"),), "") == "proxy"
+        forwarding in (Forwarding.TUN, Forwarding.FULLNAT)
+        or service.enclosing.value((("global_defs", "data_plane"),), "") == "proxy"
     )
 
 
@@ -95,11 +96,11 @@ def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> Rea
     blocks: list[Fields] = [block for block in fields.given(REAL_SERVERS, []) if endpoint_of(block).address == ANY.address]
     template = blocks[-1] if blocks else Fields(fields.cursor, REAL_SERVER)
     declared: Endpoint = template.get("endpoint", ANY)
-    template.above = fields.above.with_block(fields)
+    template.enclosing = fields.enclosing.with_block(fields)
     # The template is built without its port, so that checks use the port that the source supplies for each server.
     server = _server(template, ANY, service, _Defaults.of(fields, service, client_ports))
-    template.above = NO_BLOCKS
-    _look_at_agent(template, server)
+    template.enclosing = NO_BLOCKS
+    _check_agent_weight(template, server)
     port = service.port if server.forwarding in KEEPS_PORT else declared.port or service.port
     return _with_proxy_header(replace(server, endpoint=declared), fields, port)
 
@@ -185,7 +186,7 @@ def _slow_start(fields: Fields, defaults: _Defaults) -> float:
     return 0.0
 
 
-def _look_at_agent(fields: Fields, server: RealServer) -> None:
+def _check_agent_weight(fields: Fields, server: RealServer) -> None:
     if server.weight == 1 and AgentCheck in map(type, server.checks):
         message = (
             "AGENT_CHECK percentages require a weight above 1: this server keeps its full weight at any percentage except 0%"
@@ -199,7 +200,7 @@ def _with_proxy_header(server: RealServer, service: Fields, port: int) -> RealSe
     """Make the checks of the served ``port`` send the PROXY header too: the server refuses a connection without it."""
     if not server.proxy_protocol:
         return server
-    kinds = _STREAMS if service.effective(PROTOCOL) == "TCP" else _DATAGRAMS
+    kinds = _TCP_CHECKS if service.effective(PROTOCOL) == "TCP" else _UDP_CHECKS
     served = (Endpoint(server.endpoint.address, port), Endpoint(server.endpoint.address))
     adapted: list[Check] = []
     for check in server.checks:

@@ -17,14 +17,14 @@ from typing import Any, Final
 from relevo.config.language.arguments import text
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.services.checkers.http import URLS, VERIFY
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.keywords import REAL_SERVERS, SERVICES
 from relevo.config.text.diagnostics import Severity
 from relevo.model.tls import TlsClient
 
-AUTHORITIES: Final = Keyword(
+CA: Final = Keyword(
     "ca",
     text("a file"),
     "file of CA certificates against which SSL_GET verifies the real servers' certificates",
@@ -46,9 +46,9 @@ PASSWORD: Final = Keyword(
 
 SSL: Final[Keyword[Any]] = Keyword(
     "SSL",
-    in_braces(Block("SSL", (AUTHORITIES, CERTIFICATE, KEY, PASSWORD), (TlsClient,))),
+    in_braces(Block("SSL", (CA, CERTIFICATE, KEY, PASSWORD), (TlsClient,))),
     "CA and client certificates for SSL_GET checks",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 
 
@@ -60,8 +60,13 @@ def tls_client(root: Fields) -> TlsClient:
         _note_unverified(root)
     if fields is None or client.certificate or not (client.key or client.password):
         return client
-    row = KEY if client.key else PASSWORD
-    fields.report(Severity.WARNING, row.key, f"'{row.name}' requires a certificate: ignored", f"write {CERTIFICATE.name} FILE")
+    keyword_def = KEY if client.key else PASSWORD
+    fields.report(
+        Severity.WARNING,
+        keyword_def.key,
+        f"'{keyword_def.name}' requires a certificate: ignored",
+        f"write {CERTIFICATE.name} FILE",
+    )
     return TlsClient(client.authorities)
 
 

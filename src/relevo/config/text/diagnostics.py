@@ -15,10 +15,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.config.text.position import Place
+from relevo.config.text.position import Position
 from relevo.config.text.secrets import MASK, KnownSecrets, masked_line, masked_message
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH
-from relevo.non_utf8 import visible
+from relevo.non_utf8 import escape_unprintable
 
 
 class Severity(enum.StrEnum):
@@ -49,24 +49,24 @@ _STATUS = {
 _RANK: Final = list(Severity)
 
 
-class Finding(msgspec.Struct, frozen=True):
+class Diagnostic(msgspec.Struct, frozen=True):
     """One message for the administrator, with position and hint."""
 
     severity: Severity
-    place: Place
+    position: Position
     message: str
     hint: str = ""
     keyword: str = ""
 
 
-MAX_FINDINGS: Final = 1000
+MAX_DIAGNOSTICS: Final = 1000
 """Diagnostics kept per severity; the rest are only counted. A file in another format has one on every line."""
 
 _WINDOW: Final = 160
 """Characters of a source line in an excerpt; a longer line is cut around the position."""
 
 
-class Findings:
+class Diagnostics:
     """The diagnostics of one compilation, in source order; ``sources`` has the lines of every file that was read.
 
     ``secrets`` are secret values from macro definitions. They are masked everywhere, because the lines that use them look
@@ -74,106 +74,109 @@ class Findings:
     """
 
     def __init__(self, sources: dict[str, list[str]] | None = None) -> None:
-        self.items: list[Finding] = []
+        self.items: list[Diagnostic] = []
         self.sources = {} if sources is None else sources
         self.secrets: set[str] = set()
-        self.torn = ""
+        self.truncation_reason = ""
         """The reason why the file looks truncated; empty if it does not."""
         self.too_large = False
         """Whether nothing was read because the files are too large."""
         self.added = 0
         """The number of diagnostics so far, including those that were only counted."""
         self._counts: Counter[Severity] = Counter()
-        self._left_out: dict[Severity, Place] = {}  # the position of the first omitted diagnostic
+        self._first_omitted: dict[Severity, Position] = {}  # the position of the first omitted diagnostic
 
     def hide_secrets(self) -> None:
         """Mask the secrets of definitions in every diagnostic and in the lines for the excerpts."""
         if not self.secrets:
             return
         secrets = KnownSecrets(self.secrets)
-        self.items = [_without(secrets, finding) for finding in self.items]
+        self.items = [_mask_secrets(secrets, diagnostic) for diagnostic in self.items]
         for lines in self.sources.values():
             masked = {line: secrets.masked(line) for line in set(lines)}  # once per distinct line: large files repeat their lines
             lines[:] = [masked[line] for line in lines]
 
     def add(
-        self, severity: Severity, place: Place, message: str, hint: str = "", keyword: str = "", *, public: bool = False
+        self, severity: Severity, position: Position, message: str, hint: str = "", keyword: str = "", *, public: bool = False
     ) -> None:
-        """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_FINDINGS`` only count it."""
+        """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_DIAGNOSTICS`` only count it."""
         self.added += 1
         self._counts[severity] += 1
-        if self._counts[severity] > MAX_FINDINGS:
-            self._left_out.setdefault(severity, place)
+        if self._counts[severity] > MAX_DIAGNOSTICS:
+            self._first_omitted.setdefault(severity, position)
             return
-        line = "" if public else line_of(self.sources, place)
+        line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
-        self.items.append(Finding(severity, place, message, hint, keyword))
+        self.items.append(Diagnostic(severity, position, message, hint, keyword))
 
-    def count_the_rest(self) -> None:
+    def summarise_omitted(self) -> None:
         """Add a summary for each severity of which some diagnostics were omitted."""
-        for severity, place in self._left_out.items():
-            message = f"{self._counts[severity] - MAX_FINDINGS} more messages of this severity are omitted, starting here"
-            self.items.append(Finding(severity, place, message, f"fix the {MAX_FINDINGS} above first"))
-        self._left_out.clear()
+        for severity, position in self._first_omitted.items():
+            message = f"{self._counts[severity] - MAX_DIAGNOSTICS} more messages of this severity are omitted, starting here"
+            self.items.append(Diagnostic(severity, position, message, f"fix the {MAX_DIAGNOSTICS} above first"))
+        self._first_omitted.clear()
 
-    def __iter__(self) -> Iterator[Finding]:
+    def __iter__(self) -> Iterator[Diagnostic]:
         return iter(self.items)
 
     def __len__(self) -> int:
         return len(self.items)
 
-    def in_order(self) -> list[Finding]:
+    def in_order(self) -> list[Diagnostic]:
         """Sort by position; files in the order of reading."""
-        files = {finding.place.file: None for finding in self.items}
+        files = {diagnostic.position.file: None for diagnostic in self.items}
         rank = {name: number for number, name in enumerate(files)}
-        return sorted(self.items, key=lambda finding: (rank[finding.place.file], finding.place.line, finding.place.column))
+        return sorted(
+            self.items,
+            key=lambda diagnostic: (rank[diagnostic.position.file], diagnostic.position.line, diagnostic.position.column),
+        )
 
 
-def _without(secrets: KnownSecrets, finding: Finding) -> Finding:
-    message, hint, keyword = (secrets.masked(text, MASK) for text in (finding.message, finding.hint, finding.keyword))
-    chain = tuple(replace(step, text=secrets.masked(step.text, MASK)) for step in finding.place.chain)
-    return Finding(finding.severity, replace(finding.place, chain=chain), message, hint, keyword)
+def _mask_secrets(secrets: KnownSecrets, diagnostic: Diagnostic) -> Diagnostic:
+    message, hint, keyword = (secrets.masked(text, MASK) for text in (diagnostic.message, diagnostic.hint, diagnostic.keyword))
+    chain = tuple(replace(step, text=secrets.masked(step.text, MASK)) for step in diagnostic.position.chain)
+    return Diagnostic(diagnostic.severity, replace(diagnostic.position, chain=chain), message, hint, keyword)
 
 
 STATUS_UNREADABLE: Final = 4
 """keepalived's exit status for a file that cannot be read under ``-t``."""
 
 
-def exit_status(findings: Iterable[Finding]) -> int:
+def exit_status(diagnostics: Iterable[Diagnostic]) -> int:
     """Return the exit status of a check: that of the most severe class (keepalived's rule)."""
-    worst = max((finding.severity for finding in findings), key=_RANK.index, default=Severity.NOTE)
+    worst = max((diagnostic.severity for diagnostic in diagnostics), key=_RANK.index, default=Severity.NOTE)
     return _STATUS[worst]
 
 
-def render(finding: Finding, sources: Mapping[str, list[str]]) -> str:
+def render(diagnostic: Diagnostic, sources: Mapping[str, list[str]]) -> str:
     """Format a diagnostic with its source line, carets under the word, and the hint.
 
     ``sources`` maps file names to their lines; if the line is not available, the excerpt is omitted.
     """
-    place = finding.place
-    lines = [f"{place}: {finding.severity.value}: {_printable(finding.message)}"]
-    if 0 < place.line <= len(sources.get(place.file, [])):
-        lines += _excerpt(masked_line(line_of(sources, place)), place)
-    lines += [f"      = {step}" for step in place.chain]
-    if finding.hint:
-        lines.append(f"      = hint: {finding.hint}")
-    return visible("\n".join(lines))
+    position = diagnostic.position
+    lines = [f"{position}: {diagnostic.severity.value}: {_printable(diagnostic.message)}"]
+    if 0 < position.line <= len(sources.get(position.file, [])):
+        lines += _excerpt(masked_line(line_of(sources, position)), position)
+    lines += [f"      = {step}" for step in position.chain]
+    if diagnostic.hint:
+        lines.append(f"      = hint: {diagnostic.hint}")
+    return escape_unprintable("\n".join(lines))
 
 
-def _excerpt(line: str, place: Place) -> list[str]:
+def _excerpt(line: str, position: Position) -> list[str]:
     """Return the numbered source line and the line of carets below it."""
-    shown, column = _window(line, place.column)
-    number = f"{place.line:5d}"
+    shown, column = _window(line, position.column)
+    number = f"{position.line:5d}"
     # Keep tabs, so that the carets line up.
     indent = "".join("\t" if character == "\t" else " " for character in shown[: column - 1])
-    carets = "^" * max(1, min(place.length, len(shown) - column + 1))
+    carets = "^" * max(1, min(position.length, len(shown) - column + 1))
     return [f"{number} | {shown}", f"{' ' * len(number)} | {indent}{carets}"]
 
 
-def line_of(sources: Mapping[str, list[str]], place: Place) -> str:
-    """Return the source line at ``place``, up to the maximum line length; empty if it is not available."""
-    lines = sources.get(place.file, [])
-    return lines[place.line - 1][:MAX_LINE_LENGTH].rstrip("\r\n") if 0 < place.line <= len(lines) else ""
+def line_of(sources: Mapping[str, list[str]], position: Position) -> str:
+    """Return the source line at ``position``, up to the maximum line length; empty if it is not available."""
+    lines = sources.get(position.file, [])
+    return lines[position.line - 1][:MAX_LINE_LENGTH].rstrip("\r\n") if 0 < position.line <= len(lines) else ""
 
 
 def _printable(text: str) -> str:

@@ -8,7 +8,7 @@ and lists the steps between the two::
           = read as: real_server 10.0.0.1 99999 {
           = with the definition at keepalived.conf:2
 
-``Origin`` collects these steps while ``macros`` expands a text. The result is an ``ExpandedLine``, or many lines as ``Copied``.
+``Origin`` collects these steps while ``macros`` expands a text. The result is an ``ExpandedLine``, or many lines as ``GeneratedLines``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from relevo.config.text.macro_definitions import Definition
-from relevo.config.text.position import How, Place, Step
+from relevo.config.text.position import Position, Step, StepKind
 from relevo.config.text.secrets import masked_line
 from relevo.config.text.tokenizer import Line, located_words, words
 
@@ -33,22 +33,22 @@ class ExpandedLine(Line):
 
     written: str = ""
 
-    def place(self, word: int | None = None) -> Place:
+    def position(self, word: int | None = None) -> Position:
         """Return the position of a word in the written line; of the whole line if the words cannot be matched up."""
         chain = self.chain
         if not self.written.rstrip().endswith(self.text):
-            chain = (Step(How.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
+            chain = (Step(StepKind.BECOMES, self.file, self.number, masked_line(self.text)), *chain)
         written, expanded = located_words(self.written), located_words(self.text)
         skipped = len(written) - len(expanded)  # the words of an @id prefix
         words_match = skipped == 0 or (skipped > 0 and words(self.written)[skipped:] == words(self.text))
         if word is not None and written and words_match:
             _, column, length = written[min(word + skipped, len(written) - 1)]
-            return Place(self.file, self.number, column, length, chain)
+            return Position(self.file, self.number, column, length, chain)
         bare = self.written.strip()
-        return Place(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), chain)
+        return Position(self.file, self.number, self.written.find(bare) + 1, max(1, len(bare)), chain)
 
 
-class Copied(msgspec.Struct, frozen=True, gc=False):
+class GeneratedLines(msgspec.Struct, frozen=True, gc=False):
     """Consecutive plain lines generated from the ``written`` line, each with the chain of definitions that produced it."""
 
     written: Line
@@ -57,10 +57,10 @@ class Copied(msgspec.Struct, frozen=True, gc=False):
 
 
 class Origin(msgspec.Struct, frozen=True, gc=False):
-    """The source of a text: the written ``line`` of a file in ``folder``, through the includes and definitions in ``chain``."""
+    """The source of a text: the written ``line`` of a file in ``directory``, through the includes and definitions in ``chain``."""
 
     line: Line
-    folder: str
+    directory: str
     chain: tuple[Step, ...]
     depth: int = 0
     """The nesting depth of loops and multi-line definitions."""
@@ -69,16 +69,16 @@ class Origin(msgspec.Struct, frozen=True, gc=False):
         """Return the origin of the text after ``definition`` is substituted in it."""
         if not definition.file:  # a predefined name, or the variable of a loop
             return self
-        return Origin(self.line, self.folder, _with_step(self.chain, definition.file, definition.number), self.depth)
+        return Origin(self.line, self.directory, _with_step(self.chain, definition.file, definition.number), self.depth)
 
     def deeper(self) -> Origin:
         """Return the origin of the body of a loop, or of the further lines of a definition."""
-        return Origin(self.line, self.folder, self.chain, self.depth + 1)
+        return Origin(self.line, self.directory, self.chain, self.depth + 1)
 
 
 @lru_cache(maxsize=64)  # a loop uses the same definitions in every iteration
 def _with_step(chain: tuple[Step, ...], file: str, number: int) -> tuple[Step, ...]:
-    step = Step(How.EXPANDED, file, number)
-    if step in chain or sum(earlier.how is How.EXPANDED for earlier in chain) >= MAX_STEPS:
+    step = Step(StepKind.EXPANDED, file, number)
+    if step in chain or sum(earlier.kind is StepKind.EXPANDED for earlier in chain) >= MAX_STEPS:
         return chain
     return (step, *chain)

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.tokenizer import Line, Quoted, without_comment
 
 MAX_INCLUDE_DEPTH: Final = 32
@@ -44,12 +44,12 @@ Reader = Callable[[str, str], list[Included]]
 """``reader(pattern, including_file)``: the files that match, relative to the directory of the including file."""
 
 
-class Includer:
+class IncludeResolver:
     """Resolves the ``include`` lines of one configuration, and counts its files."""
 
-    def __init__(self, reader: Reader, findings: Findings) -> None:
+    def __init__(self, reader: Reader, diagnostics: Diagnostics) -> None:
         self._reader = reader
-        self._findings = findings
+        self._diagnostics = diagnostics
         self._count = 0
 
     def files(self, line: Line, words: list[str], outer: tuple[str, ...]) -> Iterator[Included]:
@@ -57,26 +57,26 @@ class Includer:
         keyword = words[0]
         if len(words) < 2:
             message, hint = f"'{keyword}' needs a file name", "add the file name or pattern to include"
-            self._findings.add(Severity.MISSING, line.place(0), message, hint, keyword)
+            self._diagnostics.add(Severity.MISSING, line.position(0), message, hint, keyword)
             return
-        pattern, place = words[1], line.place(1)
+        pattern, position = words[1], line.position(1)
         if len(words) > 2 and not isinstance(pattern, Quoted):  # as in keepalived, spaces and braces belong to the pattern
             pattern = without_comment(line.text).removeprefix(keyword).lstrip()
         if len(outer) >= MAX_INCLUDE_DEPTH:
             message = f"includes are nested more than {MAX_INCLUDE_DEPTH} levels deep"
-            self._findings.add(Severity.ERROR, place, message, "look for a file that includes itself")
+            self._diagnostics.add(Severity.ERROR, position, message, "look for a file that includes itself")
             return
         if self._count >= MAX_INCLUDED:
             message = f"more than {MAX_INCLUDED} files are included"
-            self._findings.add(Severity.ERROR, place, message, "look for files that include one another")
+            self._diagnostics.add(Severity.ERROR, position, message, "look for files that include one another")
             return
         for file in self._reader(pattern, line.file) or [Included(pattern, error="no file matches", missing=True)]:
             if file.path == line.file or file.path in outer:
-                self._findings.add(Severity.ERROR, place, f"'{file.path}' includes itself", "narrow the pattern", keyword)
+                self._diagnostics.add(Severity.ERROR, position, f"'{file.path}' includes itself", "narrow the pattern", keyword)
             elif file.error:
                 severity = Severity.FATAL if _failure(pattern, file) in INCLUDES[keyword] else Severity.WARNING
                 message = f"no file matches '{file.path}'" if file.missing else f"cannot include '{file.path}': {file.error}"
-                self._findings.add(severity, place, message, "check the path" if file.missing else "", keyword)
+                self._diagnostics.add(severity, position, message, "check the path" if file.missing else "", keyword)
             else:
                 self._count += 1
                 yield file

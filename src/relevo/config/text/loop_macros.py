@@ -29,15 +29,15 @@ _LIST: Final = r"~LST[ \t]*\("
 
 
 class Loop(msgspec.Struct, frozen=True):
-    """The text ``body``, to be repeated ``rounds`` times. ``values`` yields the values of the ``names`` for each iteration."""
+    """The text ``body``, to be repeated ``iterations`` times. ``values`` yields the values of the ``names`` for each iteration."""
 
     names: list[str]
-    rounds: int
+    iterations: int
     values: Iterator[list[str]]
     body: str
 
 
-def sequence(text: str, substitute: Callable[[str], str]) -> Loop | None:
+def parse_seq(text: str, substitute: Callable[[str], str]) -> Loop | None:
     """Parse a ``~SEQ``; ``None`` if it is invalid. ``substitute`` replaces the defined names in its numbers."""
     head = re.match(_SEQUENCE, text)
     if head is None:
@@ -48,10 +48,10 @@ def sequence(text: str, substitute: Callable[[str], str]) -> Loop | None:
     first, step, last = bounds
     if head["hexadecimal"] and min(first, last) < 0:
         return None
-    rounds = (last - first) // step + 1  # ``len`` of a range fails beyond 2**63
-    spell = "{:x}".format if head["hexadecimal"] else str
-    values = ([spell(number)] for number in range(first, first + rounds * step, step))
-    return Loop([head["name"]], rounds, values, text[head.end() :])
+    iterations = (last - first) // step + 1  # ``len`` of a range fails beyond 2**63
+    format_number = "{:x}".format if head["hexadecimal"] else str
+    values = ([format_number(number)] for number in range(first, first + iterations * step, step))
+    return Loop([head["name"]], iterations, values, text[head.end() :])
 
 
 def _bounds(numbers: list[int | None]) -> tuple[int, int, int] | None:
@@ -78,7 +78,7 @@ def _integer(text: str) -> int | None:
     return None if rest.strip(" \t") else number
 
 
-def listed(text: str) -> Loop | None:
+def parse_lst(text: str) -> Loop | None:
     """Parse a ``~LST``; ``None`` if it is invalid. Missing values are empty."""
     match = re.match(_LIST, text)
     end = text.find(")")

@@ -24,7 +24,7 @@ import msgspec
 
 from relevo.config.text.secrets import is_secret
 from relevo.config.text.tokenizer import Line
-from relevo.non_utf8 import bytes_of, text_of
+from relevo.non_utf8 import decode_lossless, encode_lossless
 
 RANDOM_RANGE: Final = (0, 32_767)
 """The default bounds of ``${_RANDOM}``, as in keepalived."""
@@ -34,26 +34,26 @@ DEFINITION: Final = r"(?a)\$(?P<name>[A-Za-z_]\w*)=[ \t]*"
 _USE: Final = r"(?a)\$(?:\{(?P<in_braces>[A-Za-z_]\w*)(?P<arguments>(?: +\w+)*) *\}|(?P<bare>[A-Za-z_]\w*)(?=[ \t,)]|\Z))"
 _SEED: Final = r"(?m)^[ \t]*random_seed[ \t]+([0-9]{1,10})"
 
-Draw = Callable[[int, int], int]
+RandomInt = Callable[[int, int], int]
 """``draw(low, high)`` returns a random number in that range."""
 
 
-class Surroundings(msgspec.Struct, frozen=True):
+class HostEnvironment(msgspec.Struct, frozen=True):
     """The host information that a configuration can use. It is passed in, so that any host can compile any file."""
 
     config_id: str = ""
     """The id that ``@id`` lines are compared with, and the value of ``${_INSTANCE}``."""
-    folder: str = ""
+    directory: str = ""
     """The absolute path of the directory of the configuration file."""
-    environment: Mapping[str, str] = {}
+    variables: Mapping[str, str] = {}
     """The variables for ``${_ENV NAME}``."""
     tables: Mapping[str, int] = {}
     """The numbers of routing tables by name."""
-    random: Callable[[int | None], Draw] = lambda seed: lambda low, high: low
+    random: Callable[[int | None], RandomInt] = lambda seed: lambda low, high: low
     """Creates the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
 
 
-NOWHERE: Final = Surroundings()
+EMPTY_ENVIRONMENT: Final = HostEnvironment()
 """An empty environment, for a text that is not compiled for a particular host."""
 
 
@@ -88,13 +88,13 @@ class _Unfinished(msgspec.Struct):
 class Definitions:
     """The names that are defined at one point of a configuration. The values of secret names are added to ``secrets``."""
 
-    def __init__(self, surroundings: Surroundings, secrets: set[str]) -> None:
-        self._surroundings = surroundings
+    def __init__(self, environment: HostEnvironment, secrets: set[str]) -> None:
+        self._environment = environment
         self._secrets = secrets
         self._by_name: MutableMapping[str, Definition] = {}
         self._unfinished: _Unfinished | None = None
         self._seed: int | None = None
-        self._draw: Draw | None = None
+        self._random_int: RandomInt | None = None
 
     # -- defining ----------------------------------------------------------------------------------------------
 
@@ -137,7 +137,7 @@ class Definitions:
 
     # -- using -------------------------------------------------------------------------------------------------
 
-    def first_use(self, text: str, folder: str) -> Use | None:
+    def first_use(self, text: str, directory: str) -> Use | None:
         """Return the first defined name in ``text``. A multi-line definition is only recognised at the end of the text."""
         if "$" not in text:
             return None
@@ -145,26 +145,26 @@ class Definitions:
             name, arguments = name_in(match), match["arguments"]
             definition = self._by_name.get(name)
             if definition is None:
-                definition = self._predefined(name, arguments.split() if arguments else [], folder)
+                definition = self._predefined(name, arguments.split() if arguments else [], directory)
             elif arguments:  # only predefined names take arguments
                 continue
             if definition is not None and (len(definition.lines) == 1 or match.end() == len(text)):
                 return Use(match, definition)
         return None
 
-    def _predefined(self, name: str, arguments: list[str], folder: str) -> Definition | None:
+    def _predefined(self, name: str, arguments: list[str], directory: str) -> Definition | None:
         value: str | None = None
         match name, arguments:
             case "_PWD", []:
-                value = text_of(bytes_of(folder))
+                value = decode_lossless(encode_lossless(directory))
             case "_INSTANCE", []:
-                value = self._surroundings.config_id
+                value = self._environment.config_id
             case "_HASH", []:
                 value = "#"
             case "_BANG", []:
                 value = "!"
             case "_ENV", [variable]:
-                value = self._surroundings.environment.get(variable, "")
+                value = self._environment.variables.get(variable, "")
             case "_RANDOM", _:
                 value = self._random(arguments)
         return None if value is None else Definition((value,))
@@ -176,15 +176,15 @@ class Definitions:
         low, high = (*map(int, bounds), *RANDOM_RANGE[len(bounds) :])
         if low > high:
             return None
-        if self._draw is None:
-            self._draw = self._surroundings.random(self._seed)
-        return str(self._draw(low, high))
+        if self._random_int is None:
+            self._random_int = self._environment.random(self._seed)
+        return str(self._random_int(low, high))
 
     # -- trials ------------------------------------------------------------------------------------------------
 
     def for_trial(self) -> Definitions:
         """Return a copy-on-write view of the definitions."""
-        trial = Definitions(self._surroundings, set())
+        trial = Definitions(self._environment, set())
         trial._by_name = ChainMap({}, self._by_name)
         return trial
 
@@ -193,7 +193,7 @@ class Definitions:
         assert isinstance(self._by_name, ChainMap)
         assigned, inherited = self._by_name.maps
         unchanged = all(inherited.get(name) == definition for name, definition in assigned.items())
-        return unchanged and not self.collecting and self._draw is None
+        return unchanged and not self.collecting and self._random_int is None
 
 
 @cache  # ``re.finditer`` would look the pattern up for each line

@@ -28,10 +28,10 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.expansion_map import Copied, ExpandedLine, Origin
+from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.expansion_map import ExpandedLine, GeneratedLines, Origin
 from relevo.config.text.macro_definitions import DEFINITION, Definition, Definitions, name_in, uses
-from relevo.config.text.position import Place, Step
+from relevo.config.text.position import Position, Step
 from relevo.config.text.secrets import secret_start
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line, without_comment, words
 
@@ -66,60 +66,60 @@ class _Substitution(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Template(msgspec.Struct, frozen=True):
-    """The plain lines to which a text always expands, each with its chain. ``rounds`` counts the loop iterations in it."""
+    """The plain lines to which a text always expands, each with its chain. ``iterations`` counts the loop iterations in it."""
 
     texts: list[str]
     chains: list[tuple[Step, ...]]
-    rounds: int
+    iterations: int
 
 
 class _Budget:
     """Counts the work of all macros. The first exceeded limit is reported as fatal and stops all expansion."""
 
-    def __init__(self, findings: Findings) -> None:
-        self._findings = findings
+    def __init__(self, diagnostics: Diagnostics) -> None:
+        self._diagnostics = diagnostics
         self.lines = 0
-        self.rounds = 0  # counted separately, because an iteration need not generate a line
+        self.iterations = 0  # counted separately, because an iteration need not generate a line
         self.exceeded = False
 
-    def spend(self, at: Line, *, lines: int = 0, rounds: int = 0) -> bool:
+    def spend(self, at: Line, *, lines: int = 0, iterations: int = 0) -> bool:
         """Count work that the line ``at`` causes; return whether it may be done."""
         self.lines += lines
-        self.rounds += rounds
-        if self.lines > MAX_LINES or self.rounds > MAX_LINES:
+        self.iterations += iterations
+        if self.lines > MAX_LINES or self.iterations > MAX_LINES:
             self.abort(at, f"macro definitions and loops generate more than {MAX_LINES} lines")
         return not self.exceeded
 
     def abort(self, at: Line, why: str) -> None:
         if not self.exceeded:
             self.exceeded = True
-            self._findings.add(
-                Severity.FATAL, at.place(), f"{why}: macro expansion is aborted", "check the definitions that this line uses"
+            self._diagnostics.add(
+                Severity.FATAL, at.position(), f"{why}: macro expansion is aborted", "check the definitions that this line uses"
             )
 
 
 class Expander:
     """Expands the lines of a configuration in order. ``node`` is the id that conditions are compared with."""
 
-    def __init__(self, node: str, definitions: Definitions, findings: Findings) -> None:
+    def __init__(self, node: str, definitions: Definitions, diagnostics: Diagnostics) -> None:
         self._node = node
         self._definitions = definitions
-        self._findings = findings
-        self._budget = _Budget(findings)
+        self._diagnostics = diagnostics
+        self._budget = _Budget(diagnostics)
         self._undefined_names: set[str] = set()  # each is reported once
         self._bodies_without_template: set[str] = set()  # otherwise each iteration of an outer loop would try them again
-        # Written lines by file and text, until ``forget_lines``. A line gets its trial when it is seen for the second time.
+        # Written lines by file and text, until ``clear_templates``. A line gets its trial when it is seen for the second time.
         self._seen: set[tuple[str, str]] = set()
         self._templates: dict[tuple[str, str], _Template | None] = {}
 
-    def expand(self, line: Line, folder: str) -> Iterator[Line | Copied]:
-        """Yield the lines to which ``line`` expands. ``folder`` is the directory of its file."""
+    def expand(self, line: Line, directory: str) -> Iterator[Line | GeneratedLines]:
+        """Yield the lines to which ``line`` expands. ``directory`` is the directory of its file."""
         text = without_comment(line.text)
         if self._definitions.collecting:
             if text or not line.text.strip():  # an empty line ends the definition; a line with only a comment does not
                 self._definitions.collect(text)
         elif text and not self._budget.exceeded:
-            key, origin = (line.file, text), Origin(line, folder, line.chain)
+            key, origin = (line.file, text), Origin(line, directory, line.chain)
             if key in self._seen and key not in self._templates:
                 self._templates[key] = self._trial(text, origin, self._definitions)
             self._seen.add(key)
@@ -127,16 +127,16 @@ class Expander:
             if template is None:
                 yield from self._expand(text, origin)
             elif template.texts and self._budget.spend(line, lines=len(template.texts)):
-                yield Copied(line, template.texts, template.chains)
+                yield GeneratedLines(line, template.texts, template.chains)
 
-    def forget_lines(self) -> None:
+    def clear_templates(self) -> None:
         """Drop the templates of written lines, because the same text may have another expansion or chain from here on."""
         self._seen.clear()
         self._templates.clear()
 
     # -- one text ----------------------------------------------------------------------------------------------
 
-    def _expand(self, text: str, origin: Origin) -> Iterator[Line | Copied]:
+    def _expand(self, text: str, origin: Origin) -> Iterator[Line | GeneratedLines]:
         if origin.depth > MAX_DEPTH:
             self._budget.abort(origin.line, f"macro definitions and loops are nested more than {MAX_DEPTH} levels deep")
         if self._budget.exceeded:
@@ -173,14 +173,14 @@ class Expander:
             scanned += len(text)
             # A condition or definition that a substitution has produced applies only after its own names are substituted.
             names_first = substitutions and text.startswith(("@", "$")) and re.match(_NAME_IN_HEAD, text)
-            use = self._definitions.first_use(text, origin.folder) if names_first else None
+            use = self._definitions.first_use(text, origin.directory) if names_first else None
             if use is None:
                 text = self._apply_conditions(text)
                 if text.startswith("$") and (head := re.match(DEFINITION, text)):
-                    self.forget_lines()
+                    self.clear_templates()
                     self._definitions.define(head["name"], text[head.end() :], origin.line)
                     return "", substitutions
-                use = None if text.startswith(_LOOPS) else self._definitions.first_use(text, origin.folder)
+                use = None if text.startswith(_LOOPS) else self._definitions.first_use(text, origin.directory)
             if use is None:
                 return text, substitutions
             if len(substitutions) >= MAX_REPLACED or len(text) > MAX_LINE_LENGTH or scanned > MAX_SCANNED:
@@ -205,21 +205,21 @@ class Expander:
             text = rest
         return text
 
-    def _expand_lines(self, lines: tuple[str, ...], origin: Origin) -> Iterator[Line | Copied]:
+    def _expand_lines(self, lines: tuple[str, ...], origin: Origin) -> Iterator[Line | GeneratedLines]:
         """Expand the further ``lines`` of a definition. Most are plain, and are passed on together."""
-        for are_plain, texts in _stretches(lines):
+        for are_plain, texts in _group_by_plainness(lines):
             if not are_plain:
                 for text in texts:
                     yield from self._expand(text, origin)
             elif self._budget.spend(origin.line, lines=len(texts)):
-                yield Copied(origin.line, texts, [origin.chain] * len(texts))
+                yield GeneratedLines(origin.line, texts, [origin.chain] * len(texts))
 
     def _register_secrets(self, text: str, substitutions: list[_Substitution]) -> None:
         """Register the secret of an expanded line for masking, also in the definitions that it came from."""
         if secret := text[secret_start(text) :]:
-            self._findings.secrets.update(map(str, words(secret)[:1] or [secret]))
+            self._diagnostics.secrets.update(map(str, words(secret)[:1] or [secret]))
             for substitution in substitutions:
-                self._findings.secrets.update(part for part in substitution.definition.lines if part and part in secret)
+                self._diagnostics.secrets.update(part for part in substitution.definition.lines if part and part in secret)
 
     def _note_undefined(self, line: Line) -> None:
         """Report each undefined name once. A line with a secret is skipped, because the name may be part of the secret."""
@@ -231,27 +231,33 @@ class Expander:
                 continue
             self._undefined_names.add(name)
             if isinstance(line, ExpandedLine):  # its columns are not those of the file
-                place = line.place()
+                position = line.position()
             else:
-                place = Place(line.file, line.number, match.start() + 1, len(match[0]), line.chain)
+                position = Position(line.file, line.number, match.start() + 1, len(match[0]), line.chain)
             message = f"${name} is not defined: it is used literally, as in keepalived"
-            self._findings.add(Severity.NOTE, place, message, f"define it above: ${name}=…")
+            self._diagnostics.add(Severity.NOTE, position, message, f"define it above: ${name}=…")
 
     # -- loops -------------------------------------------------------------------------------------------------
 
-    def _repeat(self, text: str, origin: Origin) -> Iterator[Line | Copied]:
-        from relevo.config.text.loop_macros import listed, sequence  # imported late: few files have loops
+    def _repeat(self, text: str, origin: Origin) -> Iterator[Line | GeneratedLines]:
+        from relevo.config.text.loop_macros import parse_lst, parse_seq  # imported late: few files have loops
 
         keyword = "~SEQ" if text.startswith("~SEQ") else "~LST"
-        loop = sequence(text, lambda limits: self._resolve_limits(limits, origin.folder)) if keyword == "~SEQ" else listed(text)
+        loop = (
+            parse_seq(text, lambda limits: self._resolve_limits(limits, origin.directory))
+            if keyword == "~SEQ"
+            else parse_lst(text)
+        )
         if loop is None:
             message = f"invalid {keyword}: the line is ignored"
-            self._findings.add(Severity.ERROR, origin.line.place(), message, _LOOP_HINTS[keyword], keyword)
+            self._diagnostics.add(Severity.ERROR, origin.line.position(), message, _LOOP_HINTS[keyword], keyword)
             return
-        self.forget_lines()
-        self._budget.spend(origin.line, rounds=loop.rounds)  # charged in advance, so that an oversized loop fails immediately
+        self.clear_templates()
+        self._budget.spend(
+            origin.line, iterations=loop.iterations
+        )  # charged in advance, so that an oversized loop fails immediately
         # A ``~LST`` value can change the kind of a line, while a number cannot. A trial costs as much as one iteration.
-        may_copy = keyword == "~SEQ" and loop.rounds > 2
+        may_copy = keyword == "~SEQ" and loop.iterations > 2
         inside = origin.deeper()
         for values in loop.values:
             if self._budget.exceeded:
@@ -261,12 +267,12 @@ class Expander:
             yield from self._expand(loop.body, inside)
             if may_copy and loop.body not in self._bodies_without_template and not self._budget.exceeded:
                 # With a template this exhausts ``loop.values``, which ends the loop.
-                yield from self._copy_rounds(loop.names[0], loop.values, loop.body, inside)
+                yield from self._copy_iterations(loop.names[0], loop.values, loop.body, inside)
 
-    def _resolve_limits(self, limits: str, folder: str) -> str:
+    def _resolve_limits(self, limits: str, directory: str) -> str:
         """Substitute the names in the numbers of a ``~SEQ``, such as the variable of an outer loop."""
         for _ in range(MAX_DEPTH):
-            use = self._definitions.first_use(limits, folder)
+            use = self._definitions.first_use(limits, directory)
             if use is None or len(use.definition.lines) > 1:
                 break
             limits = use.substituted()
@@ -274,7 +280,9 @@ class Expander:
 
     # -- templates ---------------------------------------------------------------------------------------------
 
-    def _copy_rounds(self, variable: str, remaining: Iterator[list[str]], body: str, origin: Origin) -> Iterator[Copied]:
+    def _copy_iterations(
+        self, variable: str, remaining: Iterator[list[str]], body: str, origin: Origin
+    ) -> Iterator[GeneratedLines]:
         """Consume the ``remaining`` iterations of a ``~SEQ`` if its body has a template; otherwise leave them to the caller."""
         placeholder = f"{_MARK}{origin.depth}{_MARK}"
         definitions = self._definitions.for_trial()
@@ -286,19 +294,19 @@ class Expander:
             return
         numbers = [number for (number,) in remaining]
         self._definitions.assign(variable, numbers[-1])
-        lines, rounds = len(template.texts) * len(numbers), template.rounds * len(numbers)
-        if self._budget.spend(origin.line, lines=lines, rounds=rounds) and lines:
+        lines, iterations = len(template.texts) * len(numbers), template.iterations * len(numbers)
+        if self._budget.spend(origin.line, lines=lines, iterations=iterations) and lines:
             texts = [text.replace(placeholder, number) for number in numbers for text in template.texts]
-            yield Copied(origin.line, texts, template.chains * len(numbers))
+            yield GeneratedLines(origin.line, texts, template.chains * len(numbers))
 
     def _trial(self, text: str, origin: Origin, definitions: Definitions) -> _Template | None:
         """Return the template of ``text``; ``None`` unless it yields plain lines, and does nothing else."""
-        scratch = Expander(self._node, definitions.for_trial(), Findings())
+        scratch = Expander(self._node, definitions.for_trial(), Diagnostics())
         scratch._bodies_without_template = self._bodies_without_template
         texts: list[str] = []
         chains: list[tuple[Step, ...]] = []
         for part in scratch._expand(text, origin):
-            if isinstance(part, Copied):
+            if isinstance(part, GeneratedLines):
                 texts += part.texts
                 chains += part.chains
             elif _is_plain(part.text):
@@ -306,9 +314,9 @@ class Expander:
                 chains.append(part.chain)
             else:
                 return None
-        if scratch._findings.added or not scratch._definitions.is_untouched():
+        if scratch._diagnostics.added or not scratch._definitions.is_untouched():
             return None
-        return _Template(texts, chains, scratch._budget.rounds)
+        return _Template(texts, chains, scratch._budget.iterations)
 
 
 def _is_plain(text: str) -> bool:
@@ -317,6 +325,6 @@ def _is_plain(text: str) -> bool:
 
 
 @lru_cache(maxsize=64)  # a loop uses the same definitions in every iteration
-def _stretches(lines: tuple[str, ...]) -> list[tuple[bool, tuple[str, ...]]]:
+def _group_by_plainness(lines: tuple[str, ...]) -> list[tuple[bool, tuple[str, ...]]]:
     """Group consecutive lines by whether they are plain."""
     return [(are_plain, tuple(texts)) for are_plain, texts in groupby(lines, _is_plain)]

@@ -9,7 +9,7 @@ from typing import Protocol
 import msgspec
 
 
-class How(enum.StrEnum):
+class StepKind(enum.StrEnum):
     """Kinds of steps that produce a line."""
 
     INCLUDED = "included from"
@@ -20,16 +20,18 @@ class How(enum.StrEnum):
 class Step(msgspec.Struct, frozen=True):
     """One include or expansion between the written text and a line; ``text`` is the resulting line."""
 
-    how: How
+    kind: StepKind
     file: str
     line: int
     text: str = ""
 
     def __str__(self) -> str:
-        return f"{self.how.value}: {self.text}" if self.how is How.BECOMES else f"{self.how.value} {self.file}:{self.line}"
+        return (
+            f"{self.kind.value}: {self.text}" if self.kind is StepKind.BECOMES else f"{self.kind.value} {self.file}:{self.line}"
+        )
 
 
-class Place(msgspec.Struct, frozen=True):
+class Position(msgspec.Struct, frozen=True):
     """Source position of a word: line and column count from 1, ``length`` is in characters.
 
     ``chain`` lists the includes and expansions that produced the line, the nearest first.
@@ -45,32 +47,32 @@ class Place(msgspec.Struct, frozen=True):
         return f"{self.file}:{self.line}:{self.column}"
 
 
-class Placed(Protocol):
+class HasPosition(Protocol):
     """An object with source positions of its words."""
 
-    def place(self, word: int) -> Place:
+    def position(self, word: int) -> Position:
         """Return the position of word number ``word``."""
 
 
-Position = tuple[tuple[str, ...], Placed, int]
+DeclarationSite = tuple[tuple[str, ...], HasPosition, int]
 """The location of a declaration: its path, its statement, and the index of its word in that statement."""
 
 
-class Places:
+class PositionIndex:
     """Source positions of declarations, for diagnostics about the model, which has no positions.
 
     A path begins with the outermost block: ``("vrrp_instance", "VI_1", "interface")``; empty parts are ignored.
     """
 
     def __init__(self) -> None:
-        self._unread: list[Iterable[Position]] = []
-        self._by_path: dict[tuple[str, ...], tuple[Placed, int]] = {}
+        self._unread: list[Iterable[DeclarationSite]] = []
+        self._by_path: dict[tuple[str, ...], tuple[HasPosition, int]] = {}
 
-    def record(self, positions: Iterable[Position]) -> None:
+    def record(self, positions: Iterable[DeclarationSite]) -> None:
         """Register positions. They are only read at the first lookup, which most files never need."""
         self._unread.append(positions)
 
-    def _known(self) -> dict[tuple[str, ...], tuple[Placed, int]]:
+    def _index(self) -> dict[tuple[str, ...], tuple[HasPosition, int]]:
         for positions in self._unread:
             for path, statement, word in positions:
                 self._by_path.setdefault(tuple(filter(None, path)), (statement, word))  # the first declaration wins
@@ -79,14 +81,14 @@ class Places:
 
     def has(self, *path: str) -> bool:
         """Whether ``path`` itself is declared."""
-        return path in self._known()
+        return path in self._index()
 
-    def of(self, *path: str) -> Place | None:
+    def of(self, *path: str) -> Position | None:
         """Return the position of ``path``, or of the innermost enclosing path that has one."""
-        known, path = self._known(), tuple(filter(None, path))
+        known, path = self._index(), tuple(filter(None, path))
         while path:
             if path in known:
                 statement, word = known[path]
-                return statement.place(word)
+                return statement.position(word)
             path = path[:-1]
         return None

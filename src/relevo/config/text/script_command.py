@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from relevo.non_utf8 import text_of
+from relevo.non_utf8 import decode_lossless
 
 # The patterns are compiled on first use: most files have no script.
 _IN_DOUBLE: Final = r'(?:\\.|[^"\\])*'
@@ -42,7 +42,7 @@ def command_words(command: str) -> tuple[str, ...]:
     return tuple(word.partition("\0")[0] for word in script_words(command))  # a NUL, written as \0, ends an argument of execve(2)
 
 
-def unlike_keepalived(command: str) -> str:
+def keepalived_difference(command: str) -> str:
     """Return a message if keepalived splits the command differently; else an empty string."""
     if "'" in command and "'" in re.sub(_ESCAPED_QUOTES, "", command):
         return (
@@ -69,9 +69,9 @@ def _unquoted(word: str, *, escapes: bool) -> str:
 def _unescaped(escape: re.Match[str]) -> str:
     # As in C, a numeric escape is a byte: two of them may form one UTF-8 character.
     if escape["octal"]:
-        return text_of(bytes((int(escape["octal"], 8) & 0xFF,)))
+        return decode_lossless(bytes((int(escape["octal"], 8) & 0xFF,)))
     if escape["hex"]:
-        return text_of(bytes((int(escape["hex"], 16),)))
+        return decode_lossless(bytes((int(escape["hex"], 16),)))
     if escape["control"]:  # \cA is Ctrl-A
         return chr(ord(escape["control"]) & 0x1F)
     return _LETTER_ESCAPES.get(escape["other"], escape["other"])

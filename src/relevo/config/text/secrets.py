@@ -25,14 +25,14 @@ _NAME_BEFORE_VALUE: Final = r"""(?x)
     """
 _KEY_OR_URL: Final = r"hex:(?=[0-9A-Fa-f]{16})|https?://"
 """Secrets that are recognised by their form. A webhook URL is a secret, because it allows any client to post."""
-_URL_WITH_ACCOUNT: Final = r"https?://(?=[^/\s]*@)"
+_URL_WITH_CREDENTIALS: Final = r"https?://(?=[^/\s]*@)"
 """The only URLs that are secrets in a ``discover`` line."""
 _NOT_A_LETTER = re.compile(r"[^a-z]")
 _SECRET_PARTS: Final = ("pas", "psw", "pwd", "secret", "token", "webhook")
 """A name that contains one of these has a secret as its value. They are short, so that they match misspelt names too."""
 _HARMLESS_PARTS: Final = ("passive", "authtype", "authentication", "authhmac", "activekey", "bypass")
 MASK: Final = "***"
-SHORTEST: Final = 3
+MIN_SECRET_LENGTH: Final = 3
 """Shortest secret that is replaced anywhere in a message; a shorter one is replaced only where it is quoted alone."""
 
 
@@ -50,7 +50,7 @@ def secret_start(text: str) -> int:
     """Return the index in ``text`` at which the secret begins; its length if there is none."""
     by_name = next((match.end() for match in re.finditer(_NAME_BEFORE_VALUE, text) if is_secret(match["name"])), len(text))
     is_discover = text.lstrip(' \t{"').split(maxsplit=1)[:1] == ["discover"]
-    by_form = re.search(_URL_WITH_ACCOUNT if is_discover else _KEY_OR_URL, text)
+    by_form = re.search(_URL_WITH_CREDENTIALS if is_discover else _KEY_OR_URL, text)
     return by_name if by_form is None else min(by_name, by_form.start())
 
 
@@ -68,7 +68,7 @@ def masked_message(message: str, line: str) -> str:
     secret = line[start:]
     parts = {*secret.split(), *map(str, words(secret))} - {"{", "}", ""}  # as written, and as parsed
     for part in sorted(parts, key=len, reverse=True):  # the longest first, since one part may contain another
-        message = message.replace(part, MASK) if len(part) >= SHORTEST else message.replace(f"'{part}'", f"'{MASK}'")
+        message = message.replace(part, MASK) if len(part) >= MIN_SECRET_LENGTH else message.replace(f"'{part}'", f"'{MASK}'")
     return message
 
 
@@ -80,7 +80,7 @@ class KnownSecrets:
     """
 
     def __init__(self, secrets: Iterable[str]) -> None:
-        self._secrets = {secret for secret in secrets if len(secret) >= SHORTEST}
+        self._secrets = {secret for secret in secrets if len(secret) >= MIN_SECRET_LENGTH}
         self._lengths = sorted({len(secret) for secret in self._secrets}, reverse=True)
         self._possible_start = _start_pattern(self._secrets) if self._secrets else None
 
@@ -109,5 +109,5 @@ class KnownSecrets:
 
 def _start_pattern(secrets: set[str]) -> re.Pattern[str]:
     """Return a lookahead for the first characters of all secrets: ``(?=[ax][by][cz])`` for ``abcd`` and ``xyz``."""
-    classes = ("".join({secret[index] for secret in secrets}) for index in range(SHORTEST))
+    classes = ("".join({secret[index] for secret in secrets}) for index in range(MIN_SECRET_LENGTH))
     return re.compile("(?=" + "".join(f"[{re.escape(characters)}]" for characters in classes) + ")")

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.position import Place, Step
+from relevo.config.text.position import Position, Step
 
 MAX_LINE_LENGTH: Final = 16_384
 """keepalived also rejects longer lines. The limit keeps a hostile file from filling memory with diagnostics."""
@@ -39,7 +39,7 @@ class Quoted(str):
 OPEN: Final = Brace("{")
 CLOSE: Final = Brace("}")
 
-_USUAL = re.compile(r"[\t\r %&'()*+,\-./0-9:;<=>?A-Z\[\]^_`a-z|]*(\{?)[\t\r ]*\Z")
+_SIMPLE = re.compile(r"[\t\r %&'()*+,\-./0-9:;<=>?A-Z\[\]^_`a-z|]*(\{?)[\t\r ]*\Z")
 """A line without quotes, comments, macros or unusual characters: four in five of the distinct lines of a large file."""
 _PLAIN = re.compile(r'[^"#!\\{}]*\Z')
 """A line that ``str.split`` splits as keepalived does."""
@@ -66,19 +66,19 @@ class Line(msgspec.Struct, eq=False, gc=False):
     text: str
     chain: tuple[Step, ...] = ()
 
-    def place(self, word: int | None = None) -> Place:
+    def position(self, word: int | None = None) -> Position:
         """Return the position of word ``word`` (from 0), of the line's end if there is no such word, or of the line for
         ``None``.
         """
         if word is None:
-            return Place(self.file, self.number, chain=self.chain)
+            return Position(self.file, self.number, chain=self.chain)
         spans = columns(self.text)
         if word < len(spans):
-            return Place(self.file, self.number, *spans[word], self.chain)
+            return Position(self.file, self.number, *spans[word], self.chain)
         if spans:
             column, length = spans[-1]
-            return Place(self.file, self.number, column + length, 1, self.chain)
-        return Place(self.file, self.number, chain=self.chain)
+            return Position(self.file, self.number, column + length, 1, self.chain)
+        return Position(self.file, self.number, chain=self.chain)
 
 
 class Words(msgspec.Struct, frozen=True, eq=False, gc=False):
@@ -102,9 +102,9 @@ class Words(msgspec.Struct, frozen=True, eq=False, gc=False):
         return [self.keyword, *self.args, OPEN] if self.opens else [self.keyword, *self.args]
 
     @classmethod
-    def usual(cls, line: str) -> Words | None:
+    def split_simple(cls, line: str) -> Words | None:
         """The fast path: split a line of plain words with an optional final brace; ``None`` for any other line."""
-        match = _USUAL.match(line)
+        match = _SIMPLE.match(line)
         if match is None:
             return None
         words = line[: match.start(1)].split()
@@ -162,7 +162,7 @@ def without_comment(line: str) -> str:
     return text[:-1].rstrip() + "\\" if text.endswith("\\") else text
 
 
-def open_quote(line: str) -> int:
+def unterminated_quote(line: str) -> int:
     """Return the column of a double quote that is never closed, 0 if there is none."""
     for match in re.finditer(_PART, line):
         if match.group("quoted") is not None and not match.group("closed"):
@@ -176,7 +176,7 @@ def columns(line: str) -> list[tuple[int, int]]:
     return [(column, length) for _, column, length in located_words(line)]
 
 
-def odd_blanks(line: str) -> list[tuple[int, str]]:
+def unusual_whitespace(line: str) -> list[tuple[int, str]]:
     """Return the column and character of each non-ASCII space, such as a no-break space, outside quotes and comments.
 
     keepalived only recognises ASCII whitespace, and treats any other as part of a word.

@@ -15,11 +15,11 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.includes import Reader
-from relevo.config.text.macro_definitions import NOWHERE, Surroundings
-from relevo.config.text.position import Place
-from relevo.config.text.preprocess import Preprocessor, Run, SplitLine, lines_of
+from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.position import Position
+from relevo.config.text.preprocess import LineRun, Preprocessor, SplitLine, lines_of
 from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, Line, Words
 from relevo.config.text.unbalanced_braces import MAX_BLOCK_DEPTH, Grammar, Repair, repairs
 
@@ -32,7 +32,7 @@ class Statement(msgspec.Struct, eq=False, gc=False):
 
     keyword: str
     args: list[str]
-    written: Line | Run
+    written: Line | LineRun
     """Its line, or the run that contains it as line ``number``: few statements ever need their own ``Line``."""
     first: int
     """The index of the keyword among the words of its line."""
@@ -42,16 +42,16 @@ class Statement(msgspec.Struct, eq=False, gc=False):
     @property
     def source(self) -> Line:
         """Return the line of the keyword."""
-        return self.written.line(self.number) if isinstance(self.written, Run) else self.written
+        return self.written.line(self.number) if isinstance(self.written, LineRun) else self.written
 
     @property
     def line(self) -> int:
         """Return the line number of the keyword."""
         return self.source.number
 
-    def place(self, word: int = 0) -> Place:
+    def position(self, word: int = 0) -> Position:
         """Position of the keyword (0) or of argument ``word`` (from 1); past the last word, the end of the statement."""
-        return self.source.place(max(0, self.first + word))
+        return self.source.position(max(0, self.first + word))
 
 
 class Tree(msgspec.Struct):
@@ -65,22 +65,22 @@ def parse(
     text: str,
     file: str,
     reader: Reader,
-    findings: Findings,
-    surroundings: Surroundings = NOWHERE,
+    diagnostics: Diagnostics,
+    environment: HostEnvironment = EMPTY_ENVIRONMENT,
     grammar: Callable[[], Grammar] | None = None,
 ) -> Tree:
     """Parse ``text`` and its includes; malformed parts are reported and ignored. With a ``grammar``, braces are repaired."""
-    parser = _Parser(findings)
-    parts = parser.read(Preprocessor(reader, findings, surroundings).parts(text, file))
+    parser = _Parser(diagnostics)
+    parts = parser.read(Preprocessor(reader, diagnostics, environment).parts(text, file))
     was_cut_off = parser.count > MAX_STATEMENTS  # blocks are then open even if the braces match
-    if (parser.faults or parser.open_blocks) and not was_cut_off:
-        parser = _RepairingParser(findings)
+    if (parser.brace_errors or parser.open_blocks) and not was_cut_off:
+        parser = _RepairingParser(diagnostics)
         parser.reread(parts, None if grammar is None else grammar())
     parser.finish()
-    return Tree(parser.top, findings.sources)
+    return Tree(parser.top, diagnostics.sources)
 
 
-class _Fault(msgspec.Struct, frozen=True):
+class _BraceError(msgspec.Struct, frozen=True):
     """A misplaced brace: word number ``index`` of a line, or the whole line."""
 
     line: Line
@@ -90,46 +90,48 @@ class _Fault(msgspec.Struct, frozen=True):
 
 
 class _Parser:
-    """Builds the tree. ``_take`` handles the general case; ``_take_run`` and ``_take_line`` are equivalent fast paths."""
+    """Builds the tree. ``_add_piece`` handles the general case; ``_add_run`` and ``_add_line`` are equivalent fast paths."""
 
-    def __init__(self, findings: Findings) -> None:
-        self.findings = findings
+    def __init__(self, diagnostics: Diagnostics) -> None:
+        self.diagnostics = diagnostics
         self.top: list[Statement] = []
         self.current = self.top  # the list that the next statement joins
         self.open_blocks: list[tuple[list[Statement], Statement]] = []  # the enclosing list and the opener; the innermost last
         self.count = 0  # of statements
-        self.faults: list[_Fault] = []  # not reported until ``finish``: a second pass may repair them
+        self.brace_errors: list[_BraceError] = []  # not reported until ``finish``: a second pass may repair them
 
-    def read(self, parts: Iterable[Run | SplitLine]) -> list[Run | SplitLine]:
+    def read(self, parts: Iterable[LineRun | SplitLine]) -> list[LineRun | SplitLine]:
         """Parse until the end, or until there are too many statements. Return the parsed input for a second pass."""
         parsed = []
         for part in parts:
             parsed.append(part)
-            if isinstance(part, Run):
-                number = self._take_run(part)
+            if isinstance(part, LineRun):
+                number = self._add_run(part)
             else:
-                self._take_line(*part)
+                self._add_line(*part)
             if self.count > MAX_STATEMENTS:
-                last = part.line(number) if isinstance(part, Run) else part[0]
-                self.findings.add(Severity.FATAL, last.place(), f"the configuration has more than {MAX_STATEMENTS} statements")
+                last = part.line(number) if isinstance(part, LineRun) else part[0]
+                self.diagnostics.add(
+                    Severity.FATAL, last.position(), f"the configuration has more than {MAX_STATEMENTS} statements"
+                )
                 break
         return parsed
 
     def finish(self) -> None:
         """Report the brace errors. A file that is empty or ends inside a block is marked as truncated, so a reload rejects it."""
-        for fault in self.faults:
-            self.findings.add(Severity.ERROR, fault.line.place(fault.index), fault.message, fault.hint)
+        for fault in self.brace_errors:
+            self.diagnostics.add(Severity.ERROR, fault.line.position(fault.index), fault.message, fault.hint)
         for opener in self._never_closed():
             message = f"block '{opener.keyword}' is never closed"
-            self.findings.add(Severity.ERROR, opener.place(), message, "add a '}' after its last line", opener.keyword)
-            self.findings.torn = self.findings.torn or f"{opener.place()}: {message}"
-        if not self.count and not self.findings.too_large:
-            self.findings.torn = "the file is empty"
+            self.diagnostics.add(Severity.ERROR, opener.position(), message, "add a '}' after its last line", opener.keyword)
+            self.diagnostics.truncation_reason = self.diagnostics.truncation_reason or f"{opener.position()}: {message}"
+        if not self.count and not self.diagnostics.too_large:
+            self.diagnostics.truncation_reason = "the file is empty"
 
     def _never_closed(self) -> list[Statement]:
         return [opener for _, opener in self.open_blocks]
 
-    def _take_run(self, run: Run) -> int:
+    def _add_run(self, run: LineRun) -> int:
         """Parse plain lines; return the number of the last one parsed. This is the hot loop, so common lines need no call."""
         current, open_blocks = self.current, self.open_blocks  # local names are faster; other methods need ``self.current``
         number = run.first
@@ -146,7 +148,7 @@ class _Parser:
                 current, _ = open_blocks.pop()
             elif words.others:
                 self.current = current
-                self._take_line(run.line(number), words)
+                self._add_line(run.line(number), words)
                 current = self.current
                 if self.count > MAX_STATEMENTS:
                     break
@@ -154,7 +156,7 @@ class _Parser:
         self.count += sum(map(_is_single, run.words))  # faster than counting in the loop
         return number
 
-    def _take_line(self, line: Line, words: Words) -> None:
+    def _add_line(self, line: Line, words: Words) -> None:
         if words.single:
             self.count += 1
             self.current.append(Statement(words.keyword, words.args, line, 0))
@@ -164,9 +166,9 @@ class _Parser:
             self._close_block(line, 0)
         else:
             for piece in _pieces(line, words.others):
-                self._take(line, piece)
+                self._add_piece(line, piece)
 
-    def _take(self, line: Line, piece: Statement) -> None:
+    def _add_piece(self, line: Line, piece: Statement) -> None:
         if piece.keyword is OPEN:
             self._open_block(line, piece.first)
         elif piece.keyword is CLOSE:
@@ -178,7 +180,7 @@ class _Parser:
     def _open_block(self, line: Line, index: int) -> None:
         """Open the block of the last statement, which may be on an earlier line than the brace."""
         if not self.current or self.current[-1].block is not None:
-            self.faults.append(_Fault(line, index, "'{' without a keyword before it", "remove the brace"))
+            self.brace_errors.append(_BraceError(line, index, "'{' without a keyword before it", "remove the brace"))
             self.current.append(Statement("", [], line, index))
         if len(self.open_blocks) >= MAX_BLOCK_DEPTH:
             self._too_deep(line)
@@ -190,43 +192,45 @@ class _Parser:
         if self.open_blocks:
             self.current, _ = self.open_blocks.pop()
         else:
-            self.faults.append(
-                _Fault(line, index, "'}' has no matching '{'", "remove it, or look above for a block closed too early")
+            self.brace_errors.append(
+                _BraceError(line, index, "'}' has no matching '{'", "remove it, or look above for a block closed too early")
             )
 
     def _too_deep(self, line: Line) -> None:
-        self.faults.append(_Fault(line, None, f"blocks nested deeper than {MAX_BLOCK_DEPTH}", "a '}' is probably missing above"))
+        self.brace_errors.append(
+            _BraceError(line, None, f"blocks nested deeper than {MAX_BLOCK_DEPTH}", "a '}' is probably missing above")
+        )
 
 
 class _RepairingParser(_Parser):
     """The second pass over a file whose braces do not match."""
 
-    def __init__(self, findings: Findings) -> None:
-        super().__init__(findings)
+    def __init__(self, diagnostics: Diagnostics) -> None:
+        super().__init__(diagnostics)
         self._closed_by_repair: list[Statement] = []
         self._suspect: Statement | None = None  # the first block whose "}" is indented less than its keyword
 
-    def reread(self, parts: list[Run | SplitLine], grammar: Grammar | None) -> None:
+    def reread(self, parts: list[LineRun | SplitLine], grammar: Grammar | None) -> None:
         """Parse piece by piece. Without a ``grammar`` nothing is repaired, and the faults are only reported."""
         pieces = [piece for line, words in lines_of(parts) for piece in _pieces(line, words.all)]
         planned = {} if grammar is None else repairs([piece.keyword for piece in pieces], grammar)
         for index, piece in enumerate(pieces):
-            self._take_repaired(piece, planned.get(index, []))
+            self._add_repaired(piece, planned.get(index, []))
 
-    def _take_repaired(self, piece: Statement, planned: list[Repair]) -> None:
+    def _add_repaired(self, piece: Statement, planned: list[Repair]) -> None:
         if Repair.IGNORE in planned:
-            self.findings.add(
-                Severity.WARNING, piece.place(), "'{' opens no block: ignored, as in keepalived", "remove the brace"
+            self.diagnostics.add(
+                Severity.WARNING, piece.position(), "'{' opens no block: ignored, as in keepalived", "remove the brace"
             )
             return
         for _ in range(planned.count(Repair.CLOSE_BEFORE)):
             self.current, opener = self.open_blocks.pop()
             self._closed_by_repair.append(opener)
-        self._take(piece.source, piece)
-        if Repair.OPEN_BEHIND in planned:
+        self._add_piece(piece.source, piece)
+        if Repair.OPEN_AFTER in planned:
             end = len(piece.args) + 1
             message = f"missing '{{' after '{piece.keyword}': the block is opened anyway, as in keepalived"
-            self.findings.add(Severity.WARNING, piece.place(end), message, "add the brace", piece.keyword)
+            self.diagnostics.add(Severity.WARNING, piece.position(end), message, "add the brace", piece.keyword)
             self._open_block(piece.source, piece.first + end)
 
     def _close_block(self, line: Line, index: int) -> None:

@@ -28,7 +28,7 @@ class Repair(enum.Enum):
 
     IGNORE = enum.auto()
     """Ignore a ``{`` that opens nothing."""
-    OPEN_BEHIND = enum.auto()
+    OPEN_AFTER = enum.auto()
     """Insert the missing ``{`` after a keyword."""
     CLOSE_BEFORE = enum.auto()
     """Insert the missing ``}`` before a keyword that belongs to an outer block. keepalived loses the following lines there."""
@@ -38,7 +38,7 @@ _REPAIR_SETS: Final = [allowed for count in range(1, len(Repair) + 1) for allowe
 """Every combination of repairs, the smallest first."""
 
 
-class _Reading(msgspec.Struct):
+class _Attempt(msgspec.Struct):
     """The result of parsing the words with one set of repairs."""
 
     repairs: dict[int, list[Repair]] = {}
@@ -48,55 +48,55 @@ class _Reading(msgspec.Struct):
     """The number of blocks without a block keyword, and of block keywords without a block."""
 
     @property
-    def faults(self) -> tuple[int, int]:
+    def errors(self) -> tuple[int, int]:
         """The sort key of an attempt: one unmatched brace is worse than any number of misplaced blocks."""
         return self.unmatched, self.misplaced
 
 
 def repairs(words: Sequence[str], grammar: Grammar) -> dict[int, list[Repair]]:
     """Return the repairs by the index of their word. ``words`` are the braces of a file, and the first word of each statement."""
-    best = _read(words, grammar, ())
+    best = _try_repairs(words, grammar, ())
     for allowed in _REPAIR_SETS:
-        if not any(best.faults):  # nearly every file ends here at once, and is read once
+        if not any(best.errors):  # nearly every file ends here at once, and is read once
             break
-        reading = _read(words, grammar, allowed)
-        if reading.faults < best.faults:
-            best = reading
+        attempt = _try_repairs(words, grammar, allowed)
+        if attempt.errors < best.errors:
+            best = attempt
     return best.repairs
 
 
-def _read(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -> _Reading:
+def _try_repairs(words: Sequence[str], grammar: Grammar, allowed: Collection[Repair]) -> _Attempt:
     """Simulate the parser, and apply each ``allowed`` repair wherever it fits."""
-    reading = _Reading()
+    attempt = _Attempt()
     blocks = [grammar]  # the grammars of the open blocks, the innermost last
     inner: Grammar | None = None  # the grammar of the block that a "{" would open here
     for index, (word, following) in enumerate(zip(words, (*words[1:], ""), strict=False)):
         if len(blocks) > MAX_BLOCK_DEPTH:
-            return _Reading(unmatched=len(words))  # no real configuration is nested this deeply
+            return _Attempt(unmatched=len(words))  # no real configuration is nested this deeply
         if word is OPEN and inner is None and Repair.IGNORE in allowed:
-            reading.repairs[index] = [Repair.IGNORE]
+            attempt.repairs[index] = [Repair.IGNORE]
         elif word is OPEN:
-            reading.misplaced += inner is None
+            attempt.misplaced += inner is None
             blocks.append(inner or {})
         elif word is CLOSE and len(blocks) > 1:
             blocks.pop()
         elif word is CLOSE:
-            reading.unmatched += 1
+            attempt.unmatched += 1
         elif following is OPEN:  # a keyword with a block
             if Repair.CLOSE_BEFORE in allowed and word not in blocks[-1] and (count := _levels_out(word, blocks)):
-                reading.repairs[index] = [Repair.CLOSE_BEFORE] * count
+                attempt.repairs[index] = [Repair.CLOSE_BEFORE] * count
                 del blocks[-count:]
             inner = blocks[-1].get(word, {})  # an unknown keyword is ignored with its block
             continue
         elif (block := blocks[-1].get(word)) is not None:  # a keyword that should have one
-            if Repair.OPEN_BEHIND in allowed and _begins(following, block, blocks[-1]):
-                reading.repairs[index] = [Repair.OPEN_BEHIND]
+            if Repair.OPEN_AFTER in allowed and _begins(following, block, blocks[-1]):
+                attempt.repairs[index] = [Repair.OPEN_AFTER]
                 blocks.append(block)
             else:
-                reading.misplaced += 1
+                attempt.misplaced += 1
         inner = None
-    reading.unmatched += len(blocks) - 1
-    return reading
+    attempt.unmatched += len(blocks) - 1
+    return attempt
 
 
 def _levels_out(keyword: str, blocks: Sequence[Grammar]) -> int:

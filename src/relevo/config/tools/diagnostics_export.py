@@ -6,66 +6,66 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from relevo import __version__
-from relevo.config.text.diagnostics import Finding, Severity
-from relevo.config.text.position import Place, Step
+from relevo.config.text.diagnostics import Diagnostic, Severity
+from relevo.config.text.position import Position, Step
 
 _LEVELS: Final = {Severity.NOTE: "note", Severity.WARNING: "warning"}
 """SARIF has three levels: everything else is an error."""
 _SCHEMA: Final = "https://json.schemastore.org/sarif-2.1.0.json"
 
 
-def plain_finding(finding: Finding) -> dict[str, object]:
+def diagnostic_as_dict(diagnostic: Diagnostic) -> dict[str, object]:
     """Return a diagnostic as a dictionary, with its position and its chain of includes and expansions, nearest first."""
-    place = finding.place
+    position = diagnostic.position
     return {
-        "severity": finding.severity.value,
-        "file": place.file,
-        "line": place.line,
-        "column": place.column,
-        "length": place.length,
-        "chain": [_plain_step(step) for step in place.chain],
-        "keyword": finding.keyword,
-        "message": finding.message,
-        "hint": finding.hint,
+        "severity": diagnostic.severity.value,
+        "file": position.file,
+        "line": position.line,
+        "column": position.column,
+        "length": position.length,
+        "chain": [_step_as_dict(step) for step in position.chain],
+        "keyword": diagnostic.keyword,
+        "message": diagnostic.message,
+        "hint": diagnostic.hint,
     }
 
 
-def _plain_step(step: Step) -> dict[str, object]:
-    plain: dict[str, object] = {"how": step.how.value, "file": step.file, "line": step.line}
+def _step_as_dict(step: Step) -> dict[str, object]:
+    plain: dict[str, object] = {"how": step.kind.value, "file": step.file, "line": step.line}
     return plain | {"text": step.text} if step.text else plain
 
 
-def sarif(findings: Iterable[Finding]) -> dict[str, Any]:
+def sarif(diagnostics: Iterable[Diagnostic]) -> dict[str, Any]:
     """Return diagnostics as a SARIF 2.1.0 log (OASIS). The keyword is the rule; the hint follows the message."""
-    findings = list(findings)
-    rules = {rule: number for number, rule in enumerate(dict.fromkeys(map(_rule, findings)))}
+    diagnostics = list(diagnostics)
+    rules = {rule: number for number, rule in enumerate(dict.fromkeys(map(_rule, diagnostics)))}
     driver = {"name": "relevo", "version": __version__, "rules": [{"id": rule} for rule in rules]}
-    results = [_result(finding, rules[_rule(finding)]) for finding in findings]
+    results = [_result(diagnostic, rules[_rule(diagnostic)]) for diagnostic in diagnostics]
     run = {"tool": {"driver": driver}, "columnKind": "unicodeCodePoints", "results": results}
     return {"$schema": _SCHEMA, "version": "2.1.0", "runs": [run]}
 
 
-def _rule(finding: Finding) -> str:
-    return f"{finding.severity.value}/{finding.keyword or 'file'}"
+def _rule(diagnostic: Diagnostic) -> str:
+    return f"{diagnostic.severity.value}/{diagnostic.keyword or 'file'}"
 
 
-def _result(finding: Finding, index: int) -> dict[str, Any]:
-    text = f"{finding.message}\n{finding.hint}" if finding.hint else finding.message
+def _result(diagnostic: Diagnostic, index: int) -> dict[str, Any]:
+    text = f"{diagnostic.message}\n{diagnostic.hint}" if diagnostic.hint else diagnostic.message
     result: dict[str, Any] = {
-        "ruleId": _rule(finding),
+        "ruleId": _rule(diagnostic),
         "ruleIndex": index,
-        "level": _LEVELS.get(finding.severity, "error"),
+        "level": _LEVELS.get(diagnostic.severity, "error"),
         "message": {"text": text},
-        "locations": [_location(finding.place)],
+        "locations": [_location(diagnostic.position)],
     }
-    if finding.place.chain:
+    if diagnostic.position.chain:
         result["relatedLocations"] = [
-            {**_location(Place(step.file, step.line)), "message": {"text": str(step)}} for step in finding.place.chain
+            {**_location(Position(step.file, step.line)), "message": {"text": str(step)}} for step in diagnostic.position.chain
         ]
     return result
 
 
-def _location(place: Place) -> dict[str, Any]:
-    region = {"startLine": max(1, place.line), "startColumn": max(1, place.column)}
-    region["endColumn"] = region["startColumn"] + max(1, place.length)
-    return {"physicalLocation": {"artifactLocation": {"uri": place.file}, "region": region}}
+def _location(position: Position) -> dict[str, Any]:
+    region = {"startLine": max(1, position.line), "startColumn": max(1, position.column)}
+    region["endColumn"] = region["startColumn"] + max(1, position.length)
+    return {"physicalLocation": {"artifactLocation": {"uri": position.file}, "region": region}}

@@ -17,7 +17,7 @@ from itertools import takewhile
 from typing import Final
 
 from relevo.config.text.includes import INCLUDES
-from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, located_words, open_quote, without_comment
+from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, located_words, unterminated_quote, without_comment
 from relevo.config.text.tokenizer import words as split_words
 
 INDENT: Final = "    "
@@ -42,9 +42,9 @@ def formatted(text: str) -> str:
     nesting = _Nesting()
     in_definition = False
     for written in text.removeprefix("\ufeff").split("\n"):
-        line, code = _spaced(written), without_comment(written)
+        line, code = _normalise_spacing(written), without_comment(written)
         if in_definition:
-            out.append(written if open_quote(written) else written.rstrip())
+            out.append(written if unterminated_quote(written) else written.rstrip())
             is_comment = bool(line) and not code
             in_definition = code.endswith("\\") or is_comment
         elif not line:
@@ -70,7 +70,7 @@ class _Nesting:
 
     def advance(self, line: str) -> int:
         """Count the braces of the next line; return the depth to which it is indented."""
-        nodes, line = self._nodes_that_read(line)
+        nodes, line = self._nodes_for_line(line)
         words = [] if _is_include(line) else split_words(_NAME_IN_BRACES.sub("$", line))
         leading_closers = len(list(takewhile(lambda word: word is CLOSE, words)))
         depth = max(self._depths[node] for node in nodes) - leading_closers
@@ -80,7 +80,7 @@ class _Nesting:
                     self._depths[node] = max(0, self._depths[node] + (1 if word is OPEN else -1))
         return max(0, depth)
 
-    def _nodes_that_read(self, line: str) -> tuple[list[str], str]:
+    def _nodes_for_line(self, line: str) -> tuple[list[str], str]:
         """Return the nodes to which a line applies, and the line without its condition."""
         condition = _CONDITION.match(line)
         if condition is None:
@@ -91,9 +91,9 @@ class _Nesting:
         return nodes, line[condition.end() :]
 
 
-def _spaced(written: str) -> str:
+def _normalise_spacing(written: str) -> str:
     """Return a line without indentation, and with one space between its words. Its comment stays in its column."""
-    if open_quote(written):
+    if unterminated_quote(written):
         return written.lstrip()
     line = written.strip()
     if _is_include(line) or _MACRO.search(without_comment(line)):
@@ -122,7 +122,7 @@ def _is_include(line: str) -> bool:
 
 def _can_take_brace(line: str) -> bool:
     """Whether ``line`` ends with a statement, so that the brace of its block may move up to its end."""
-    if not line or _is_include(line) or open_quote(line) or _MACRO.search(line):
+    if not line or _is_include(line) or unterminated_quote(line) or _MACRO.search(line):
         return False
     has_comment = without_comment(line) != line.strip()
     return not has_comment and not isinstance(split_words(line)[-1], Brace)

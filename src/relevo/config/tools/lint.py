@@ -3,8 +3,8 @@
 ``relevo check`` adds these to the compiler's diagnostics. The compiler itself does not report them: ``keepalived -t`` accepts
 such a file, so ours must too, and a daemon that has run with it under ``--strict`` must be able to start again.
 
-Each rule inspects the model and yields a ``Remark`` with the path of the line to point at. An uncertain rule reports nothing.
-``pitfalls`` yields the likely mistakes. The other public functions yield only notes about settings that may be intended.
+Each rule inspects the model and yields a ``ModelDiagnostic`` with the path of the line to point at. An uncertain rule reports nothing.
+``likely_mistakes`` yields the likely mistakes. The other public functions yield only notes about settings that may be intended.
 """
 
 from __future__ import annotations
@@ -14,30 +14,33 @@ from typing import Final
 
 from relevo.config.services.servers import KEEPS_PORT
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.position import Places
-from relevo.config.tools.lint_weights import weights_beside_nopreempt
-from relevo.config.tools.model_diagnostics import Remark
+from relevo.config.text.position import PositionIndex
+from relevo.config.tools.lint_weights import weights_with_nopreempt
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Configuration, Forwarding, VirtualServer, VrrpInstance
-from relevo.model.checks import BANNING
+from relevo.model.checks import BANNING_PORTS
 
-HARM_OF_ONE_ADDRESS: Final = {
+SOURCE_NAT_RISKS: Final = {
     25: "a mail server that trusts its own network becomes an open relay",
-    **{port: f"after too many connections without a login, {setting} blocks all clients" for port, setting in BANNING.items()},
+    **{
+        port: f"after too many connections without a login, {setting} blocks all clients"
+        for port, setting in BANNING_PORTS.items()
+    },
 }
 """By port: the risk if all clients of a server appear to have the same address."""
 MAX_ADDRESSES_SHOWN: Final = 3
 
 
-def pitfalls(configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
+def likely_mistakes(configuration: Configuration, positions: PositionIndex, plane: str) -> Iterator[ModelDiagnostic]:
     """Yield the pitfalls of a configuration; ``plane`` is the data plane, if known."""
     for instance in configuration.vrrp_instances:
-        yield from weights_beside_nopreempt(instance)
+        yield from weights_with_nopreempt(instance)
         if not instance.accept:
-            yield from _dropped_by_strict_mode(instance, configuration, places, plane)
-    yield from _hidden_clients(configuration, plane)
+            yield from _dropped_by_strict_mode(instance, configuration, positions, plane)
+    yield from _hidden_client_addresses(configuration, plane)
 
 
-def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]:
+def missing_connection_sync(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
     """Yield a note if a failover breaks all connections, because there is no ``lvs_sync_daemon``."""
     instances, services = configuration.vrrp_instances, configuration.virtual_servers
     if not instances or not services or configuration.global_defs.lvs_sync_daemon is not None:
@@ -54,36 +57,36 @@ def unsynchronised(configuration: Configuration, plane: str) -> Iterator[Remark]
     hint = f"add 'lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name}' to global_defs on both nodes"
     if any(server.forwarding is Forwarding.FULLNAT for service in services for server in service.possible_servers):
         hint += "; it synchronises NAT, DR and TUN connections, but not FULLNAT connections"
-    yield Remark(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
+    yield ModelDiagnostic(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
 
 
-def plain_sorry_servers(configuration: Configuration) -> Iterator[Remark]:
+def sorry_servers_without_proxy_header(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield a note for each sorry server of a service with ``proxy_protocol``: only the real servers get the header."""
     for service in configuration.virtual_servers:
         if service.sorry_server is not None and any(server.proxy_protocol for server in service.possible_servers):
             message = f"{service.name}: the sorry server gets no PROXY header, unlike the real servers"
             hint = "use a port on which the sorry server does not expect the PROXY protocol"
-            yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "sorry_server"))
+            yield ModelDiagnostic(Severity.NOTE, message, hint, ("virtual_server", service.name, "sorry_server"))
 
 
-def unlike_keepalived(configuration: Configuration) -> Iterator[Remark]:
+def keepalived_differences(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield a note for each valid setting that behaves differently in keepalived."""
     host = configuration.global_defs.mail.server
     if host is not None and ":" not in host.address and not host.address[-1].isdecimal():  # a host name, not an address
         message = (
             f"{host.address} is resolved for each email; keepalived resolves it only once, and sends no emails if that fails"
         )
-        yield Remark(Severity.NOTE, message, "", ("global_defs", "smtp_server"))
+        yield ModelDiagnostic(Severity.NOTE, message, "", ("global_defs", "smtp_server"))
     for script in configuration.trackers.scripts:
         if script.init_fail:
             message = f"'{script.name}' is treated as failed until its first success; in keepalived, init_fail has no effect"
-            yield Remark(Severity.NOTE, message, "", ("vrrp_script", script.name, "init_fail"))
+            yield ModelDiagnostic(Severity.NOTE, message, "", ("vrrp_script", script.name, "init_fail"))
     for service in configuration.virtual_servers:
-        for message in _service_unlike_keepalived(service):
-            yield Remark(Severity.NOTE, message, "", ("virtual_server", service.name), "virtual_server")
+        for message in _service_differences(service):
+            yield ModelDiagnostic(Severity.NOTE, message, "", ("virtual_server", service.name), "virtual_server")
 
 
-def _service_unlike_keepalived(service: VirtualServer) -> Iterator[str]:
+def _service_differences(service: VirtualServer) -> Iterator[str]:
     if service.discovery is None:  # otherwise its servers are not known yet
         if not service.real_servers:
             yield f"{service.name} has only a sorry server; keepalived would ignore this virtual server"
@@ -104,10 +107,12 @@ def _methods(service: VirtualServer) -> set[Forwarding]:
     return methods if service.sorry_server is None else methods | {service.sorry_forwarding or service.forwarding}
 
 
-def _dropped_by_strict_mode(instance: VrrpInstance, configuration: Configuration, places: Places, plane: str) -> Iterator[Remark]:
+def _dropped_by_strict_mode(
+    instance: VrrpInstance, configuration: Configuration, positions: PositionIndex, plane: str
+) -> Iterator[ModelDiagnostic]:
     """Warn of VIPs for which strict mode drops every packet."""
     block = ("vrrp_instance", instance.name)
-    if places.has(*block, "accept"):  # no_accept is intentional; the compiler reports an accept that has no effect
+    if positions.has(*block, "accept"):  # no_accept is intentional; the compiler reports an accept that has no effect
         return
     # A data plane in the kernel handles the packets of its virtual servers before the drop rules; the proxy does not.
     keys = [key for service in configuration.virtual_servers for key in service.keys] if plane != "proxy" else []
@@ -119,7 +124,7 @@ def _dropped_by_strict_mode(instance: VrrpInstance, configuration: Configuration
     ]
     if not dropped:
         return
-    path = (*block, "strict_mode") if places.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
+    path = (*block, "strict_mode") if positions.has(*block, "strict_mode") else ("global_defs", "vrrp_strict")
     keyword = path[-1]
     addresses = " ".join(dropped[:MAX_ADDRESSES_SHOWN]) + (" …" if len(dropped) > MAX_ADDRESSES_SHOWN else "")
     message = (
@@ -127,16 +132,16 @@ def _dropped_by_strict_mode(instance: VrrpInstance, configuration: Configuration
         "at these VIPs"
     )
     hint = f"remove {keyword}, or add no_accept to the instance if the VIP is only a gateway address"
-    yield Remark(Severity.WARNING, message, hint, path)
+    yield ModelDiagnostic(Severity.WARNING, message, hint, path)
 
 
-def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark]:
+def _hidden_client_addresses(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
     """Yield a note for each service whose servers trust or ban by address, but see only the address of the node."""
     for service in configuration.virtual_servers:
         # Either port may identify the protocol: 2222 in front of 22, or 25 in front of 10025.
         ports = [key.endpoint.port for key in service.keys] + [server.endpoint.port for server in service.possible_servers]
-        harm = next((HARM_OF_ONE_ADDRESS[port] for port in ports if port in HARM_OF_ONE_ADDRESS), None)
-        if harm is None:
+        risk = next((SOURCE_NAT_RISKS[port] for port in ports if port in SOURCE_NAT_RISKS), None)
+        if risk is None:
             continue
         if plane == "proxy":
             hides = any(not server.proxy_protocol for server in service.possible_servers)
@@ -145,6 +150,6 @@ def _hidden_clients(configuration: Configuration, plane: str) -> Iterator[Remark
             hides = any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
             cause, remedy = "FULLNAT", "lb_kind NAT and DR preserve the client's address"
         if hides:
-            message = f"{service.name}: with {cause}, every client appears to have the load balancer's address: {harm}"
+            message = f"{service.name}: with {cause}, every client appears to have the load balancer's address: {risk}"
             hint = f"configure the real servers to neither trust nor ban the load balancers' addresses; {remedy}"
-            yield Remark(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))
+            yield ModelDiagnostic(Severity.NOTE, message, hint, ("virtual_server", service.name, "lb_kind"))

@@ -16,25 +16,25 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from relevo.config.text.diagnostics import Severity
-from relevo.config.tools.model_diagnostics import Remark
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.model import Tracked, TrackerKind, VrrpInstance
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 
-REMEDY: Final = "set preempt_failing_master on every node, or use weight 0 so that a failure causes the FAULT state"
+FAILOVER_HINT: Final = "set preempt_failing_master on every node, or use weight 0 so that a failure causes the FAULT state"
 
 
-def weights_beside_nopreempt(instance: VrrpInstance) -> Iterator[Remark]:
+def weights_with_nopreempt(instance: VrrpInstance) -> Iterator[ModelDiagnostic]:
     """Yield the ineffective weights of an instance with ``nopreempt``, assuming that the peer has the same trackers."""
     if not instance.preempt:
         yield from _not_preempted(instance, instance)
 
 
-def ineffective_weights(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
+def ineffective_weights(own: VrrpInstance, peer: VrrpInstance) -> Iterator[ModelDiagnostic]:
     """Yield a diagnostic for each tracker of ``own`` whose failure does not move the VIPs to a healthy ``peer``."""
     return _too_small(own, peer) if peer.preempt else _not_preempted(own, peer)
 
 
-def _too_small(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
+def _too_small(own: VrrpInstance, peer: VrrpInstance) -> Iterator[ModelDiagnostic]:
     peer_priority = _priority(peer, failing=())
     if _priority(own, failing=()) < peer_priority:  # the peer is master anyway
         return
@@ -45,15 +45,15 @@ def _too_small(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
         if lowered >= peer_priority:  # a backup preempts a lower priority, and not an equal one (RFC 9568 §6.4.2)
             when = f"if only '{tracked.name}' fails" if suffice_together else f"if '{tracked.name}' fails"
             message = f"{when}, '{own.name}' has priority {lowered} and the peer has {peer_priority}: no failover occurs"
-            hint = f"make the weight greater than the difference between the priorities; alternatively, {REMEDY}"
-            yield _remark(Severity.NOTE if suffice_together else Severity.WARNING, message, hint, own, tracked)
+            hint = f"make the weight greater than the difference between the priorities; alternatively, {FAILOVER_HINT}"
+            yield _diagnostic(Severity.NOTE if suffice_together else Severity.WARNING, message, hint, own, tracked)
 
 
-def _not_preempted(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
+def _not_preempted(own: VrrpInstance, peer: VrrpInstance) -> Iterator[ModelDiagnostic]:
     """A peer with ``nopreempt`` only takes over with ``preempt_failing_master``, from a master at the last-resort priority."""
     peer_priority = _priority(peer, failing=())
     peer_is_last_resort = peer_priority == PRIORITY_LAST_RESORT
-    hint = REMEDY
+    hint = FAILOVER_HINT
     if peer.preempt_failing_master and peer_is_last_resort:
         hint = "priority 1 is reserved for a failing node: use a higher priority"
     for tracked in _weighted(own):
@@ -64,7 +64,7 @@ def _not_preempted(own: VrrpInstance, peer: VrrpInstance) -> Iterator[Remark]:
             f"the weight of '{tracked.name}' causes no failover with nopreempt: the master of '{own.name}' keeps the VIPs "
             "when this tracker fails"
         )
-        yield _remark(Severity.WARNING, message, hint, own, tracked)
+        yield _diagnostic(Severity.WARNING, message, hint, own, tracked)
 
 
 def _weighted(instance: VrrpInstance) -> list[Tracked]:
@@ -82,6 +82,6 @@ def _priority(instance: VrrpInstance, failing: Sequence[Tracked]) -> int:
     return max(1, min(PRIORITY_OWNER - 1, instance.priority + gained - lost))
 
 
-def _remark(severity: Severity, message: str, hint: str, instance: VrrpInstance, tracked: Tracked) -> Remark:
+def _diagnostic(severity: Severity, message: str, hint: str, instance: VrrpInstance, tracked: Tracked) -> ModelDiagnostic:
     keyword = f"track_{tracked.kind.value}"
-    return Remark(severity, message, hint, ("vrrp_instance", instance.name, keyword, tracked.name), keyword)
+    return ModelDiagnostic(severity, message, hint, ("vrrp_instance", instance.name, keyword, tracked.name), keyword)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.config.text.diagnostics import Findings, Severity
-from relevo.config.text.position import Place, Places
+from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.position import Position, PositionIndex
 
 
-class Remark(msgspec.Struct, frozen=True):
+class ModelDiagnostic(msgspec.Struct, frozen=True):
     """A diagnostic whose position is looked up later by ``path``. ``keyword`` defaults to the last element of the path."""
 
     severity: Severity
@@ -19,7 +19,7 @@ class Remark(msgspec.Struct, frozen=True):
     public: bool = False
     """Whether the message is known to contain no secret, so that it is not masked."""
 
-    def add_to(self, findings: Findings, places: Places, file: str) -> None:
+    def add_to(self, diagnostics: Diagnostics, positions: PositionIndex, file: str) -> None:
         """Add the diagnostic at its position, or at the top of ``file`` if the path has none."""
-        place = places.of(*self.path) or Place(file, 1)
-        findings.add(self.severity, place, self.message, self.hint, self.keyword or self.path[-1], public=self.public)
+        position = positions.of(*self.path) or Position(file, 1)
+        diagnostics.add(self.severity, position, self.message, self.hint, self.keyword or self.path[-1], public=self.public)

@@ -16,7 +16,7 @@ class OwnAddress(msgspec.Struct, frozen=True):
 
     address: str
     keyword: str
-    without: str
+    consequence: str
     path: tuple[str, ...]
 
 
@@ -24,9 +24,9 @@ def own_addresses(configuration: Configuration) -> list[OwnAddress]:
     """Return each address once per keyword, except VIPs and the loopback and unspecified addresses."""
     virtual = virtual_addresses(configuration)
     first: dict[tuple[str, str], OwnAddress] = {}
-    for own in _named(configuration):
+    for own in _declared_addresses(configuration):
         first.setdefault((own.keyword, own.address), own)
-    return [own for own in first.values() if own.address not in virtual and is_of_one_node(own.address)]
+    return [own for own in first.values() if own.address not in virtual and is_node_specific(own.address)]
 
 
 def virtual_addresses(configuration: Configuration) -> set[str]:
@@ -37,7 +37,7 @@ def virtual_addresses(configuration: Configuration) -> set[str]:
     return moving.union(announced) if configuration.bgp is not None else moving
 
 
-def is_of_one_node(word: str) -> bool:
+def is_node_specific(word: str) -> bool:
     """Whether a word is an IP address other than a loopback or unspecified address."""
     try:
         address = ip_address(word)
@@ -46,10 +46,10 @@ def is_of_one_node(word: str) -> bool:
     return not (address.is_loopback or address.is_unspecified)
 
 
-def _named(configuration: Configuration) -> Iterator[OwnAddress]:
+def _declared_addresses(configuration: Configuration) -> Iterator[OwnAddress]:
     for endpoint in configuration.web.listen if configuration.web is not None else ():
-        without = "the dashboard, API and metrics are unreachable at that address"
-        yield OwnAddress(endpoint.address.partition("%")[0], "listen", without, ("web", "listen", endpoint.address))
+        consequence = "the dashboard, API and metrics are unreachable at that address"
+        yield OwnAddress(endpoint.address.partition("%")[0], "listen", consequence, ("web", "listen", endpoint.address))
     for instance in configuration.vrrp_instances:
         keyword = "unicast_src_ip" if instance.unicast_peers else "mcast_src_ip"
         path: tuple[str, ...] = ("vrrp_instance", instance.name, "unicast_src_ip")  # the path for both keywords

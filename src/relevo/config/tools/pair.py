@@ -24,16 +24,16 @@ import msgspec
 from relevo.config.compile import compile_text
 from relevo.config.language.cursor import canonical_address, is_decimal
 from relevo.config.language.defaults import defaults_of
-from relevo.config.text.diagnostics import Findings, Severity
+from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.expansion_map import ExpandedLine
 from relevo.config.text.includes import Reader
-from relevo.config.text.macro_definitions import NOWHERE, Surroundings
-from relevo.config.text.position import Places
+from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.position import PositionIndex
 from relevo.config.text.tokenizer import words as split_words
 from relevo.config.text.tree import Statement, parse
 from relevo.config.tools.lint_weights import ineffective_weights
-from relevo.config.tools.model_diagnostics import Remark
-from relevo.config.tools.own_addresses import is_of_one_node, virtual_addresses
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.config.tools.own_addresses import is_node_specific, virtual_addresses
 from relevo.config.tools.text_edits import Edits
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
@@ -57,61 +57,63 @@ _AFTER_ADDRESS = re.compile(r"[-/%].*")
 _ROLES = {"MASTER": "BACKUP", "BACKUP": "MASTER", "PRIMARY": "SECONDARY", "SECONDARY": "PRIMARY"}
 
 
-class Pair(msgspec.Struct):
-    """The result of ``peer_of``."""
+class PeerConfig(msgspec.Struct):
+    """The result of ``generate_peer``."""
 
     text: str
     """The peer's file."""
-    findings: Findings
+    diagnostics: Diagnostics
     """The lines that the administrator has to edit or check by hand."""
-    lacking: str = ""
+    suggested_directors: str = ""
     """The ``directors`` line to add to both files, if they have none."""
 
 
-def peer_of(text: str, file: str, reader: Reader = lambda pattern, including: [], surroundings: Surroundings = NOWHERE) -> Pair:
+def generate_peer(
+    text: str, file: str, reader: Reader = lambda pattern, including: [], environment: HostEnvironment = EMPTY_ENVIRONMENT
+) -> PeerConfig:
     """Return the file of the other node. Included files are read but not changed: they hold what both nodes share.
 
     With several unicast peers, the other node is the first of them.
     """
-    findings = Findings()
-    tree = parse(text, file, reader, Findings(), surroundings)
-    places = Places()
-    own = compile_text(text, file, reader, places=places, surroundings=surroundings).configuration
-    maker = _PeerMaker(file, Edits(tree.sources[file]), findings, own)
+    diagnostics = Diagnostics()
+    tree = parse(text, file, reader, Diagnostics(), environment)
+    positions = PositionIndex()
+    own = compile_text(text, file, reader, positions=positions, environment=environment).configuration
+    editor = _PeerEditor(file, Edits(tree.sources[file]), diagnostics, own)
     for statement in tree.statements:
         if statement.keyword == "global_defs":
-            maker.rename_node(statement)
+            editor.rename_node(statement)
         elif statement.keyword == "vrrp_instance":
-            maker.exchange_instance(statement)
-        maker.exchange_own_lines(statement)
-    peer_text = maker.edits.apply()
-    peer = compile_text(peer_text, file, reader, surroundings=surroundings).configuration
-    for remark in _weight_remarks(own, peer):
-        remark.add_to(findings, places, file)
-    return Pair(peer_text, findings, _lacking_directors(own))
+            editor.exchange_instance(statement)
+        editor.exchange_own_lines(statement)
+    peer_text = editor.edits.apply()
+    peer = compile_text(peer_text, file, reader, environment=environment).configuration
+    for diagnostic in _weight_diagnostics(own, peer):
+        diagnostic.add_to(diagnostics, positions, file)
+    return PeerConfig(peer_text, diagnostics, _suggest_directors(own))
 
 
-def _weight_remarks(own: Configuration, peer: Configuration) -> list[Remark]:
+def _weight_diagnostics(own: Configuration, peer: Configuration) -> list[ModelDiagnostic]:
     """Return the weights that cause no failover between the two nodes, without duplicates."""
     at_peer = {instance.name: instance for instance in peer.vrrp_instances}
-    remarks: list[Remark] = []
+    diagnostics: list[ModelDiagnostic] = []
     for instance in own.vrrp_instances:
-        if twin := at_peer.get(instance.name):
-            remarks += (*ineffective_weights(instance, twin), *ineffective_weights(twin, instance))
-    return list(dict.fromkeys(remarks))
+        if peer_instance := at_peer.get(instance.name):
+            diagnostics += (*ineffective_weights(instance, peer_instance), *ineffective_weights(peer_instance, instance))
+    return list(dict.fromkeys(diagnostics))
 
 
-class _PeerMaker:
+class _PeerEditor:
     """Edits the blocks that differ between two nodes."""
 
-    def __init__(self, file: str, edits: Edits, findings: Findings, configuration: Configuration) -> None:
+    def __init__(self, file: str, edits: Edits, diagnostics: Diagnostics, configuration: Configuration) -> None:
         self.edits = edits
         self._counterparts = _counterparts(configuration)
         self._virtual = virtual_addresses(configuration)
         self._name = configuration.global_defs.router_id
         self._warned: set[str] = set()  # a thousand checks may have the same bindto
         self._file = file
-        self._findings = findings
+        self._diagnostics = diagnostics
 
     def rename_node(self, block: Statement) -> None:
         """Give the peer its own name in ``global_defs``."""
@@ -148,12 +150,12 @@ class _PeerMaker:
     def _exchange_roles(self, block: Statement, lines: dict[str, Statement]) -> None:
         """Make the peer the backup if this node is the preferred one, and else the master."""
         state, priority = lines.get("state"), lines.get("priority")
-        says_master = state is not None and state.args[:1] == ["MASTER"]
+        declared_master = state is not None and state.args[:1] == ["MASTER"]
         own_priority = DEFAULT_PRIORITY
         if priority is not None and priority.args and is_decimal(priority.args[0], PRIORITY_OWNER):
             own_priority = int(priority.args[0])
         # With nopreempt both nodes have state BACKUP, so the state does not identify the preferred one.
-        is_preferred = says_master or "nopreempt" in lines or own_priority > DEFAULT_PRIORITY
+        is_preferred = declared_master or "nopreempt" in lines or own_priority > DEFAULT_PRIORITY
         if is_preferred:
             peer_priority = max(1, own_priority - PRIORITY_GAP)
         else:
@@ -162,7 +164,7 @@ class _PeerMaker:
             self._replace(priority, 1, str(peer_priority))
         elif block.block is not None and self._may_edit(block, f"priority {peer_priority}"):
             self.edits.insert(block, (f"priority {peer_priority}",))
-        if state is not None and (says_master or "nopreempt" not in lines):
+        if state is not None and (declared_master or "nopreempt" not in lines):
             self._replace(state, 1, "BACKUP" if is_preferred else "MASTER")
 
     def _exchange_addresses(self, lines: dict[str, Statement]) -> None:
@@ -189,7 +191,7 @@ class _PeerMaker:
         word = (statement.keyword, *statement.args)[number]
         written = _AFTER_ADDRESS.sub("", word)
         rest = word.removeprefix(written)
-        if not is_of_one_node(written) or (address := canonical_address(written)) in self._virtual:
+        if not is_node_specific(written) or (address := canonical_address(written)) in self._virtual:
             return
         if address in self._counterparts and not rest.startswith("-"):
             self._replace(statement, number, self._counterparts[address] + rest)
@@ -215,7 +217,7 @@ class _PeerMaker:
         """Replace a word; number 0 is the keyword."""
         if self._may_edit(statement, text) and len(statement.args) >= number:
             is_one_word = split_words(text) == [text]
-            self.edits.word(statement, number, text if is_one_word else f'"{text}"')
+            self.edits.replace_word(statement, number, text if is_one_word else f'"{text}"')
 
     def _may_edit(self, statement: Statement, text: str) -> bool:
         """Whether a statement is in the file itself. If it comes from an include or a macro, warn that it needs ``text``."""
@@ -230,7 +232,7 @@ class _PeerMaker:
         return True
 
     def _warn(self, at: Statement, message: str, hint: str) -> None:
-        self._findings.add(Severity.WARNING, at.place(), message, hint, at.keyword)
+        self._diagnostics.add(Severity.WARNING, at.position(), message, hint, at.keyword)
 
     def _warn_once(self, at: Statement, message: str, hint: str) -> None:
         if message not in self._warned:
@@ -238,7 +240,7 @@ class _PeerMaker:
             self._warn(at, message, hint)
 
 
-def _lacking_directors(configuration: Configuration) -> str:
+def _suggest_directors(configuration: Configuration) -> str:
     """Suggest a ``directors`` line. It is not added to the peer's file: with it on one node only, the peer appears down."""
     if configuration.directors.addresses or not configuration.vrrp_instances:
         return ""
@@ -273,14 +275,14 @@ def other_name(name: str) -> str:
 def _counterparts(configuration: Configuration) -> dict[str, str]:
     """Map each address of this node to the peer's and vice versa, as far as the file contains them."""
     directors = configuration.directors.addresses
-    couples = [directors] if len(directors) == 2 else []
-    couples += [
+    pairs = [directors] if len(directors) == 2 else []
+    pairs += [
         (instance.source_address, instance.unicast_peers[0])
         for instance in configuration.vrrp_instances
         if instance.source_address and instance.unicast_peers and instance.source_address != instance.unicast_peers[0]
     ]
     counterparts = {}
-    for first, second in couples:
+    for first, second in pairs:
         counterparts[first], counterparts[second] = second, first
     return counterparts
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
-from relevo.config.text.diagnostics import Finding, Findings, Severity
+from relevo.config.text.diagnostics import Diagnostic, Diagnostics, Severity
 from relevo.config.tools.own_addresses import own_addresses
 from relevo.config.tools.pair_check_vrrp import Side, compare_instances
 from relevo.config.tools.pair_node import Node
@@ -24,19 +24,19 @@ from relevo.model import SyncDaemon, VrrpInstance
 
 SERVICE_FIELDS: Final = {"lb_algo": "scheduler", "lb_kind": "forwarding", "persistence_timeout": "persistence_timeout_s"}
 """Keywords of a virtual server whose values should be the same, and their fields in the model."""
-_WRITE_THE_SAME: Final = "use the same setting on both nodes"
-_LIST_THE_SAME: Final = "use the same list on both nodes"
+_USE_SAME_SETTING: Final = "use the same setting on both nodes"
+_USE_SAME_LIST: Final = "use the same list on both nodes"
 _DECLARE_ON_BOTH: Final = "declare it on both nodes"
 
 Pairs = list[tuple[VrrpInstance, VrrpInstance]]
 """Instances of the first node, each with its counterpart on the second."""
 
 
-def look_at_pair(first: Node, second: Node) -> Findings:
+def check_pair(first: Node, second: Node) -> Diagnostics:
     """Return the mismatches between the files of two nodes."""
     pairs = _pair_instances(first, second)
-    findings = Findings(sources={**first.compiled.findings.sources, **second.compiled.findings.sources})
-    for finding in chain(
+    diagnostics = Diagnostics(sources={**first.compiled.diagnostics.sources, **second.compiled.diagnostics.sources})
+    for diagnostic in chain(
         _router_ids(first, second),
         _instances(first, second, pairs),
         _own_addresses(first, second),
@@ -45,8 +45,8 @@ def look_at_pair(first: Node, second: Node) -> Findings:
         _sync_daemons(first, second),
         _services(first, second),
     ):
-        findings.add(finding.severity, finding.place, finding.message, finding.hint, finding.keyword)
-    return findings
+        diagnostics.add(diagnostic.severity, diagnostic.position, diagnostic.message, diagnostic.hint, diagnostic.keyword)
+    return diagnostics
 
 
 def _pair_instances(first: Node, second: Node) -> Pairs:
@@ -68,39 +68,39 @@ def _pair_instances(first: Node, second: Node) -> Pairs:
     return pairs
 
 
-def _router_ids(first: Node, second: Node) -> Iterator[Finding]:
+def _router_ids(first: Node, second: Node) -> Iterator[Diagnostic]:
     name = second.configuration.global_defs.router_id
     if name and name == first.configuration.global_defs.router_id:  # without a router_id, emails use the host name
         message = f"both nodes have router_id '{name}': their emails cannot be distinguished"
-        yield second.finding(Severity.NOTE, message, "give each node its own router_id", "global_defs", "router_id")
+        yield second.diagnostic(Severity.NOTE, message, "give each node its own router_id", "global_defs", "router_id")
 
 
-def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
+def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic]:
     yield from _unpaired(first, second, {in_first.name for in_first, _ in pairs})
     yield from _unpaired(second, first, {in_second.name for _, in_second in pairs})
     for in_first, in_second in pairs:
         yield from compare_instances(Side(first, in_first), Side(second, in_second))
 
 
-def _unpaired(node: Node, other: Node, paired: set[str]) -> Iterator[Finding]:
+def _unpaired(node: Node, other: Node, paired: set[str]) -> Iterator[Diagnostic]:
     for instance in node.configuration.vrrp_instances:
         if instance.name not in paired:
             message = f"vrrp_instance '{instance.name}' is missing from {other.file}: it cannot fail over"
-            yield node.finding(Severity.WARNING, message, _DECLARE_ON_BOTH, "vrrp_instance", instance.name)
+            yield node.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "vrrp_instance", instance.name)
 
 
-def _own_addresses(first: Node, second: Node) -> Iterator[Finding]:
+def _own_addresses(first: Node, second: Node) -> Iterator[Diagnostic]:
     taken = {own.address for own in own_addresses(first.configuration)}
     for own in own_addresses(second.configuration):
         if own.address in taken:
             message = (
                 f"{own.keyword} {own.address} is also used as a local address in {first.file}, but only one node can have it"
             )
-            hint = f"use each node's own address; on a node without this address, {own.without}"
-            yield second.finding(Severity.WARNING, message, hint, *own.path, keyword=own.keyword)
+            hint = f"use each node's own address; on a node without this address, {own.consequence}"
+            yield second.diagnostic(Severity.WARNING, message, hint, *own.path, keyword=own.keyword)
 
 
-def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
+def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic]:
     """The same instances must fail over together on both nodes, regardless of the names of groups and instances."""
     name_in_second = {in_first.name: in_second.name for in_first, in_second in pairs}
     first_groups = {}  # like ``second_groups``: group names by their members, as named in the second file
@@ -118,10 +118,10 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Finding]:
         message = (
             f"no vrrp_sync_group in {other.file} has the same members as '{name}': they do not fail over together on that node"
         )
-        yield node.finding(Severity.WARNING, message, _LIST_THE_SAME, "vrrp_sync_group", name, "group")
+        yield node.diagnostic(Severity.WARNING, message, _USE_SAME_LIST, "vrrp_sync_group", name, "group")
 
 
-def _directors(first: Node, second: Node) -> Iterator[Finding]:
+def _directors(first: Node, second: Node) -> Iterator[Diagnostic]:
     one, other = first.configuration.directors, second.configuration.directors
     for keyword, differs, consequence in (
         ("directors", set(one.addresses) != set(other.addresses), "the nodes may not receive each other's heartbeats"),
@@ -135,10 +135,10 @@ def _directors(first: Node, second: Node) -> Iterator[Finding]:
     ):
         if differs:
             message = f"{keyword} differs from {first.file}: {consequence}"
-            yield second.finding(Severity.WARNING, message, _WRITE_THE_SAME, "global_defs", keyword)
+            yield second.diagnostic(Severity.WARNING, message, _USE_SAME_SETTING, "global_defs", keyword)
 
 
-def _sync_daemons(first: Node, second: Node) -> Iterator[Finding]:
+def _sync_daemons(first: Node, second: Node) -> Iterator[Diagnostic]:
     one, other = first.configuration.global_defs.lvs_sync_daemon, second.configuration.global_defs.lvs_sync_daemon
     if one is None and other is None:
         return
@@ -146,7 +146,7 @@ def _sync_daemons(first: Node, second: Node) -> Iterator[Finding]:
         message = (
             f"lvs_sync_daemon is missing from {first.file if one is None else second.file}: connections do not survive a failover"
         )
-        yield second.finding(Severity.WARNING, message, _DECLARE_ON_BOTH, "global_defs", "lvs_sync_daemon")
+        yield second.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "global_defs", "lvs_sync_daemon")
         return
     values = {"port": (one.port, other.port), "group": (one.group, other.group)}
     if one.sync_id is not None or other.sync_id is not None:  # else both are virtual router ids, which are compared anyway
@@ -156,10 +156,10 @@ def _sync_daemons(first: Node, second: Node) -> Iterator[Finding]:
             message = (
                 f"lvs_sync_daemon: {name} is {in_second} here but {in_first} in {first.file}: connections are not synchronised"
             )
-            yield second.finding(Severity.ERROR, message, _WRITE_THE_SAME, "global_defs", "lvs_sync_daemon")
+            yield second.diagnostic(Severity.ERROR, message, _USE_SAME_SETTING, "global_defs", "lvs_sync_daemon")
     if bool(one.key_file) != bool(other.key_file):
         message = "only one node has lvs_sync_key: it rejects the sync messages of the other"
-        yield second.finding(Severity.ERROR, message, "use the same key on both nodes", "global_defs", "lvs_sync_key")
+        yield second.diagnostic(Severity.ERROR, message, "use the same key on both nodes", "global_defs", "lvs_sync_key")
 
 
 def _sync_id(daemon: SyncDaemon, node: Node) -> int:
@@ -170,7 +170,7 @@ def _sync_id(daemon: SyncDaemon, node: Node) -> int:
     return router_ids.get(daemon.instance, 0)
 
 
-def _services(first: Node, second: Node) -> Iterator[Finding]:
+def _services(first: Node, second: Node) -> Iterator[Diagnostic]:
     first_services = {service.name: service for service in first.configuration.virtual_servers}
     second_services = {service.name: service for service in second.configuration.virtual_servers}
     for name in first_services | second_services:
@@ -178,13 +178,13 @@ def _services(first: Node, second: Node) -> Iterator[Finding]:
         if one is None or other is None:
             node, without = (second, first) if one is None else (first, second)
             message = f"virtual server {name} is missing from {without.file}: it is unavailable after a failover to that node"
-            yield node.finding(Severity.WARNING, message, _DECLARE_ON_BOTH, "virtual_server", name)
+            yield node.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "virtual_server", name)
             continue
         if {server.endpoint for server in one.real_servers} != {server.endpoint for server in other.real_servers}:
             message = f"virtual server {name} has different real servers in {first.file}"
-            yield second.finding(Severity.WARNING, message, _LIST_THE_SAME, "virtual_server", name)
+            yield second.diagnostic(Severity.WARNING, message, _USE_SAME_LIST, "virtual_server", name)
         for keyword, field in SERVICE_FIELDS.items():
             in_first, in_second = getattr(one, field), getattr(other, field)
             if in_first != in_second:
                 message = f"{keyword} of virtual server {name} is {in_second} here but {in_first} in {first.file}"
-                yield second.finding(Severity.WARNING, message, _WRITE_THE_SAME, "virtual_server", name, keyword)
+                yield second.diagnostic(Severity.WARNING, message, _USE_SAME_SETTING, "virtual_server", name, keyword)

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.diagnostics import Finding, Severity
+from relevo.config.text.diagnostics import Diagnostic, Severity
 from relevo.config.tools.lint_weights import ineffective_weights
 from relevo.config.tools.pair_node import Node
 from relevo.model import AuthHmac, HmacMode, VrrpInstance
@@ -26,11 +26,11 @@ class Side(msgspec.Struct, frozen=True):
 
     def where(self, keyword: str) -> str:
         """Return ``file:line`` of a keyword of the instance."""
-        place = self.node.place("vrrp_instance", self.instance.name, keyword)
-        return f"{place.file}:{place.line}"
+        position = self.node.position("vrrp_instance", self.instance.name, keyword)
+        return f"{position.file}:{position.line}"
 
-    def finding(self, severity: Severity, keyword: str, message: str, hint: str) -> Finding:
-        return self.node.finding(severity, message, hint, "vrrp_instance", self.instance.name, keyword)
+    def diagnostic(self, severity: Severity, keyword: str, message: str, hint: str) -> Diagnostic:
+        return self.node.diagnostic(severity, message, hint, "vrrp_instance", self.instance.name, keyword)
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -44,13 +44,13 @@ class Rule(msgspec.Struct, frozen=True):
     within: str = ""
     """The inner block of the instance that contains the keyword, if any."""
 
-    def check(self, first: Side, second: Side) -> Iterator[Finding]:
+    def check(self, first: Side, second: Side) -> Iterator[Diagnostic]:
         in_first, in_second = self.value(first.instance), self.value(second.instance)
         if in_first != in_second:
             difference = "differs from the one" if self.secret else f"is {in_second} here but {in_first}"
             keyword = self.within or self.keyword
             message = f"{self.keyword} of '{second.instance.name}' {difference} at {first.where(keyword)}: {self.consequence}"
-            yield second.finding(self.severity, keyword, message, "use the same setting on both nodes")
+            yield second.diagnostic(self.severity, keyword, message, "use the same setting on both nodes")
 
 
 def _addresses(instance: VrrpInstance) -> str:
@@ -67,20 +67,20 @@ def _password(instance: VrrpInstance) -> str:
     return instance.authentication.password if instance.authentication else ""
 
 
-_UNHEARD: Final = "the nodes ignore each other's adverts, so both become master"
+_IGNORED: Final = "the nodes ignore each other's adverts, so both become master"
 _DROPPED: Final = "adverts are dropped, so both nodes become master"
 RULES: Final = (
-    Rule("virtual_router_id", lambda instance: instance.virtual_router_id, _UNHEARD),
+    Rule("virtual_router_id", lambda instance: instance.virtual_router_id, _IGNORED),
     Rule("version", lambda instance: instance.version, "adverts of the other version are dropped, so both nodes become master"),
     Rule("auth_type", _auth_type, _DROPPED, within="authentication"),
     Rule("auth_pass", _password, _DROPPED, secret=True, within="authentication"),
-    Rule("vrrp_transport", lambda instance: instance.transport.udp_port or "IP", _UNHEARD),
+    Rule("vrrp_transport", lambda instance: instance.transport.udp_port or "IP", _IGNORED),
     Rule("virtual_ipaddress", _addresses, "after a failover, VIPs are missing or duplicated", Severity.WARNING),
 )
 # These apply only to some instances. A VRRPv3 advert carries the interval that backups must use (RFC 9568 §6.1).
 _INTERVAL_V2: Final = Rule("advert_int", lambda instance: f"{instance.advert_interval_s:g} s", _DROPPED)
 _INTERVAL_V3: Final = Rule("advert_int", _INTERVAL_V2.value, "a backup uses the master's interval", Severity.WARNING)
-_MULTICAST_GROUP: Final = Rule("mcast_dst_ip", lambda instance: instance.multicast_group, _UNHEARD)
+_MULTICAST_GROUP: Final = Rule("mcast_dst_ip", lambda instance: instance.multicast_group, _IGNORED)
 _UNICAST: Final = Rule(
     "unicast_peer",
     lambda instance: "declared" if instance.unicast_peers else "not declared",
@@ -88,55 +88,57 @@ _UNICAST: Final = Rule(
 )
 
 
-def compare_instances(first: Side, second: Side) -> Iterator[Finding]:
+def compare_instances(first: Side, second: Side) -> Iterator[Diagnostic]:
     """Yield the mismatches that keep two instances from forming one virtual router."""
     for rule in (*RULES, _INTERVAL_V2 if second.instance.version == 2 else _INTERVAL_V3):
         yield from rule.check(first, second)
     yield from _priorities(first, second)
     for own, peer in ((first, second), (second, first)):
-        for remark in ineffective_weights(own.instance, peer.instance):
-            yield own.node.finding(remark.severity, remark.message, remark.hint, *remark.path, keyword=remark.keyword)
+        for diagnostic in ineffective_weights(own.instance, peer.instance):
+            yield own.node.diagnostic(
+                diagnostic.severity, diagnostic.message, diagnostic.hint, *diagnostic.path, keyword=diagnostic.keyword
+            )
     yield from _destinations(first, second)
     for own, peer in ((second, first), (first, second)):
-        if why := _why_dropped(own.instance.auth_hmac, peer.instance.auth_hmac):
+        if why := _drop_reason(own.instance.auth_hmac, peer.instance.auth_hmac):
             message = f"'{own.instance.name}' drops the adverts of the other node: {why}"
             hint = "use the same keys on all nodes; roll them out with mode receive-only, then permissive, then enforce"
-            yield own.finding(Severity.ERROR, "auth_hmac", message, hint)
+            yield own.diagnostic(Severity.ERROR, "auth_hmac", message, hint)
 
 
-def _priorities(first: Side, second: Side) -> Iterator[Finding]:
+def _priorities(first: Side, second: Side) -> Iterator[Diagnostic]:
     name, priority = second.instance.name, second.instance.priority
     if first.instance.priority == priority:
         equal = f"priority of '{name}' is {priority} both here and at {first.where('priority')}"
         hint = "give the preferred master a higher priority"
         if priority == PRIORITY_OWNER:
-            yield second.finding(
+            yield second.diagnostic(
                 Severity.ERROR, "priority", f"{equal}: both nodes are the address owner, so both become master", hint
             )
         else:  # RFC 9568 §6.4.3: the source address of the adverts decides
-            yield second.finding(
+            yield second.diagnostic(
                 Severity.WARNING, "priority", f"{equal}: the node with the higher IP address becomes master", hint
             )
     elif first.instance.starts_as_master and second.instance.starts_as_master:
         message = f"'{name}' has state MASTER on both nodes: both start as master until the priority decides"
-        yield second.finding(Severity.NOTE, "state", message, "set state BACKUP on the node with the lower priority")
+        yield second.diagnostic(Severity.NOTE, "state", message, "set state BACKUP on the node with the lower priority")
 
 
-def _destinations(first: Side, second: Side) -> Iterator[Finding]:
+def _destinations(first: Side, second: Side) -> Iterator[Diagnostic]:
     """The adverts of each node must reach the other: by one multicast group, or by unicast in both directions."""
     if first.instance.unicast_peers and second.instance.unicast_peers:
         for own, peer in ((second, first), (first, second)):
             source = peer.instance.source_address
             if source and source not in own.instance.unicast_peers:
                 message = f"unicast_peer of '{own.instance.name}' does not list {source}, the other node's unicast_src_ip"
-                yield own.finding(Severity.ERROR, "unicast_peer", message, f"add {source} to unicast_peer")
+                yield own.diagnostic(Severity.ERROR, "unicast_peer", message, f"add {source} to unicast_peer")
     elif first.instance.unicast_peers or second.instance.unicast_peers:
         yield from _UNICAST.check(first, second)
     else:
         yield from _MULTICAST_GROUP.check(first, second)
 
 
-def _why_dropped(receiver: AuthHmac | None, sender: AuthHmac | None) -> str:
+def _drop_reason(receiver: AuthHmac | None, sender: AuthHmac | None) -> str:
     """Return why the receiver drops the adverts of the sender; empty if it accepts them."""
     if sender is None or not sender.signs:
         return "they are not signed" if receiver is not None and receiver.mode is HmacMode.ENFORCE else ""

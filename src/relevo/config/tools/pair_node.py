@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from relevo.config.compile import Compiled
-from relevo.config.text.diagnostics import Finding, Severity
-from relevo.config.text.position import Place, Places
+from relevo.config.text.diagnostics import Diagnostic, Severity
+from relevo.config.text.position import Position, PositionIndex
 from relevo.model import Configuration
 
 
@@ -15,16 +15,16 @@ class Node(msgspec.Struct, frozen=True):
 
     file: str
     compiled: Compiled
-    places: Places
+    positions: PositionIndex
 
     @property
     def configuration(self) -> Configuration:
         return self.compiled.configuration
 
-    def place(self, *path: str) -> Place:
+    def position(self, *path: str) -> Position:
         """Return the position of a declaration; the top of the file if there is none."""
-        return self.places.of(*path) or Place(self.file, 1)
+        return self.positions.of(*path) or Position(self.file, 1)
 
-    def finding(self, severity: Severity, message: str, hint: str, *path: str, keyword: str = "") -> Finding:
+    def diagnostic(self, severity: Severity, message: str, hint: str, *path: str, keyword: str = "") -> Diagnostic:
         """Return a diagnostic at a declaration. Its ``keyword`` is by default the end of ``path``."""
-        return Finding(severity, self.place(*path), message, hint, keyword or path[-1])
+        return Diagnostic(severity, self.position(*path), message, hint, keyword or path[-1])

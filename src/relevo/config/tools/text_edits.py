@@ -35,14 +35,14 @@ class Edits:
         self._replacements: dict[_Span, str] = {}
         self._insertions: list[tuple[_Span, str]] = []  # their spans have the length 0
 
-    def word(self, statement: Statement, number: int, text: str) -> None:
+    def replace_word(self, statement: Statement, number: int, text: str) -> None:
         """Replace the keyword (0) or an argument (from 1), with its quotes if it has any."""
-        place = statement.place(number)
-        self._replacements[_Span(place.line, place.column, place.length)] = text
+        position = statement.position(number)
+        self._replacements[_Span(position.line, position.column, position.length)] = text
 
     def append(self, statement: Statement, text: str) -> None:
         """Add a word to the end of a statement."""
-        end = statement.place(len(statement.args) + 1)
+        end = statement.position(len(statement.args) + 1)
         self._insertions.append((_Span(end.line, end.column, 0), f" {text}"))
 
     def insert(self, statement: Statement, lines: tuple[str, ...]) -> None:
@@ -55,10 +55,10 @@ class Edits:
     def remove(self, statement: Statement) -> None:
         """Remove a statement with its block. Its lines stay, empty, so that the others keep their numbers."""
         for number in range(len(statement.args) + 1):
-            self.word(statement, number, "")
+            self.replace_word(statement, number, "")
         if statement.block is None:
             return
-        start, depth = statement.place(), 0
+        start, depth = statement.position(), 0
         for word, span in self._words_from(start.line, start.column):
             self._replacements[span] = ""
             depth += (word is OPEN) - (word is CLOSE)

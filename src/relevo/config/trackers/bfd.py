@@ -20,17 +20,17 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, address, as_written, boolean, flag, integer
+from relevo.config.language.arguments import Argument, address, boolean, flag, format_value, integer
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import in_braces, read_name
 from relevo.config.language.fields import Fields
-from relevo.config.language.no_effect_keywords import unneeded
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.no_effect_keywords import no_effect
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
 from relevo.model.bfd import BfdSession
 
-_BOTH: Final = "the session always affects exactly the trackers and checks that refer to it"
+_NO_EFFECT_REASON: Final = "the session always affects exactly the trackers and checks that refer to it"
 
 
 def _milliseconds(low: float, high: float) -> Argument[float]:
@@ -39,7 +39,7 @@ def _milliseconds(low: float, high: float) -> Argument[float]:
     def read(cursor: Cursor) -> float:
         return round(cursor.seconds(low, high, "milliseconds") / 1000, 6)
 
-    return Argument(read, "N", "ms", f"{low:g}..{high:g}", written=lambda seconds: as_written(seconds * 1000))
+    return Argument(read, "N", "ms", f"{low:g}..{high:g}", format=lambda seconds: format_value(seconds * 1000))
 
 
 NEIGHBOUR: Final = Keyword(
@@ -97,8 +97,8 @@ BFD_INSTANCE: Final = Block(
             f"effect on a tracking instance; {weight_help('the session is up', 'it is down')}",
             default=Weight(0),
         ),
-        unneeded("vrrp", flag(), "report the BFD session's state only to VRRP", _BOTH),
-        unneeded("checker", flag(), "report the BFD session's state only to health checks", _BOTH),
+        no_effect("vrrp", flag(), "report the BFD session's state only to VRRP", _NO_EFFECT_REASON),
+        no_effect("checker", flag(), "report the BFD session's state only to health checks", _NO_EFFECT_REASON),
     ),
     (BfdSession,),
     header=read_name,
@@ -108,7 +108,7 @@ BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
     "bfd_instance",
     in_braces(BFD_INSTANCE),
     "BFD (Bidirectional Forwarding Detection) session with a neighbour, for `track_bfd` and BFD_CHECK",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )
 
 
@@ -116,14 +116,14 @@ def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:
     """Build the sessions. Of two with the same addresses only the first is used, because the neighbour cannot distinguish
     them.
     """
-    by_ends: dict[tuple[str, str, bool], BfdSession] = {}
+    by_endpoints: dict[tuple[str, str, bool], BfdSession] = {}
     for name, fields in blocks.items():
         session = _session(name, fields)
-        first = by_ends.setdefault((session.neighbour, session.source, session.multihop), session)
+        first = by_endpoints.setdefault((session.neighbour, session.source, session.multihop), session)
         if first is not session:
             message = f"bfd_instance '{name}' has the same addresses as '{first.name}': ignored"
             fields.report(Severity.ERROR, "name", message, f"use '{first.name}' in all trackers and checks")
-    return tuple(by_ends.values())
+    return tuple(by_endpoints.values())
 
 
 def _session(name: str, fields: Fields) -> BfdSession:

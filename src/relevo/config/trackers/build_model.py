@@ -44,7 +44,7 @@ from relevo.model.bfd import BfdSession
 from relevo.model.trackers import MAX_QUORUM
 
 
-class Declared(msgspec.Struct, frozen=True):
+class DeclaredTrackers(msgspec.Struct, frozen=True):
     """The usable trackers of a file, each with its block and its declared weight.
 
     ``order`` has the position in the file of each top-level statement, by identity.
@@ -56,12 +56,12 @@ class Declared(msgspec.Struct, frozen=True):
     weights: dict[TrackerKind, dict[str, Weight]]
     order: dict[int, int]
 
-    def follows(self, kind: TrackerKind, name: str, user: Statement) -> bool:
+    def is_declared_after(self, kind: TrackerKind, name: str, user: Statement) -> bool:
         """Whether a tracker is declared below the top-level statement ``user``."""
         return self.order[id(self.blocks[kind][name].cursor.statement)] > self.order[id(user)]
 
 
-def declared(root: Fields) -> Declared:
+def declared(root: Fields) -> DeclaredTrackers:
     """Return the trackers of a file. Of duplicates with the same kind and name, the first is used."""
     bfd_blocks = _usable(root, BFD_INSTANCES, NEIGHBOUR)
     bfd_sessions = sessions(bfd_blocks)
@@ -72,7 +72,7 @@ def declared(root: Fields) -> Declared:
         TrackerKind.BFD: {session.name: bfd_blocks[session.name] for session in bfd_sessions},
     }
     statements = root.cursor.statement.block or []
-    return Declared(
+    return DeclaredTrackers(
         trackers=Trackers(
             scripts=tuple(_script(name, fields) for name, fields in blocks[TrackerKind.SCRIPT].items()),
             files=tuple(_file(name, fields) for name, fields in blocks[TrackerKind.FILE].items()),
@@ -89,16 +89,16 @@ def declared(root: Fields) -> Declared:
     )
 
 
-def _usable(root: Fields, row: Keyword[Any], needed: Keyword[Any]) -> dict[str, Fields]:
-    """Return the blocks of one kind, by name, that have the keyword ``needed``; report the others."""
+def _usable(root: Fields, keyword_def: Keyword[Any], required: Keyword[Any]) -> dict[str, Fields]:
+    """Return the blocks of one kind, by name, that have the keyword ``required``; report the others."""
     usable: dict[str, Fields] = {}
-    for fields in root.given(row, ()):
+    for fields in root.given(keyword_def, ()):
         name = name_of(fields)
         if name in usable:
-            fields.report(Severity.ERROR, "name", f"duplicate {row.key} '{name}': ignored", "rename one of the two")
-        elif fields.given(needed) is None:
-            message = f"{row.key} '{name}' has no {needed.name}: ignored"
-            fields.report(Severity.ERROR, "name", message, f"write {needed.name} …")
+            fields.report(Severity.ERROR, "name", f"duplicate {keyword_def.key} '{name}': ignored", "rename one of the two")
+        elif fields.given(required) is None:
+            message = f"{keyword_def.key} '{name}' has no {required.name}: ignored"
+            fields.report(Severity.ERROR, "name", message, f"write {required.name} …")
         else:
             usable[name] = fields
     return usable
@@ -124,16 +124,20 @@ def _process(name: str, fields: Fields) -> TrackProcess:
     command = fields.given(COMMAND)
     assert command is not None
     match = fields.given(MATCH, ParameterMatch.EXACT if command.parameters else ParameterMatch.ANY)
-    most = fields.effective(QUORUM_MAX)
+    maximum = fields.effective(QUORUM_MAX)
     # "quorum_max 0" alone means that no process may run
-    least = fields.given(QUORUM, min(default_of(fields.block, QUORUM), most))
-    if least > most:
-        message = f"quorum {least} exceeds quorum_max {most}: quorum_max is ignored"
+    minimum = fields.given(QUORUM, min(default_of(fields.block, QUORUM), maximum))
+    if minimum > maximum:
+        message = f"quorum {minimum} exceeds quorum_max {maximum}: quorum_max is ignored"
         fields.report(Severity.ERROR, QUORUM_MAX.key, message, "lower quorum or raise quorum_max")
-        most = MAX_QUORUM
+        maximum = MAX_QUORUM
     delays = {}
     if DELAY.key in fields:  # ``delay`` is the default of both delays
-        delays = {row.target: fields[DELAY.key] for row in (FORK_DELAY, TERMINATE_DELAY) if row.key not in fields}
+        delays = {
+            keyword_def.target: fields[DELAY.key]
+            for keyword_def in (FORK_DELAY, TERMINATE_DELAY)
+            if keyword_def.key not in fields
+        }
     return fields.into(
         TrackProcess,
         name=name,
@@ -142,13 +146,13 @@ def _process(name: str, fields: Fields) -> TrackProcess:
         match=match,
         # The short name of a process has no parameters to compare.
         full_command=fields.effective(FULL_COMMAND) or match is not ParameterMatch.ANY,
-        quorum=least,
-        quorum_max=most,
+        quorum=minimum,
+        quorum_max=maximum,
         **delays,
     )
 
 
-def used(declared: Declared, instances: Iterable[VrrpInstance]) -> Trackers:
+def used(declared: DeclaredTrackers, instances: Iterable[VrrpInstance]) -> Trackers:
     """Return the declared trackers without the untracked scripts, which keepalived does not run either."""
     tracked = {source.name for instance in instances for source in instance.tracked if source.kind is TrackerKind.SCRIPT}
     for name, fields in declared.blocks[TrackerKind.SCRIPT].items():

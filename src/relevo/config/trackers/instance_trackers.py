@@ -32,33 +32,33 @@ from relevo.config.language.evaluate import name_of
 from relevo.config.language.fields import Fields
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.position import Places, Position
-from relevo.config.trackers.build_model import Declared
+from relevo.config.text.position import DeclarationSite, PositionIndex
+from relevo.config.trackers.build_model import DeclaredTrackers
 from relevo.config.trackers.keywords import FILE_WEIGHT, TRACK_FILE
 from relevo.config.trackers.lists import TRACKS
-from relevo.config.trackers.resolve import Line, Sources
+from relevo.config.trackers.resolve import TrackerResolver, TrackLine
 from relevo.config.vrrp.sync_groups import TRACKING_WEIGHT
 from relevo.model import SyncGroup, Tracked, TrackerKind, VirtualServer, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER
 
 
-def track(
+def with_trackers(
     instances: Sequence[VrrpInstance],
     blocks: dict[str, Fields],
     groups: Sequence[tuple[SyncGroup, Fields]],
-    declared: Declared,
+    declared: DeclaredTrackers,
     services: Sequence[VirtualServer],
-    places: Places,
+    places: PositionIndex,
 ) -> tuple[VrrpInstance, ...]:
     """Return the instances with their ``tracked`` sources. ``blocks`` has the block of each instance by its name."""
-    sources = Sources(declared, services)
+    sources = TrackerResolver(declared, services)
     by_name = {instance.name: instance for instance in instances}
-    lines_of_group: dict[str, list[Line]] = {}  # by member
+    group_lines: dict[str, list[TrackLine]] = {}  # by member
     without_weights: set[str] = set()  # members whose own weights are ignored
     for group, fields in groups:
         lines = _group_lines([by_name[name] for name in group.members], sources.lines(fields), fields)
         places.record(_positions(lines, "vrrp_sync_group", group.name))
-        lines_of_group.update(dict.fromkeys(group.members, lines))
+        group_lines.update(dict.fromkeys(group.members, lines))
         if not fields.effective(TRACKING_WEIGHT):
             without_weights.update(group.members)
 
@@ -73,12 +73,12 @@ def track(
         routed = [line for line in _interfaces_of_routes(fields) if line.tracked.name not in (instance.interface, *virtual_links)]
         places.record(_positions([*lines, *routed], "vrrp_instance", name))
         own = _unweight_needed_interfaces(instance, lines, routed, fields)
-        of_group = _unweight_needed_interfaces(instance, lines_of_group.get(name, []), routed, fields)
-        tracking.append(msgspec.structs.replace(instance, tracked=_joined([*own, *routed], of_group, fields)))
+        from_group = _unweight_needed_interfaces(instance, group_lines.get(name, []), routed, fields)
+        tracking.append(msgspec.structs.replace(instance, tracked=_merged([*own, *routed], from_group, fields)))
     return tuple(tracking)
 
 
-def _without_own_interface(instance: VrrpInstance, lines: list[Line], fields: Fields) -> list[Line]:
+def _without_own_interface(instance: VrrpInstance, lines: list[TrackLine], fields: Fields) -> list[TrackLine]:
     """Drop the instance's own interface: its failure already causes FAULT, unless ``dont_track_primary`` is set."""
     kept = []
     for line in lines:
@@ -90,17 +90,19 @@ def _without_own_interface(instance: VrrpInstance, lines: list[Line], fields: Fi
     return kept
 
 
-def _interfaces_of_routes(fields: Fields) -> Iterator[Line]:
+def _interfaces_of_routes(fields: Fields) -> Iterator[TrackLine]:
     """Yield the interfaces of routes and rules. keepalived tracks them (vrrp_complete_instance), unless in a ``nexthop``."""
     named = [(hop.device, line.at) for line in fields.given(VIRTUAL_ROUTES, ()) for hop in line.value.route.next_hops]
     for rule in fields.given(VIRTUAL_RULES, ()):
         named += [(rule.value.values.get(end, ""), rule.at) for end in ("incoming", "outgoing")]
     for device, at in named:
         if device and {"no_track", "nexthop"}.isdisjoint(at.args):
-            yield Line(Tracked(TrackerKind.INTERFACE, device), at, TRACKS[TrackerKind.INTERFACE].name)
+            yield TrackLine(Tracked(TrackerKind.INTERFACE, device), at, TRACKS[TrackerKind.INTERFACE].name)
 
 
-def _unweight_needed_interfaces(instance: VrrpInstance, lines: list[Line], routed: list[Line], fields: Fields) -> list[Line]:
+def _unweight_needed_interfaces(
+    instance: VrrpInstance, lines: list[TrackLine], routed: list[TrackLine], fields: Fields
+) -> list[TrackLine]:
     """Set the weight of an interface to 0 if its failure causes FAULT anyway. A positive weight would otherwise decide
     elections.
     """
@@ -122,10 +124,12 @@ def _unweight_needed_interfaces(instance: VrrpInstance, lines: list[Line], route
     return kept
 
 
-def _drop_weighted(instance: VrrpInstance, lines: list[Line], fields: Fields, *, in_group: bool) -> list[Line]:
+def _drop_weighted(instance: VrrpInstance, lines: list[TrackLine], fields: Fields, *, in_group: bool) -> list[TrackLine]:
     """Drop the weighted lines of an owner, or of a member of a group without ``sync_group_tracking_weight`` (``in_group``)."""
     owner = instance.priority == PRIORITY_OWNER
-    why = "the sync group has no sync_group_tracking_weight" if in_group else "the instance is the address owner (priority 255)"
+    reason = (
+        "the sync group has no sync_group_tracking_weight" if in_group else "the instance is the address owner (priority 255)"
+    )
     hint = "use weight 0, or add sync_group_tracking_weight" if in_group else "use weight 0"
     kept = []
     for line in lines:
@@ -134,19 +138,19 @@ def _drop_weighted(instance: VrrpInstance, lines: list[Line], fields: Fields, *,
         if weight == 0 or (kind is TrackerKind.PROCESS and not owner):
             kept.append(line)
         elif kind is TrackerKind.INTERFACE and in_group:
-            message = f"the weight applies although {why}: keepalived also applies it, despite logging the opposite"
+            message = f"the weight applies although {reason}: keepalived also applies it, despite logging the opposite"
             line.warn(fields, message, "add sync_group_tracking_weight to make this explicit, or use weight 0")
             kept.append(line)
         elif kind is TrackerKind.FILE and weight == default_of(TRACK_FILE, FILE_WEIGHT).value:
             # keepalived treats the default weight as unset, and keeps tracking the file.
-            line.warn(fields, f"the weight is ignored, as in keepalived: {why}", hint)
+            line.warn(fields, f"the weight is ignored, as in keepalived: {reason}", hint)
             kept.append(line.with_weight(0))
         else:
-            line.warn(fields, f"the line is ignored, as in keepalived: {why}", hint)
+            line.warn(fields, f"the line is ignored, as in keepalived: {reason}", hint)
     return kept
 
 
-def _group_lines(members: Sequence[VrrpInstance], lines: list[Line], fields: Fields) -> list[Line]:
+def _group_lines(members: Sequence[VrrpInstance], lines: list[TrackLine], fields: Fields) -> list[TrackLine]:
     """Return the trackers that a sync group adds to all members. Weights become 0 if a member is an address owner."""
     if all(member.priority != PRIORITY_OWNER for member in members):
         return lines
@@ -157,12 +161,12 @@ def _group_lines(members: Sequence[VrrpInstance], lines: list[Line], fields: Fie
     return [line.with_weight(0) for line in lines]
 
 
-def _joined(own: Iterable[Line], of_group: Iterable[Line], fields: Fields) -> tuple[Tracked, ...]:
+def _merged(own: Iterable[TrackLine], from_group: Iterable[TrackLine], fields: Fields) -> tuple[Tracked, ...]:
     """Merge an instance's trackers with its group's. For a tracker in both, the group's weight wins unless the instance's is
     0.
     """
     sources = {(line.tracked.kind, line.tracked.name): line.tracked for line in own}
-    for line in of_group:
+    for line in from_group:
         key = (line.tracked.kind, line.tracked.name)
         if key in sources and sources[key].reverse != line.tracked.reverse:
             name = name_of(fields)
@@ -170,11 +174,11 @@ def _joined(own: Iterable[Line], of_group: Iterable[Line], fields: Fields) -> tu
                 f"'{name}' also tracks {line.tracked.name}, and only one of the lines has 'reverse': keepalived may combine "
                 "the two"
             )
-            fields.findings.add(Severity.NOTE, line.at.place(1), message, "remove one of the lines", line.keyword)
+            fields.diagnostics.add(Severity.NOTE, line.at.position(1), message, "remove one of the lines", line.keyword)
         if key not in sources or sources[key].weight:
             sources[key] = line.tracked
     return tuple(sources.values())
 
 
-def _positions(lines: Iterable[Line], *block: str) -> list[Position]:
+def _positions(lines: Iterable[TrackLine], *block: str) -> list[DeclarationSite]:
     return [((*block, line.keyword, line.tracked.name), line.at, 1) for line in lines]

@@ -28,14 +28,14 @@ import msgspec
 from relevo.config.language.arguments import Argument, flag, integer, script, seconds, text, user
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import ParameterMatch, TrackFile, TrackProcess, VrrpScript
 from relevo.model.trackers import MAX_QUORUM
 
 MAX_WEIGHT: Final = 253
 """Maximum absolute weight of a script, interface or BFD session: the span from priority 1 to 254, just below an owner's."""
-MAX_NUMBER_WEIGHT: Final = 254
+MAX_FILE_OR_PROCESS_WEIGHT: Final = 254
 """Maximum absolute weight of a file or process, as in keepalived. It lets a file that contains 1 cause FAULT."""
 
 
@@ -59,39 +59,39 @@ def weight(low: int, high: int) -> Argument[Weight]:
 
     def read(cursor: Cursor) -> Weight:
         value = cursor.integer(low, high, "a weight", words=True)
-        option = cursor.word() if cursor.more() else None
+        option = cursor.word() if cursor.has_more() else None
         if option not in (None, "reverse"):  # the weight still applies, as in keepalived
             cursor.report(Severity.ERROR, f"unknown weight option '{option}': ignored", "the only option is reverse")
         return Weight(value, option == "reverse")
 
     return Argument(
-        read, "N [reverse]", "", f"{low}..{high}", written=lambda weight: f"{weight.value}{' reverse' * weight.reverse}"
+        read, "N [reverse]", "", f"{low}..{high}", format=lambda weight: f"{weight.value}{' reverse' * weight.reverse}"
     )
 
 
 # -- vrrp_script -----------------------------------------------------------------------------------------------------
 
-LONGEST_INTERVAL_S: Final = 4294.0
+MAX_INTERVAL_S: Final = 4294.0
 """Maximum interval of a script: 32 bits of microseconds."""
-SHORTEST_INTERVAL_S: Final = 0.001
+MIN_INTERVAL_S: Final = 0.001
 
 
-def _interval(what: str) -> Argument[float]:
+def _interval(expected: str) -> Argument[float]:
     """A time that keepalived before 2.3 reads as whole seconds; 0 means 1."""
 
     def read(cursor: Cursor) -> float:
         if cursor.peek()[:1].isdecimal() and cursor.peek()[-1].isalpha():  # keepalived reads `10s` as 10
-            value = float(cursor.integer(0, int(LONGEST_INTERVAL_S), what))
+            value = float(cursor.integer(0, int(MAX_INTERVAL_S), expected))
         else:
-            value = cursor.seconds(0, LONGEST_INTERVAL_S, what)
+            value = cursor.seconds(0, MAX_INTERVAL_S, expected)
         if value == 0:
-            cursor.warn(f"{what} of 0 is not allowed: 1 s is used, as in keepalived", f"write {cursor.statement.keyword} 1")
+            cursor.warn(f"{expected} of 0 is not allowed: 1 s is used, as in keepalived", f"write {cursor.statement.keyword} 1")
             return 1.0
         if not value.is_integer():
             cursor.report(Severity.NOTE, f"keepalived before 2.3 reads {value:g} as {int(value) or 1} s")
-        return max(SHORTEST_INTERVAL_S, value)
+        return max(MIN_INTERVAL_S, value)
 
-    return Argument(read, "N", "s", f"0..{LONGEST_INTERVAL_S:g}")
+    return Argument(read, "N", "s", f"0..{MAX_INTERVAL_S:g}")
 
 
 _COUNT: Final = integer(1, 2**31 - 1, "a number of results")
@@ -115,7 +115,7 @@ VRRP_SCRIPT: Final = Block(
             weight(-MAX_WEIGHT, MAX_WEIGHT),
             f"effect on a tracking instance; {weight_help('the script succeeds', 'it fails')}",
             default=Weight(0),
-            merge=lambda former, latter, _: Weight(latter.value, former.reverse or latter.reverse),  # as in keepalived
+            merge=lambda previous, latter, _: Weight(latter.value, previous.reverse or latter.reverse),  # as in keepalived
         ),
         Keyword("rise", _COUNT, "number of consecutive successes after which a failed script is considered up", resets=True),
         Keyword("fall", _COUNT, "number of consecutive failures after which the script is considered failed", resets=True),
@@ -130,7 +130,7 @@ SCRIPTS: Final[Keyword[Any]] = Keyword(
     "vrrp_script",
     in_braces(VRRP_SCRIPT),
     "command that runs periodically, and whose result instances track with `track_script`",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )
 
 # -- track_file ------------------------------------------------------------------------------------------------------
@@ -145,28 +145,29 @@ class InitFile(msgspec.Struct, frozen=True):
 
 def _init_file(cursor: Cursor) -> InitFile:
     value, overwrite = 0, False
-    while cursor.more():
-        if cursor.takes("overwrite"):
+    while cursor.has_more():
+        if cursor.accept("overwrite"):
             overwrite = True
             continue
         value = cursor.integer(-(2**31), 2**31 - 1, "a number or 'overwrite'", lenient=False)
-        if abs(value) > MAX_NUMBER_WEIGHT:
+        if abs(value) > MAX_FILE_OR_PROCESS_WEIGHT:
             cursor.warn(
-                f"init_file value {value} is outside the useful range", f"a priority changes by at most {MAX_NUMBER_WEIGHT}"
+                f"init_file value {value} is outside the useful range",
+                f"a priority changes by at most {MAX_FILE_OR_PROCESS_WEIGHT}",
             )
     return InitFile(value, overwrite)
 
 
 FILE: Final = Keyword(
-    "file", text("a file"), "path of the tracked file, which contains one number", target="path", again=Again.FIRST
+    "file", text("a file"), "path of the tracked file, which contains one number", target="path", repeat=Repeat.FIRST
 )
 FILE_WEIGHT: Final = Keyword(
     "weight",
-    weight(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT),
+    weight(-MAX_FILE_OR_PROCESS_WEIGHT, MAX_FILE_OR_PROCESS_WEIGHT),
     "multiplier for the number in the file; the product is added to the priority; 0: any non-zero number causes FAULT; "
     "`reverse` inverts the effect",
     default=Weight(1),
-    again=Again.FIRST,
+    repeat=Repeat.FIRST,
 )
 INIT_FILE: Final = Keyword(
     "init_file",
@@ -178,13 +179,13 @@ TRACKED_FILES: Final[Keyword[Any]] = Keyword(
     "track_file",
     in_braces(TRACK_FILE),
     "file with a number that changes a VRRP priority (`track_file`) or a real server's weight (FILE_CHECK)",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )
 OLD_TRACKED_FILES: Final[Keyword[Any]] = Keyword(
     "vrrp_track_file",
     in_braces(TRACK_FILE),
     "old spelling of track_file",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
     alias_of="track_file",
     note="'vrrp_track_file' was renamed 'track_file' in keepalived 2.1.0",
 )
@@ -205,7 +206,7 @@ def _command(cursor: Cursor) -> Command:
 
 
 def _match(cursor: Cursor) -> ParameterMatch:
-    if not cursor.more():
+    if not cursor.has_more():
         return ParameterMatch.EXACT
     return ParameterMatch(cursor.choice(("initial", "partial"), "a match mode"))
 
@@ -215,7 +216,7 @@ COMMAND: Final = Keyword(
     "process",
     Argument(_command, "NAME [PARAMETER …]"),
     "name of the tracked processes, and optionally their parameters",
-    again=Again.FIRST,
+    repeat=Repeat.FIRST,
 )
 MATCH: Final = Keyword(
     "param_match",
@@ -230,7 +231,7 @@ QUORUM: Final = Keyword(
 QUORUM_MAX: Final = Keyword(
     "quorum_max",
     msgspec.structs.replace(
-        integer(0, MAX_QUORUM, "a number of processes"), written=lambda most: "no limit" if most == MAX_QUORUM else str(most)
+        integer(0, MAX_QUORUM, "a number of processes"), format=lambda most: "no limit" if most == MAX_QUORUM else str(most)
     ),
     "maximum number of matching processes that may be running; 0: none may run",
 )
@@ -251,10 +252,10 @@ TRACK_PROCESS: Final = Block(
         MATCH,
         Keyword(
             "weight",
-            weight(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT),
+            weight(-MAX_FILE_OR_PROCESS_WEIGHT, MAX_FILE_OR_PROCESS_WEIGHT),
             f"effect on a tracking instance; {weight_help('the processes have quorum', 'they have none')}",
             default=Weight(0),
-            again=Again.FIRST,
+            repeat=Repeat.FIRST,
         ),
         QUORUM,
         QUORUM_MAX,
@@ -271,5 +272,5 @@ TRACKED_PROCESSES: Final[Keyword[Any]] = Keyword(
     "vrrp_track_process",
     in_braces(TRACK_PROCESS),
     "processes whose presence instances track with `track_process`",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )

@@ -24,10 +24,10 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, Located, listing, usable_entries
+from relevo.config.language.arguments import Argument, Located, listing, valid_entries
 from relevo.config.language.cursor import Cursor, Rejected, canonical_address
-from relevo.config.language.registry import OURS, Again, Keyword
-from relevo.config.trackers.keywords import MAX_NUMBER_WEIGHT, MAX_WEIGHT
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
+from relevo.config.trackers.keywords import MAX_FILE_OR_PROCESS_WEIGHT, MAX_WEIGHT
 from relevo.model import TrackerKind
 
 _OPTIONS: Final = ("weight", "reverse", "noreverse")
@@ -44,7 +44,7 @@ class Reference(msgspec.Struct, frozen=True):
 def _service(line: Cursor, expected: str) -> str:
     """Read a virtual server's identifier: ``ADDRESS [PORT [PROTOCOL]]``, ``fwmark N`` or ``group NAME``."""
     words: list[str] = []
-    while line.more() and line.peek() not in _OPTIONS:
+    while line.has_more() and line.peek() not in _OPTIONS:
         words.append(line.word())
     if not words:
         raise line.reject("the line does not specify a virtual server", "write ADDRESS PORT, fwmark N or group NAME", word=1)
@@ -53,12 +53,12 @@ def _service(line: Cursor, expected: str) -> str:
     return " ".join((*words[:2], *(protocol.upper() for protocol in words[2:])))
 
 
-def _reference(line: Cursor, expected: str, largest: int, read_name: Callable[[Cursor, str], str]) -> Reference:
+def _reference(line: Cursor, expected: str, max_weight: int, read_name: Callable[[Cursor, str], str]) -> Reference:
     name, weight, reverse = read_name(line, expected), None, None
-    while line.more():
+    while line.has_more():
         option = line.choice(_OPTIONS, "a tracking option (the line is ignored)")
         if option == "weight":
-            weight = _weight(line, largest)
+            weight = _weight(line, max_weight)
             continue
         reverse = option == "reverse"
         if weight is None and reverse:
@@ -67,24 +67,24 @@ def _reference(line: Cursor, expected: str, largest: int, read_name: Callable[[C
     return Reference(name, weight, reverse)
 
 
-def _weight(line: Cursor, largest: int) -> int | None:
-    line.need("weight", "a number")
+def _weight(line: Cursor, max_weight: int) -> int | None:
+    line.require_value("weight", "a number")
     try:
-        weight = line.integer(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT, "a weight", words=True)
+        weight = line.integer(-MAX_FILE_OR_PROCESS_WEIGHT, MAX_FILE_OR_PROCESS_WEIGHT, "a weight", words=True)
     except Rejected:
-        line.warn("the weight is ignored, as in keepalived", f"use a weight in -{largest}..{largest}")
+        line.warn("the weight is ignored, as in keepalived", f"use a weight in -{max_weight}..{max_weight}")
         return None
-    if abs(weight) > largest:
-        weight = max(-largest, min(largest, weight))
-        line.warn(f"the weight is outside -{largest}..{largest}: {weight} is used", f"write weight {weight}")
+    if abs(weight) > max_weight:
+        weight = max(-max_weight, min(max_weight, weight))
+        line.warn(f"the weight is outside -{max_weight}..{max_weight}: {weight} is used", f"write weight {weight}")
     return weight
 
 
 def _references(
-    expected: str, largest: int = MAX_WEIGHT, syntax: str = "", read_name: Callable[[Cursor, str], str] = Cursor.word
+    expected: str, max_weight: int = MAX_WEIGHT, syntax: str = "", read_name: Callable[[Cursor, str], str] = Cursor.word
 ) -> Argument[tuple[Located[Reference], ...]]:
     def read(cursor: Cursor) -> tuple[Located[Reference], ...]:
-        return usable_entries(cursor, lambda line: _reference(line, expected, largest, read_name))
+        return valid_entries(cursor, lambda line: _reference(line, expected, max_weight, read_name))
 
     name = syntax or expected.removeprefix("an ").removeprefix("a ").upper()
     return listing(read, f"{{ {name} [weight N [reverse]] … }}")
@@ -95,39 +95,39 @@ TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
         "track_interface",
         _references("an interface"),
         "interfaces to track: a link that is down causes FAULT or, with a weight, changes the priority",
-        again=Again.JOIN,
+        repeat=Repeat.JOIN,
     ),
     TrackerKind.SCRIPT: Keyword(
         "track_script",
         _references("a vrrp_script"),
         "vrrp_script names to track: a failed script causes FAULT or, with a weight, changes the priority",
-        again=Again.JOIN,
+        repeat=Repeat.JOIN,
     ),
     TrackerKind.FILE: Keyword(
         "track_file",
-        _references("a track_file", MAX_NUMBER_WEIGHT),
+        _references("a track_file", MAX_FILE_OR_PROCESS_WEIGHT),
         "track_file names to track: the number in the file times the weight is added to the priority; with weight 0, "
         "any non-zero number causes FAULT",
-        again=Again.JOIN,
+        repeat=Repeat.JOIN,
     ),
     TrackerKind.PROCESS: Keyword(
         "track_process",
-        _references("a vrrp_track_process", MAX_NUMBER_WEIGHT),
+        _references("a vrrp_track_process", MAX_FILE_OR_PROCESS_WEIGHT),
         "vrrp_track_process names to track: missing processes cause FAULT or, with a weight, change the priority",
-        again=Again.JOIN,
+        repeat=Repeat.JOIN,
     ),
     TrackerKind.BFD: Keyword(
         "track_bfd",
         _references("a bfd_instance"),
         "bfd_instance names to track: a session that is down causes FAULT or, with a weight, changes the priority",
-        again=Again.JOIN,
+        repeat=Repeat.JOIN,
     ),
     TrackerKind.SERVICE: Keyword(
         "track_virtual_server",
         _references("a virtual server", syntax="ADDRESS PORT|fwmark N|group NAME", read_name=_service),
         "virtual servers to track: loss of quorum causes FAULT or, with a weight, changes the priority",
-        again=Again.JOIN,
-        since=OURS,
+        repeat=Repeat.JOIN,
+        since=RELEVO_ONLY,
     ),
 }
 """The list keyword for each kind of tracker."""

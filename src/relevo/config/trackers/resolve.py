@@ -16,7 +16,7 @@ from relevo.config.language.arguments import Located
 from relevo.config.language.fields import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.tree import Statement
-from relevo.config.trackers.build_model import Declared
+from relevo.config.trackers.build_model import DeclaredTrackers
 from relevo.config.trackers.keywords import Weight
 from relevo.config.trackers.lists import TRACKS, Reference
 from relevo.model import Tracked, TrackerKind, VirtualServer
@@ -29,36 +29,36 @@ _DECLARED_BY: Final = {
 }
 
 
-class Line(msgspec.Struct, frozen=True):
+class TrackLine(msgspec.Struct, frozen=True):
     """A resolved tracker, with the statement (``at``) and the list (``keyword``) that refer to it."""
 
     tracked: Tracked
     at: Statement
     keyword: str
 
-    def with_weight(self, weight: int) -> Line:
+    def with_weight(self, weight: int) -> TrackLine:
         """Return the same line with another weight."""
         return msgspec.structs.replace(self, tracked=msgspec.structs.replace(self.tracked, weight=weight))
 
     def warn(self, fields: Fields, message: str, hint: str) -> None:
         """Record a warning at the name of the source."""
-        fields.findings.add(Severity.WARNING, self.at.place(1), message, hint, self.keyword)
+        fields.diagnostics.add(Severity.WARNING, self.at.position(1), message, hint, self.keyword)
 
 
-class Sources:
+class TrackerResolver:
     """Everything in a file that can be tracked."""
 
-    def __init__(self, declared: Declared, services: Sequence[VirtualServer]) -> None:
+    def __init__(self, declared: DeclaredTrackers, services: Sequence[VirtualServer]) -> None:
         self._declared = declared
         self._services = services
 
-    def lines(self, fields: Fields) -> list[Line]:
+    def lines(self, fields: Fields) -> list[TrackLine]:
         """Return the usable lines of all lists of an instance or a sync group."""
-        lines: dict[tuple[TrackerKind, str], Line] = {}
-        for kind, row in TRACKS.items():
-            for entry in fields.given(row, ()):
+        lines: dict[tuple[TrackerKind, str], TrackLine] = {}
+        for kind, keyword_def in TRACKS.items():
+            for entry in fields.given(keyword_def, ()):
                 for tracked in self._resolve(kind, entry, fields):
-                    line = Line(tracked, entry.at, row.name)
+                    line = TrackLine(tracked, entry.at, keyword_def.name)
                     if lines.setdefault((kind, tracked.name), line) is not line:
                         message = f"{tracked.name} is already tracked: this line is ignored, as in keepalived"
                         line.warn(fields, message, "remove one of the two")
@@ -72,7 +72,7 @@ class Sources:
             if not names:
                 message = f"virtual server '{reference.name}' does not exist: ignored"
                 hint = "use the address and port, fwmark or group of a virtual_server line"
-                fields.findings.add(Severity.ERROR, entry.at.place(1), message, hint, TRACKS[kind].name)
+                fields.diagnostics.add(Severity.ERROR, entry.at.position(1), message, hint, TRACKS[kind].name)
             return [Tracked(kind, name, reference.weight or 0, bool(reference.reverse)) for name in names]
         declared = Weight(0) if kind is TrackerKind.INTERFACE else self._declared_weight(kind, entry, fields)
         if declared is None:
@@ -83,14 +83,14 @@ class Sources:
 
     def _declared_weight(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> Weight | None:
         """Return the weight in the declaration of a tracker; ``None`` if it is not declared."""
-        name, keyword, place = entry.value.name, TRACKS[kind].name, entry.at.place(1)
+        name, keyword, place = entry.value.name, TRACKS[kind].name, entry.at.position(1)
         weight = self._declared.weights[kind].get(name)
         if weight is None:
             message = f"{keyword} '{name}' is not declared: ignored, as in keepalived"
-            fields.findings.add(Severity.ERROR, place, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
-        elif self._declared.follows(kind, name, fields.cursor.statement):
+            fields.diagnostics.add(Severity.ERROR, place, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
+        elif self._declared.is_declared_after(kind, name, fields.cursor.statement):
             message = f"{keyword} '{name}' is declared after this line: Relevo tracks it, but keepalived ignores this line"
-            fields.findings.add(Severity.WARNING, place, message, "move the declaration before this block", keyword)
+            fields.diagnostics.add(Severity.WARNING, place, message, "move the declaration before this block", keyword)
         return weight
 
     @cached_property

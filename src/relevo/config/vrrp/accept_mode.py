@@ -26,15 +26,15 @@ from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model.vrrp import PRIORITY_OWNER
 
-TABLE_WITHOUT_NAME: Final = "keepalived"
+DEFAULT_TABLE: Final = "keepalived"
 """The table of an ``nftables`` line without a name, as in keepalived."""
 
 
 def _table(cursor: Cursor) -> str:
-    return cursor.word() if cursor.more() else TABLE_WITHOUT_NAME
+    return cursor.word() if cursor.has_more() else DEFAULT_TABLE
 
 
-GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
+GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("nftables", Argument(_table, "[TABLE]"), "nftables table for the rules that implement `no_accept`", target="table"),
     Keyword(
         "nftables_priority",
@@ -49,7 +49,7 @@ GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
 ACCEPT: Final = Keyword(
     "accept", flag(), "as master, accept packets addressed to the VIPs", default_text="{}; off in strict mode"
 )
-INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
+INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     ACCEPT,
     Keyword(
         "no_accept", flag(value=False), "as master, drop packets addressed to the VIPs, unless the priority is 255", sets="accept"

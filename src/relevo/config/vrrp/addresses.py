@@ -20,9 +20,9 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, usable_entries
+from relevo.config.language.arguments import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, valid_entries
 from relevo.config.language.cursor import Cursor, Rejected, is_decimal
-from relevo.config.language.registry import Again, Keyword
+from relevo.config.language.registry import Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import VirtualAddress
 
@@ -30,11 +30,11 @@ SCOPES: Final = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 
 """Names of address scopes (rtnetlink(7)); a number that has a name is compiled as its name."""
 _SCOPE_NAMES: Final = {number: name for name, number in SCOPES.items()}
 
-OWN_LINK: Final = "use_vmac"
-"""The option that requests a macvlan. ``placed`` removes it once the address has an interface."""
+USE_VMAC_OPTION: Final = "use_vmac"
+"""The option that requests a macvlan. ``with_device`` removes it once the address has an interface."""
 _NO_TRACK: Final = "no_track"
 _IPV6_FLAGS: Final = ("home", "mngtmpaddr")
-_FLAGS: Final = (*_IPV6_FLAGS, "noprefixroute", "autojoin", OWN_LINK, _NO_TRACK)
+_FLAGS: Final = (*_IPV6_FLAGS, "noprefixroute", "autojoin", USE_VMAC_OPTION, _NO_TRACK)
 _NO_EFFECT: Final = {
     "-nodad": "IPv6 addresses are always added without duplicate address detection",
     "track_group": "Relevo restores addresses that another program removes",
@@ -55,20 +55,20 @@ class _Options(msgspec.Struct):
 
 def address_lines(cursor: Cursor) -> tuple[Located[VirtualAddress], ...]:
     """Read a block with one address per line."""
-    return usable_entries(cursor, _address_line)
+    return valid_entries(cursor, _address_line)
 
 
 STATIC_ADDRESSES: Final = Keyword(
     "static_ipaddress",
     listing(address_lines, "{ ADDRESS … }"),
     "addresses that are configured on this node while the daemon runs, whatever the VRRP state",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 
 
-def placed(address: VirtualAddress, device: str) -> VirtualAddress:
+def with_device(address: VirtualAddress, device: str) -> VirtualAddress:
     """Return the address with ``device`` as its interface, and without a request for a macvlan."""
-    options = tuple(option for option in address.options if option != OWN_LINK)
+    options = tuple(option for option in address.options if option != USE_VMAC_OPTION)
     return msgspec.structs.replace(address, device=device, options=options)
 
 
@@ -100,18 +100,18 @@ def _address_line(cursor: Cursor) -> VirtualAddress:
 
 def _prefix_length(cursor: Cursor, address: str, text: str | None) -> int:
     """Return the prefix length in ``text``, the part after the slash. Without a slash, return that of a single address."""
-    longest = 128 if ":" in address else 32
+    max_length = 128 if ":" in address else 32
     if text is None:
-        return longest
-    if is_decimal(text, longest):
+        return max_length
+    if is_decimal(text, max_length):
         return int(text)
     if not text:
-        cursor.warn(f"missing prefix length after '/': /{longest} is used, whereas keepalived uses /0", f"write /{longest}")
-        return longest
+        cursor.warn(f"missing prefix length after '/': /{max_length} is used, whereas keepalived uses /0", f"write /{max_length}")
+        return max_length
     leading_digits = text.removesuffix(text.lstrip("0123456789"))  # "24" of "24;"
-    length = int(leading_digits) if is_decimal(leading_digits, longest) else longest
+    length = int(leading_digits) if is_decimal(leading_digits, max_length) else max_length
     message = f"invalid prefix length '/{text}': /{length} is used, as in keepalived"
-    cursor.report(Severity.ERROR, message, f"use a length in 0..{longest}; netmasks are not supported")
+    cursor.report(Severity.ERROR, message, f"use a length in 0..{max_length}; netmasks are not supported")
     return length
 
 
@@ -179,7 +179,7 @@ def _is_deprecated(cursor: Cursor, address: str, prefix_length: int, lifetime: s
 def _read_options(cursor: Cursor) -> _Options:
     values: dict[str, str] = {}
     flags: list[str] = []
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.word()
         if word in _WITH_VALUE:
             field, expected, check = _WITH_VALUE[word]

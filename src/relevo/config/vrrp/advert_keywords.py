@@ -24,7 +24,7 @@ from typing import Any, Final
 from relevo.config.language.arguments import Argument, boolean, flag, integer, multicast
 from relevo.config.language.cursor import FALSE, TRUE, Cursor
 from relevo.config.language.defaults import defaults_of
-from relevo.config.language.registry import OURS, Again, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.model import VrrpInstance, VrrpTransport
 
 
@@ -42,7 +42,7 @@ def _skip_check_adv_addr(cursor: Cursor) -> bool:
     return value
 
 
-def _skip_check_adv_addr_everywhere(cursor: Cursor) -> bool:
+def _global_skip_check_adv_addr(cursor: Cursor) -> bool:
     """Parse the global keyword. keepalived reads no argument for it, so any word other than a false value means on."""
     return _skip_check_adv_addr(cursor) if cursor.peek() in ("", *TRUE, *FALSE) else flag().read(cursor)
 
@@ -50,22 +50,22 @@ def _skip_check_adv_addr_everywhere(cursor: Cursor) -> bool:
 _VERSION: Final = integer(2, 3, "a VRRP version")
 _DOWN_TIMER_ADVERTS: Final = integer(1, 100, "a count")
 _TRANSPORT: Final = Argument(
-    _transport, "ip | udp PORT", "", "1..65535", written=lambda used: f"udp {used.udp_port}" if used.udp_port else "ip"
+    _transport, "ip | udp PORT", "", "1..65535", format=lambda used: f"udp {used.udp_port}" if used.udp_port else "ip"
 )
 
 GROUP4: Final = Keyword(
     "vrrp_mcast_group4", multicast(4), "multicast group of IPv4 adverts", default=defaults_of(VrrpInstance)["multicast_group"]
 )
 GROUP6: Final = Keyword("vrrp_mcast_group6", multicast(6), "multicast group of IPv6 adverts", default="ff02::12")
-GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
+GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_version", _VERSION, "default VRRP version of the instances"),
     GROUP4,
     GROUP6,
-    Keyword("vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and `unicast_peer`", since=OURS),
+    Keyword("vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and `unicast_peer`", since=RELEVO_ONLY),
     Keyword("vrrp_down_timer_adverts", _DOWN_TIMER_ADVERTS, "number of missed adverts after which a backup takes over"),
     Keyword("vrrp_lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority"),
     Keyword("vrrp_higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority"),
-    Keyword("vrrp_skip_check_adv_addr", Argument(_skip_check_adv_addr_everywhere, "[on|off]"), "do not check the address list of an advert from the same master as the previous advert"),
+    Keyword("vrrp_skip_check_adv_addr", Argument(_global_skip_check_adv_addr, "[on|off]"), "do not check the address list of an advert from the same master as the previous advert"),
     Keyword("v3_checksum_as_v2", boolean(value=False), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do"),
 )  # fmt: skip
 
@@ -74,13 +74,13 @@ VERSION: Final = Keyword(
     _VERSION,
     "VRRP version of the instance; IPv6 and sub-second advert intervals require version 3",
     inherits=("global_defs.vrrp_version",),
-    again=Again.FIRST,
+    repeat=Repeat.FIRST,
 )
 TRANSPORT: Final = Keyword(
     "vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and "
-    "`unicast_peer`", target="transport", inherits=("global_defs.vrrp_transport",), since=OURS
+    "`unicast_peer`", target="transport", inherits=("global_defs.vrrp_transport",), since=RELEVO_ONLY
 )  # fmt: skip
-INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
+INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     VERSION,
     TRANSPORT,
     Keyword("down_timer_adverts", _DOWN_TIMER_ADVERTS, "number of missed adverts after which a backup takes over", inherits=("global_defs.vrrp_down_timer_adverts",)),

@@ -39,7 +39,7 @@ MAX_ADVERTISED: Final = 255
 """Maximum number of addresses in an advert: the count is one byte (RFC 9568 §5.2.5)."""
 MAX_ADVERTISED_IPV6: Final = 89
 """The number that fits in 1500 bytes, as keepalived computes it. Peers compare the lists, so all must truncate them alike."""
-SHORTEST_S, LONGEST_S = 0.01, 40.95
+MIN_INTERVAL_S, MAX_INTERVAL_S = 0.01, 40.95
 """The range of VRRPv3 advert intervals: twelve bits of centiseconds (RFC 9568 §5.2.7)."""
 
 Addresses = tuple[VirtualAddress, ...]
@@ -79,14 +79,14 @@ def _native_ipv6_comes_first(fields: Fields) -> bool:
 
 
 def _without_duplicates(
-    fields: Fields, row: Keyword[tuple[Located[VirtualAddress], ...]], seen: set[tuple[str, str]]
+    fields: Fields, keyword_def: Keyword[tuple[Located[VirtualAddress], ...]], seen: set[tuple[str, str]]
 ) -> Addresses:
     unique = []
-    for address in fields.given(row, ()):
+    for address in fields.given(keyword_def, ()):
         key = (address.value.address, address.value.device or fields.given(INTERFACE, ""))
         if key in seen:
             message = f"duplicate address {key[0]}: ignored"
-            fields.findings.add(Severity.WARNING, address.at.place(1), message, "remove one of the two", row.name)
+            fields.diagnostics.add(Severity.WARNING, address.at.position(1), message, "remove one of the two", keyword_def.name)
             continue
         seen.add(key)
         unique.append(address.value)
@@ -148,8 +148,8 @@ def interval(fields: Fields, version: int) -> float:
         encodable = float(max(1, math.floor(declared + 0.5)))
         hint = "use whole seconds, or version 3 for shorter intervals"
     else:
-        encodable = min(LONGEST_S, max(SHORTEST_S, math.floor(declared * 100 + 0.5) / 100))
-        hint = f"VRRPv3 supports multiples of 0.01 s up to {LONGEST_S} s"
+        encodable = min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, math.floor(declared * 100 + 0.5) / 100))
+        hint = f"VRRPv3 supports multiples of 0.01 s up to {MAX_INTERVAL_S} s"
     if not math.isclose(encodable, declared):
         message = f"VRRPv{version} cannot encode an advert interval of {declared:g} s: {encodable:g} s is used"
         fields.report(Severity.WARNING, ADVERT_INT.key, message, hint)
@@ -166,8 +166,8 @@ def peers(fields: Fields, *, ipv6: bool) -> tuple[str, ...]:
     for peer in declared:
         if is_ipv6(peer.value.address) != ipv6:
             message = f"peer {peer.value.address} has a different IP version than the VIPs: ignored"
-            fields.findings.add(
-                Severity.ERROR, peer.at.place(1), message, "use the peer's address of the VIPs' IP version", PEERS.name
+            fields.diagnostics.add(
+                Severity.ERROR, peer.at.position(1), message, "use the peer's address of the VIPs' IP version", PEERS.name
             )
         else:
             peer_addresses[peer.value.address] = None

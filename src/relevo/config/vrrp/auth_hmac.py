@@ -23,10 +23,10 @@ from relevo.config.language.cursor import Cursor
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, AuthHmac, HmacKey, HmacMode, hmac_secret
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 
 WINDOW_ADVERTS: Final = 3
 """keepalived's default window is three advert intervals, and at least five seconds."""
@@ -43,7 +43,7 @@ def _key(cursor: Cursor) -> tuple[Located[HmacKey], ...]:
         if not given.startswith("file:/"):
             raise cursor.reject("the key file must have an absolute path", "write file:/full/path", word=2)
         return (Located(HmacKey(number, file=given.removeprefix("file:")), cursor.statement),)
-    secret = hmac_secret(bytes_of(given))
+    secret = hmac_secret(encode_lossless(given))
     if not secret:
         message = f"key {number} is ignored: it must have {MIN_KEY} to {MAX_KEY} bytes, or twice as many digits after 'hex:'"
         raise cursor.reject(message, "generate one with: echo hex:$(openssl rand -hex 32)", word=2)
@@ -54,7 +54,7 @@ KEYS: Final = Keyword(
     "key",
     Argument(_key, "N hex:DIGITS | N file:PATH | N TEXT"),
     "numbered HMAC key for adverts, as hexadecimal digits, a file or text; it must be identical on all nodes",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 ACTIVE_KEY: Final = Keyword(
     "active_key", NUMBER, "number of the key with which this node signs its adverts", default_text="none (required)"
@@ -83,7 +83,7 @@ AUTH_HMAC: Final = Keyword(
     "auth_hmac",
     in_braces(Block("auth_hmac", (KEYS, ACTIVE_KEY, ANTI_REPLAY, TIME_WINDOW, MODE), (AuthHmac,))),
     "sign adverts with HMAC-SHA256, and protect them against replay",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 
 
@@ -95,9 +95,9 @@ def auth_hmac(fields: Fields, advert_interval_s: float, *, strict: bool) -> Auth
     keys = _keys(block)
     active = block.given(ACTIVE_KEY)
     if active not in keys:
-        lack = "no active_key" if active is None else f"no usable key for active_key {active}"
+        missing = "no active_key" if active is None else f"no usable key for active_key {active}"
         hint = f"write active_key {min(keys)}" if keys else "add a line: key 1 hex:DIGITS"
-        block.report(Severity.FATAL, ACTIVE_KEY.key, f"auth_hmac has {lack}: the configuration is rejected", hint)
+        block.report(Severity.FATAL, ACTIVE_KEY.key, f"auth_hmac has {missing}: the configuration is rejected", hint)
         return None
     mode = HmacMode(block.effective(MODE))
     if strict and mode is not HmacMode.ENFORCE:
@@ -116,7 +116,7 @@ def _keys(block: Fields) -> dict[int, HmacKey]:
         number = key.value.number
         if number in keys:
             message = f"duplicate key number {number}: ignored"
-            block.findings.add(Severity.ERROR, key.at.place(1), message, "give each key its own number", KEYS.key)
+            block.diagnostics.add(Severity.ERROR, key.at.position(1), message, "give each key its own number", KEYS.key)
         keys.setdefault(number, key.value)
     return keys
 
@@ -127,5 +127,5 @@ def _window(block: Fields, advert_interval_s: float) -> int:
             message = "time_window has no effect with anti_replay monotonic"
             block.report(Severity.WARNING, TIME_WINDOW.key, message, "remove one of the two")
         return 0
-    usual = min(MAX_WINDOW_S, max(MIN_WINDOW_S, int(WINDOW_ADVERTS * advert_interval_s)))
-    return block.given(TIME_WINDOW, usual)
+    default = min(MAX_WINDOW_S, max(MIN_WINDOW_S, int(WINDOW_ADVERTS * advert_interval_s)))
+    return block.given(TIME_WINDOW, default)

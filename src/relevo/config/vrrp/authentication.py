@@ -18,10 +18,10 @@ from typing import Final
 from relevo.config.language.arguments import choice, text
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Authentication, AuthenticationType
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 
 SECRET_LENGTH: Final = 8
 """Length of the secret in an advert, in bytes (RFC 2338 §5.3.10)."""
@@ -38,7 +38,7 @@ AUTHENTICATION: Final = Keyword(
     "authentication",
     in_braces(Block("authentication", (AUTH_TYPE, AUTH_PASS))),
     "authentication of adverts with a shared secret; VRRPv2 only",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 
 
@@ -68,7 +68,7 @@ def authentication(fields: Fields, version: int, *, in_udp: bool) -> Authenticat
         message = "VRRPv3 has no authentication: the block is ignored"
         fields.report(Severity.WARNING, AUTHENTICATION.key, message, "remove the block, or write version 2")
         return None
-    if len(bytes_of(secret)) > SECRET_LENGTH:
+    if len(encode_lossless(secret)) > SECRET_LENGTH:
         message = f"only the first {SECRET_LENGTH} bytes of auth_pass are used, as in keepalived"
         block.report(
             Severity.WARNING, AUTH_PASS.key, message, f"shorten it to {SECRET_LENGTH} bytes, the size of the field in an advert"

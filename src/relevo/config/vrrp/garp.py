@@ -29,17 +29,17 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import FOREVER_S, MAX_UINT, Argument, Located, boolean, entries, integer, whole_seconds
+from relevo.config.language.arguments import MAX_TIME_S, MAX_UINT, Argument, Located, boolean, entries, integer, whole_seconds
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import GarpPolicy
 
 
 def _pause(cursor: Cursor) -> float:
-    value = cursor.seconds(0, FOREVER_S, "an interval")
+    value = cursor.seconds(0, MAX_TIME_S, "an interval")
     if value == 0:  # keepalived's packaged configuration has such a line
         cursor.report(
             Severity.NOTE, "keepalived rejects an interval of 0, but also sends without a pause as a result", "remove the line"
@@ -47,18 +47,18 @@ def _pause(cursor: Cursor) -> float:
     return value
 
 
-def _elsewhere(cursor: Cursor) -> float:
+def _extra_if_interval(cursor: Cursor) -> float:
     if cursor.peek() == "all":
         cursor.word()
     return cursor.seconds(1, 86_400, "an interval")
 
 
-_BURST: Final = integer(0, MAX_UINT, "a number of messages", least=1, most=100)
-_LOWER_BURST: Final = integer(0, 2**31 - 1, "a number of messages", most=100)
+_BURST: Final = integer(0, MAX_UINT, "a number of messages", clamp_min=1, clamp_max=100)
+_LOWER_PRIO_BURST: Final = integer(0, 2**31 - 1, "a number of messages", clamp_max=100)
 _DELAY: Final = whole_seconds(0, 4294, "a delay")
 _REFRESH: Final = whole_seconds(0, MAX_UINT, "an interval")
 _PAUSE: Final = Argument(_pause, "N", "s", "0..4294.967295")
-_ELSEWHERE: Final = Argument(_elsewhere, "[all] N", "s", "1..86400")
+_EXTRA_IF_INTERVAL: Final = Argument(_extra_if_interval, "[all] N", "s", "1..86400")
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
 
@@ -69,26 +69,26 @@ MIN_GARP: Final = Keyword(
 )
 _MINIMAL: Final = {"vrrp_garp_master_repeat": 1, "vrrp_garp_master_delay": 0.0}
 """The defaults that ``vrrp_min_garp`` implies for keywords that ``global_defs`` does not set."""
-GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
+GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("vrrp_garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst after becoming master; 0: no second burst"),
     Keyword("vrrp_garp_master_repeat", _BURST, "number of gratuitous ARP messages per VIP in each burst after becoming master"),
     Keyword("vrrp_garp_master_refresh", _REFRESH, "interval at which a master repeats its gratuitous ARP messages; 0: never", resets=True),
     Keyword("vrrp_garp_master_refresh_repeat", _BURST, "number of gratuitous ARP messages per VIP in each periodic refresh"),
     Keyword("vrrp_garp_lower_prio_delay", _DELAY, "delay of the second gratuitous ARP burst after a master receives an advert with a lower priority", inherits=("global_defs.vrrp_garp_master_delay",)),
-    Keyword("vrrp_garp_lower_prio_repeat", _LOWER_BURST, "number of gratuitous ARP messages per VIP after a master receives an advert with a lower priority", inherits=("global_defs.vrrp_garp_master_repeat",)),
+    Keyword("vrrp_garp_lower_prio_repeat", _LOWER_PRIO_BURST, "number of gratuitous ARP messages per VIP after a master receives an advert with a lower priority", inherits=("global_defs.vrrp_garp_master_repeat",)),
     Keyword("vrrp_garp_interval", _PAUSE, "interval between consecutive gratuitous ARP messages", target="interval_s"),
     Keyword("vrrp_gna_interval", _PAUSE, "interval between consecutive unsolicited neighbour advertisements", target="gna_interval_s"),
     MIN_GARP,
-    Keyword("vrrp_garp_extra_if", _ELSEWHERE, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts"),
+    Keyword("vrrp_garp_extra_if", _EXTRA_IF_INTERVAL, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts"),
     Keyword(
-        "vrrp_vmac_garp_intvl", _ELSEWHERE, "old spelling of vrrp_garp_extra_if", alias_of="vrrp_garp_extra_if",
+        "vrrp_vmac_garp_intvl", _EXTRA_IF_INTERVAL, "old spelling of vrrp_garp_extra_if", alias_of="vrrp_garp_extra_if",
         note="'vrrp_vmac_garp_intvl' is the old spelling of 'vrrp_garp_extra_if'",
     ),
 )  # fmt: skip
 
 # -- vrrp_instance ---------------------------------------------------------------------------------------------------
 
-INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
+INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst after becoming master; 0: no second burst", target="delay_s", inherits=("global_defs.vrrp_garp_master_delay",)),
     Keyword("garp_master_repeat", _BURST, "number of gratuitous ARP messages per VIP in each burst after becoming master", target="repeat", inherits=("global_defs.vrrp_garp_master_repeat",)),
     Keyword("garp_master_refresh", _REFRESH, "interval at which a master repeats its gratuitous ARP messages; 0: never", target="refresh_s", inherits=("global_defs.vrrp_garp_master_refresh",), resets=True),
@@ -99,15 +99,15 @@ INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
         inherits=("global_defs.vrrp_garp_lower_prio_delay", "global_defs.vrrp_garp_master_delay"),
     ),
     Keyword(
-        "garp_lower_prio_repeat", _LOWER_BURST, "number of gratuitous ARP messages per VIP after a master receives an advert with a lower priority", target="lower_prio_repeat",
+        "garp_lower_prio_repeat", _LOWER_PRIO_BURST, "number of gratuitous ARP messages per VIP after a master receives an advert with a lower priority", target="lower_prio_repeat",
         inherits=("global_defs.vrrp_garp_lower_prio_repeat", "global_defs.vrrp_garp_master_repeat"),
     ),
     Keyword(
-        "garp_extra_if", _ELSEWHERE, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts", target="elsewhere_s",
+        "garp_extra_if", _EXTRA_IF_INTERVAL, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts", target="elsewhere_s",
         inherits=("global_defs.vrrp_garp_extra_if",), default_text="never",
     ),
     Keyword(
-        "vmac_garp_intvl", _ELSEWHERE, "old spelling of garp_extra_if", alias_of="garp_extra_if",
+        "vmac_garp_intvl", _EXTRA_IF_INTERVAL, "old spelling of garp_extra_if", alias_of="garp_extra_if",
         note="'vmac_garp_intvl' is the old spelling of 'garp_extra_if'",
     ),
 )  # fmt: skip
@@ -138,14 +138,14 @@ _PAUSES: Final = (
     ),
 )
 _INTERFACES: Final = Keyword(
-    "interface", Argument(_interfaces, "INTERFACE"), "interface that belongs to the garp_group", again=Again.JOIN
+    "interface", Argument(_interfaces, "INTERFACE"), "interface that belongs to the garp_group", repeat=Repeat.JOIN
 )
 GARP_GROUP: Final = Block(
     "garp_group",
     (
         *_PAUSES,
         _INTERFACES,
-        Keyword("interfaces", Argument(_interfaces, "{ INTERFACE … }", takes_block=True), "list of interfaces that belong to the garp_group", sets="interface", again=Again.JOIN),
+        Keyword("interfaces", Argument(_interfaces, "{ INTERFACE … }", takes_block=True), "list of interfaces that belong to the garp_group", sets="interface", repeat=Repeat.JOIN),
     ),
     (GarpPolicy,),
 )  # fmt: skip
@@ -153,7 +153,7 @@ GARP_GROUPS: Final[Keyword[Any]] = Keyword(
     "garp_group",
     in_braces(GARP_GROUP),
     "rate limits for gratuitous ARP and neighbour advertisements on specific interfaces",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )
 
 # -- the model ---------------------------------------------------------------------------------------------------------
@@ -163,14 +163,14 @@ def pauses_by_interface(groups: Sequence[Fields]) -> dict[str, dict[str, float]]
     """Return the pauses between announcements by interface, as fields of ``GarpPolicy``; an interface belongs to one group."""
     by_interface: dict[str, dict[str, float]] = {}
     for fields in groups:
-        pauses = {row.target: fields[row.key] for row in _PAUSES if row.key in fields}
+        pauses = {keyword_def.target: fields[keyword_def.key] for keyword_def in _PAUSES if keyword_def.key in fields}
         interfaces = fields.given(_INTERFACES, ())
         if not interfaces:
             fields.report(Severity.WARNING, "", "garp_group has no interface: ignored", "write interface NAME")
         for interface in interfaces:
             if interface.value in by_interface:
                 message = f"interface {interface.value} is already in a garp_group: ignored"
-                fields.findings.add(Severity.WARNING, interface.at.place(1), message, "remove one of the two", "garp_group")
+                fields.diagnostics.add(Severity.WARNING, interface.at.position(1), message, "remove one of the two", "garp_group")
             by_interface.setdefault(interface.value, pauses)
     return by_interface
 

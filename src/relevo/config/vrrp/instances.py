@@ -14,10 +14,10 @@ from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import name_of
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.routes.build_model import RouteNames
+from relevo.config.routes.build_model import RouteBuilder
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.position import Places, Position
+from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.config.vrrp import adverts
 from relevo.config.vrrp.accept_mode import accepts
 from relevo.config.vrrp.advanced_keywords import VRF
@@ -37,19 +37,19 @@ from relevo.config.vrrp.keywords import (
     STATE,
     SYNC_INTERFACE,
 )
-from relevo.config.vrrp.strict import STRICT, keep_to_the_rfc
+from relevo.config.vrrp.strict import STRICT, apply_strict_mode
 from relevo.config.vrrp.virtual_links import LinkNames, with_links
 from relevo.model import Authentication, AuthenticationType, SyncDaemon, VrrpInstance, VrrpNotify
 from relevo.model.vrrp import PRIORITY_OWNER
 
 
-class Instances:
+class InstanceBuilder:
     """Builds the instances, and finds a connection sync daemon that one of them declares in the legacy syntax.
 
     ``blocks`` holds the blocks of the usable instances by name. Trackers are added later, because they depend on sync groups.
     """
 
-    def __init__(self, defaults: Fields, garp_groups: Sequence[Fields], places: Places, tables: RouteNames) -> None:
+    def __init__(self, defaults: Fields, garp_groups: Sequence[Fields], places: PositionIndex, tables: RouteBuilder) -> None:
         self.sync_daemon: SyncDaemon | None = None
         self.blocks: dict[str, Fields] = {}
         self._defaults = defaults
@@ -63,7 +63,7 @@ class Instances:
         instances: dict[str, VrrpInstance] = {}
         link_names = LinkNames.of(self._defaults, blocks)
         for fields in blocks:
-            fields.above = NO_BLOCKS.with_block(self._defaults)
+            fields.enclosing = NO_BLOCKS.with_block(self._defaults)
             name = name_of(fields)
             if name in instances:
                 message = f"duplicate vrrp_instance '{name}': ignored"
@@ -78,7 +78,7 @@ class Instances:
             instances[name] = with_links(instance, fields, link_names)
             self.blocks[name] = fields
             self._places.record(_positions(fields, name))
-            self._take_sync_daemon(fields)
+            self._record_sync_daemon(fields)
         daemon = self._defaults.given(SYNC_DAEMON)
         if blocks and daemon is not None and daemon.instance and daemon.instance not in instances:
             message = (
@@ -95,9 +95,9 @@ class Instances:
         destinations = adverts.destinations(instance)
         for destination in destinations:
             if destination in self._senders:
-                rival = self._senders[destination]
+                other = self._senders[destination]
                 message = (
-                    f"virtual_router_id {instance.virtual_router_id} is already used by '{rival}' on the same interface: "
+                    f"virtual_router_id {instance.virtual_router_id} is already used by '{other}' on the same interface: "
                     "this instance is ignored"
                 )
                 fields.report(
@@ -118,7 +118,7 @@ class Instances:
         source = adverts.source(fields, ipv6=ipv6)
         interface, router_id = _interface_and_id(fields, advertised if peers else ())
         if transport.udp_port and not (peers and source):
-            raise _refused(fields, "uses UDP, which requires unicast_src_ip and unicast_peer: ignored", "set both keywords")
+            raise _reject(fields, "uses UDP, which requires unicast_src_ip and unicast_peer: ignored", "set both keywords")
         advertised, excluded = adverts.limited_to_one_advert(fields, advertised, excluded, unicast=bool(peers))
         # `state MASTER` without a priority makes the node the address owner.
         priority = fields.given(PRIORITY, PRIORITY_OWNER if fields.effective(STATE) else default_of(fields.block, PRIORITY))
@@ -156,9 +156,9 @@ class Instances:
             routes=self._tables.routes(fields, VIRTUAL_ROUTES, interface),
             rules=self._tables.rules(fields, VIRTUAL_RULES),
         )
-        return keep_to_the_rfc(instance, fields) if strict else instance
+        return apply_strict_mode(instance, fields) if strict else instance
 
-    def _take_sync_daemon(self, fields: Fields) -> None:
+    def _record_sync_daemon(self, fields: Fields) -> None:
         interface, name = fields.given(SYNC_INTERFACE), name_of(fields)
         if interface is None:
             return
@@ -178,31 +178,31 @@ class Instances:
         self.sync_daemon = SyncDaemon(interface=interface, instance=name)
 
 
-def _positions(fields: Fields, name: str) -> Iterator[Position]:
+def _positions(fields: Fields, name: str) -> Iterator[DeclarationSite]:
     """Yield the source positions of the instance's settings, for the diagnostics of later checks."""
     for keyword in (*fields.origin, ""):
         yield ("vrrp_instance", name, keyword), *fields.located(keyword)
     for address in (*fields.given(ADDRESSES, ()), *fields.given(EXCLUDED, ())):
         # Diagnostics about an address concern its interface, so they point at the word after `dev`, if there is one.
         word = address.at.args.index("dev") + 2 if "dev" in address.at.args[:-1] else 1
-        for row in (ADDRESSES, EXCLUDED):  # the model may move an address to the excluded list
-            yield ("vrrp_instance", name, row.key, str(address.value), address.value.device), address.at, word
+        for keyword_def in (ADDRESSES, EXCLUDED):  # the model may move an address to the excluded list
+            yield ("vrrp_instance", name, keyword_def.key, str(address.value), address.value.device), address.at, word
 
 
-def _refused(fields: Fields, message: str, hint: str) -> Rejected:
+def _reject(fields: Fields, message: str, hint: str) -> Rejected:
     fields.report(Severity.ERROR, "name", f"vrrp_instance '{name_of(fields)}' {message}", hint)
     return Rejected()
 
 
 def _interface_and_id(fields: Fields, unicast_addresses: adverts.Addresses) -> tuple[str, int]:
     """Return the interface and the router id. As in keepalived, a unicast instance needs no interface if an address has one."""
-    of_address = next((address.device for address in unicast_addresses if address.device), "")
-    interface = fields.given(INTERFACE) or fields.given(VRF) or of_address
+    address_device = next((address.device for address in unicast_addresses if address.device), "")
+    interface = fields.given(INTERFACE) or fields.given(VRF) or address_device
     router_id = fields.given(ROUTER_ID)
     if router_id is None:
-        raise _refused(fields, "has no virtual_router_id: ignored", "write virtual_router_id 1..255")
+        raise _reject(fields, "has no virtual_router_id: ignored", "write virtual_router_id 1..255")
     if not interface:
-        raise _refused(fields, "has no interface: ignored", "write interface <name>")
+        raise _reject(fields, "has no interface: ignored", "write interface <name>")
     return interface, router_id
 
 

@@ -23,23 +23,23 @@ from relevo.config.language.arguments import (
     script,
     seconds,
     seconds_or,
-    usable_entries,
+    valid_entries,
 )
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.defaults import defaults_of
-from relevo.config.language.evaluate import in_braces, read_lone_name
-from relevo.config.language.no_effect_keywords import INSTANCE_ROWS
-from relevo.config.language.registry import OURS, Again, Block, Keyword
+from relevo.config.language.evaluate import in_braces, read_single_word_name
+from relevo.config.language.no_effect_keywords import INSTANCE_KEYWORDS
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.lists import TRACKS
 from relevo.config.vrrp.addresses import address_lines
-from relevo.config.vrrp.advanced_keywords import INSTANCE_ROWS as BEHAVIOUR_ROWS
-from relevo.config.vrrp.advert_keywords import INSTANCE_ROWS as ADVERT_ROWS
+from relevo.config.vrrp.advanced_keywords import INSTANCE_KEYWORDS as ADVANCED_KEYWORDS
+from relevo.config.vrrp.advert_keywords import INSTANCE_KEYWORDS as ADVERT_KEYWORDS
 from relevo.config.vrrp.auth_hmac import AUTH_HMAC
 from relevo.config.vrrp.authentication import AUTHENTICATION
-from relevo.config.vrrp.garp import INSTANCE_ROWS as GARP_ROWS
-from relevo.config.vrrp.virtual_link_keywords import INSTANCE_ROWS as LINK_ROWS
+from relevo.config.vrrp.garp import INSTANCE_KEYWORDS as GARP_KEYWORDS
+from relevo.config.vrrp.virtual_link_keywords import INSTANCE_KEYWORDS as LINK_KEYWORDS
 from relevo.model import GarpPolicy, Script, VrrpInstance, VrrpNotify
 from relevo.model.vrrp import PeerLimits
 
@@ -50,7 +50,7 @@ def _peers(cursor: Cursor) -> tuple[Located[PeerLimits], ...]:
         raise cursor.reject(
             "'unicast_peer' requires a block: without peers, adverts are sent to the multicast group", hint, word=0
         )
-    peers = usable_entries(cursor, lambda line: PeerLimits(line.address("a peer's address"), *_ttl_limits(line)))
+    peers = valid_entries(cursor, lambda line: PeerLimits(line.address("a peer's address"), *_ttl_limits(line)))
     if not peers:
         cursor.warn("unicast_peer is empty: adverts are sent to the multicast group", "list the peers' addresses", word=0)
     return peers
@@ -58,15 +58,15 @@ def _peers(cursor: Cursor) -> tuple[Located[PeerLimits], ...]:
 
 def _ttl_limits(line: Cursor) -> tuple[int, int]:
     """Return the minimum and maximum TTL of a peer's adverts."""
-    usual = defaults_of(PeerLimits)
-    limits = dict(usual)
+    defaults = defaults_of(PeerLimits)
+    limits = dict(defaults)
     with contextlib.suppress(Rejected):
-        while line.more():
+        while line.has_more():
             option = line.choice(limits, "a peer option")
             limits[option] = line.integer(0, 255, option)
     if limits["min_ttl"] > limits["max_ttl"]:
         line.warn(f"min_ttl {limits['min_ttl']} exceeds max_ttl {limits['max_ttl']}: both are ignored", "swap the two values")
-        return usual["min_ttl"], usual["max_ttl"]
+        return defaults["min_ttl"], defaults["max_ttl"]
     return limits["min_ttl"], limits["max_ttl"]
 
 
@@ -77,24 +77,24 @@ def _state(cursor: Cursor) -> bool:
     return word == "MASTER"
 
 
-def _join_state(former: bool, latter: bool, cursor: Cursor) -> bool:
+def _merge_state(previous: bool, later: bool, cursor: Cursor) -> bool:
     """Ignore a BACKUP after MASTER, but not an unknown word."""
-    if former and not latter and cursor.statement.args[0] == "BACKUP":
+    if previous and not later and cursor.statement.args[0] == "BACKUP":
         cursor.warn("state is already MASTER: BACKUP is ignored, as in keepalived", "remove one of the two")
         return True
-    return latter
+    return later
 
 
 # -- scripts and email alerts, shared with sync groups ---------------------------------------------------------------
 
-NOTIFIES: Final[tuple[Keyword[Script], ...]] = (
+NOTIFY_KEYWORDS: Final[tuple[Keyword[Script], ...]] = (
     *(
         Keyword(
             f"notify_{state}",
             script(),
             "script to run when VRRP stops" if state == "stop" else f"script to run on entering the {state.upper()} state",
             target=state,
-            again=Again.FIRST,
+            repeat=Repeat.FIRST,
         )
         for state in ("master", "backup", "fault", "stop")
     ),
@@ -103,7 +103,7 @@ NOTIFIES: Final[tuple[Keyword[Script], ...]] = (
         script(),
         "script to run at every state transition; arguments: INSTANCE or GROUP, name, new state, priority",
         target="any",
-        again=Again.FIRST,
+        repeat=Repeat.FIRST,
     ),
 )
 SMTP_ALERT: Final = Keyword(
@@ -132,10 +132,10 @@ SMTP_ALERT: Final = Keyword(
 
 STATE: Final = Keyword(
     "state",
-    Argument(_state, "MASTER | BACKUP", written=lambda master: "MASTER" if master else "BACKUP"),
+    Argument(_state, "MASTER | BACKUP", format=lambda master: "MASTER" if master else "BACKUP"),
     "initial state of the instance; the election by priority then determines the master",
     target="starts_as_master",
-    merge=_join_state,
+    merge=_merge_state,
 )
 INTERFACE: Final = Keyword(
     "interface", interface(), "interface on which adverts are sent and received, and the default for VIPs without `dev`"
@@ -162,16 +162,16 @@ ADDRESSES: Final = Keyword(
         address_lines, "{ ADDRESS[/LENGTH] [dev IF] [label L] [scope S] [brd A|+|-] [preferred_lft 0|forever] [OPTION …] … }"
     ),
     "virtual IP addresses (VIPs) that the master holds and lists in its adverts",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 EXCLUDED: Final = Keyword(
     "virtual_ipaddress_excluded",
     listing(address_lines, "{ ADDRESS … }"),
     "virtual IP addresses (VIPs) that the master holds but does not list in its adverts",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 DUAL_STACK: Final = Keyword(
-    "dual_stack", flag(), "allow both IPv4 and IPv6 VIPs in `virtual_ipaddress`; they fail over together", since=OURS
+    "dual_stack", flag(), "allow both IPv4 and IPv6 VIPs in `virtual_ipaddress`; they fail over together", since=RELEVO_ONLY
 )
 SOURCE: Final = Keyword(
     "unicast_src_ip", address("a source address"), "source address of unicast adverts", default_text="the interface's address"
@@ -181,7 +181,7 @@ PEERS: Final = Keyword(
     listing(_peers, "{ ADDRESS [min_ttl N] [max_ttl N] … }"),
     "peers to which adverts are sent by unicast instead of multicast; `min_ttl`, `max_ttl`: accepted TTL range of a "
     "peer's adverts",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 GROUP_ADDRESS: Final = Keyword(
     "mcast_dst_ip",
@@ -199,16 +199,16 @@ PREEMPT_DELAY: Final = Keyword(
     target="preempt_delay_s",
     resets=True,
 )
-USUAL_WAIT_S: Final = 60
+DEFAULT_SYNC_WAIT_S: Final = 60
 """The timeout of ``preempt_when_synced`` without a value."""
 PREEMPT_WHEN_SYNCED: Final = Keyword(
-    "preempt_when_synced", seconds_or(USUAL_WAIT_S, 1, 1000), "take over from a master with a lower priority only when its connections have been synced to this node, or after "
+    "preempt_when_synced", seconds_or(DEFAULT_SYNC_WAIT_S, 1, 1000), "take over from a master with a lower priority only when its connections have been synced to this node, or after "
     "this timeout",
-    target="preempt_when_synced_s", default_text=f"{USUAL_WAIT_S} without a value", since=OURS,
+    target="preempt_when_synced_s", default_text=f"{DEFAULT_SYNC_WAIT_S} without a value", since=RELEVO_ONLY,
 )  # fmt: skip
 PREEMPT_FAILING: Final = Keyword(
     "preempt_failing_master", flag(), "lower the priority to 1 when a weighted tracker fails, and preempt a master in that state despite `nopreempt`",
-    since=OURS,
+    since=RELEVO_ONLY,
 )  # fmt: skip
 SYNC_INTERFACE: Final = Keyword(
     "lvs_sync_daemon_interface",
@@ -216,13 +216,13 @@ SYNC_INTERFACE: Final = Keyword(
     "obsolete form of `lvs_sync_daemon`: sync connections over this interface, from the master of this instance",
 )
 
-_INSTANCE_ROWS: tuple[Keyword[Any], ...] = (
+_INSTANCE_KEYWORDS: tuple[Keyword[Any], ...] = (
     STATE,
     INTERFACE,
     ROUTER_ID,
     PRIORITY,
     ADVERT_INT,
-    *ADVERT_ROWS,
+    *ADVERT_KEYWORDS,
     AUTHENTICATION,
     AUTH_HMAC,
     ADDRESSES,
@@ -239,23 +239,23 @@ _INSTANCE_ROWS: tuple[Keyword[Any], ...] = (
     PREEMPT_FAILING,
     *TRACKS.values(),
     Keyword("dont_track_primary", flag(value=False), "do not enter FAULT when the instance's own interface goes down", target="track_primary"),
-    *GARP_ROWS,
+    *GARP_KEYWORDS,
     SMTP_ALERT,
     SYNC_INTERFACE,
     Keyword(
         "lvs_sync_daemon_inteface", interface(), "misspelling of lvs_sync_daemon_interface from an old user guide", alias_of="lvs_sync_daemon_interface",
         note="'lvs_sync_daemon_inteface' is a typo that keepalived ignores; Relevo treats it as 'lvs_sync_daemon_interface'",
     ),
-    *NOTIFIES,
-    *LINK_ROWS,
+    *NOTIFY_KEYWORDS,
+    *LINK_KEYWORDS,
     VIRTUAL_ROUTES,
     VIRTUAL_RULES,
-    *BEHAVIOUR_ROWS,
-    *INSTANCE_ROWS,
+    *ADVANCED_KEYWORDS,
+    *INSTANCE_KEYWORDS,
 )  # fmt: skip
 
 VRRP_INSTANCE: Final = Block(
-    "vrrp_instance", _INSTANCE_ROWS, (VrrpInstance, GarpPolicy, VrrpNotify), header=read_lone_name, syntax="NAME"
+    "vrrp_instance", _INSTANCE_KEYWORDS, (VrrpInstance, GarpPolicy, VrrpNotify), header=read_single_word_name, syntax="NAME"
 )
 
 
@@ -263,5 +263,5 @@ INSTANCES: Final[Keyword[Any]] = Keyword(
     "vrrp_instance",
     in_braces(VRRP_INSTANCE),
     "VRRP virtual router: a set of VIPs that the elected master holds",
-    again=Again.EACH,
+    repeat=Repeat.EACH,
 )

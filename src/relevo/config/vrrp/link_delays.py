@@ -17,10 +17,10 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, Located, interface, usable_entries
+from relevo.config.language.arguments import Argument, Located, interface, valid_entries
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Keyword
+from relevo.config.language.registry import Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import LinkDelay, VrrpInstance
 
@@ -31,12 +31,12 @@ def _delay(line: Cursor) -> LinkDelay:
     name = interface().read(line)
     down_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay")
     # The default up delay is the down delay in keepalived's manual, but 0 in its code. Relevo follows the manual.
-    up_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay") if line.more() else down_s
+    up_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay") if line.has_more() else down_s
     return LinkDelay(name, down_s, up_s)
 
 
 def _delays(cursor: Cursor) -> tuple[Located[LinkDelay], ...]:
-    return usable_entries(cursor, _delay)
+    return valid_entries(cursor, _delay)
 
 
 LINK_DELAYS: Final = Keyword(
@@ -44,7 +44,7 @@ LINK_DELAYS: Final = Keyword(
     Argument(_delays, "{ INTERFACE DOWN [UP] … }", "s", f"0..{MAX_LINK_DELAY_S:g}", takes_block=True),
     "time for which an interface must stay down (DOWN) or up (UP) before VRRP reacts, so that a flapping link causes "
     "no transition",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 
 
@@ -57,11 +57,11 @@ def link_delays(root: Fields, instances: Sequence[VrrpInstance]) -> tuple[LinkDe
         waits[instance.interface] = min(wait_s, waits.get(instance.interface, wait_s))
     for line in root.given(LINK_DELAYS, ()):
         delay = line.value
-        most = waits.get(delay.interface, delay.down_s)
-        if delay.down_s > most:
-            message = f"the down delay of {delay.interface} is so long that a backup would take over first: {most:g} s is used"
+        maximum = waits.get(delay.interface, delay.down_s)
+        if delay.down_s > maximum:
+            message = f"the down delay of {delay.interface} is so long that a backup would take over first: {maximum:g} s is used"
             hint = "use at most (down_timer_adverts - 1) * advert_int"
-            root.findings.add(Severity.WARNING, line.at.place(1), message, hint, LINK_DELAYS.key)
-            delay = msgspec.structs.replace(delay, down_s=most)
+            root.diagnostics.add(Severity.WARNING, line.at.position(1), message, hint, LINK_DELAYS.key)
+            delay = msgspec.structs.replace(delay, down_s=maximum)
         delays[delay.interface] = delay
     return tuple(delays.values())

@@ -42,13 +42,13 @@ STRICT: Final = Keyword(
 )
 
 
-def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
+def apply_strict_mode(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
     """Return the instance with the settings that strict mode allows. Raise ``Rejected`` if it cannot comply."""
     if not instance.addresses:
         message = f"vrrp_instance '{instance.name}' has no address, which strict mode requires: ignored; keepalived stops VRRP"
         fields.report(Severity.ERROR, "name", message, "add a virtual_ipaddress block")
         raise Rejected
-    _report_overruled(instance, fields)
+    _report_overridden(instance, fields)
     return replace(
         instance,
         starts_as_master=instance.priority == PRIORITY_OWNER,
@@ -61,7 +61,7 @@ def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
     )
 
 
-def _report_overruled(instance: VrrpInstance, fields: Fields) -> None:
+def _report_overridden(instance: VrrpInstance, fields: Fields) -> None:
     """Warn about each setting of the instance that the RFC does not allow."""
 
     def warn(keyword: str, message: str, hint: str = "remove the line") -> None:

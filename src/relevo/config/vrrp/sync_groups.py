@@ -21,17 +21,17 @@ from typing import Any, Final
 import msgspec
 
 from relevo.config.language.arguments import flag, word_list
-from relevo.config.language.evaluate import in_braces, name_of, read_lone_name
+from relevo.config.language.evaluate import in_braces, name_of, read_single_word_name
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.lists import TRACKS
 from relevo.config.vrrp.advanced_keywords import PRIORITY_CHANGES
-from relevo.config.vrrp.keywords import NOTIFIES, PREEMPT_FAILING, SMTP_ALERT
+from relevo.config.vrrp.keywords import NOTIFY_KEYWORDS, PREEMPT_FAILING, SMTP_ALERT
 from relevo.model import SyncGroup, VrrpInstance, VrrpNotify
 
-MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "names of the VRRP instances in the sync group", again=Again.FIRST)
+MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "names of the VRRP instances in the sync group", repeat=Repeat.FIRST)
 
 TRACKING_WEIGHT: Final = Keyword(
     "sync_group_tracking_weight", flag(), "apply the weights of trackers in the member instances of the sync group"
@@ -49,10 +49,10 @@ VRRP_SYNC_GROUP: Final = Block(
         ),
         SMTP_ALERT,
         PRIORITY_CHANGES,
-        *NOTIFIES,
+        *NOTIFY_KEYWORDS,
     ),
     (SyncGroup, VrrpNotify),
-    header=read_lone_name,
+    header=read_single_word_name,
     syntax="NAME",
 )  # fmt: skip
 
@@ -63,7 +63,7 @@ def sync_groups(root: Fields, defaults: Fields, instances: set[str]) -> tuple[tu
     taken: dict[str, str] = {}
     blocks: Sequence[Fields] = root.given(SYNC_GROUPS, [])
     for fields in blocks:
-        fields.above = NO_BLOCKS.with_block(defaults)
+        fields.enclosing = NO_BLOCKS.with_block(defaults)
         name = name_of(fields)
         if name in groups:
             message = f"duplicate vrrp_sync_group '{name}': ignored"
@@ -82,7 +82,7 @@ def sync_groups(root: Fields, defaults: Fields, instances: set[str]) -> tuple[tu
     return tuple(groups.values())
 
 
-def with_settings_of_groups(
+def with_group_settings(
     instances: Sequence[VrrpInstance], blocks: Mapping[str, Fields], groups: Sequence[tuple[SyncGroup, Fields]]
 ) -> tuple[VrrpInstance, ...]:
     """Give each instance the ``notify_priority_changes`` of its group, unless it has its own in ``blocks``.
@@ -115,5 +115,5 @@ def _members(fields: Fields, instances: set[str], taken: dict[str, str]) -> tupl
 
 
 SYNC_GROUPS: Final[Keyword[Any]] = Keyword(
-    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "group of VRRP instances that always fail over together", again=Again.EACH
+    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "group of VRRP instances that always fail over together", repeat=Repeat.EACH
 )

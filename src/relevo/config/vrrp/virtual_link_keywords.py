@@ -24,9 +24,9 @@ from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 
 _OCTET: Final = "[0-9A-Fa-f]{1,2}"
-_HARDWARE: Final = rf"{_OCTET}(:{_OCTET}){{4}}(:{_OCTET})?:?"
-_LIKE_AN_ADDRESS: Final = r"[0-9a-fA-F.:]*[.:][0-9a-fA-F.:]*(/\d+)?"
-_VIRTUAL_ROUTER: Final = ("00:00:5e:00:01", "00:00:5e:00:02")
+_MAC_PATTERN: Final = rf"{_OCTET}(:{_OCTET}){{4}}(:{_OCTET})?:?"
+_IP_PATTERN: Final = r"[0-9a-fA-F.:]*[.:][0-9a-fA-F.:]*(/\d+)?"
+_VRRP_MAC_PREFIXES: Final = ("00:00:5e:00:01", "00:00:5e:00:02")
 """The first five octets of the VRRP virtual MAC addresses (RFC 9568 §7.3)."""
 MODES: Final = ("bridge", "private", "vepa")
 
@@ -50,10 +50,10 @@ class Ipvlan(msgspec.Struct, frozen=True):
 
 def _vmac(cursor: Cursor) -> Vmac:
     options: dict[str, Any] = {}
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.word()
         if ":" in word:
-            _set_once(cursor, options, "hardware_address", _hardware_address(cursor, word))
+            _set_once(cursor, options, "hardware_address", _mac_address(cursor, word))
         elif word == "netlink_notify_msg":
             cursor.report(
                 Severity.NOTE,
@@ -69,13 +69,13 @@ def _vmac(cursor: Cursor) -> Vmac:
 
 def _ipvlan(cursor: Cursor) -> Ipvlan:
     options: dict[str, Any] = {}
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.word()
         if word in MODES:
             _set_once(cursor, options, "mode", word)
         elif word == "group":
             options["group"] = _group(cursor)
-        elif re.fullmatch(_LIKE_AN_ADDRESS, word):
+        elif re.fullmatch(_IP_PATTERN, word):
             _set_once(cursor, options, "address", cursor.as_address(word.partition("/")[0], "an address"))
         else:
             _set_once(cursor, options, "name", _name(cursor, word))
@@ -100,8 +100,8 @@ def _name(cursor: Cursor, word: str) -> str:
     return ""
 
 
-def _hardware_address(cursor: Cursor, word: str) -> str:
-    if re.fullmatch(_HARDWARE, word) is None:
+def _mac_address(cursor: Cursor, word: str) -> str:
+    if re.fullmatch(_MAC_PATTERN, word) is None:
         hint = "write five or six octets, such as 02:00:00:00:00:01"
         cursor.report(Severity.ERROR, f"invalid MAC address '{word}': ignored", hint)
         return ""
@@ -110,7 +110,7 @@ def _hardware_address(cursor: Cursor, word: str) -> str:
     if octets[0] & 1:  # the multicast bit (IEEE 802)
         cursor.report(Severity.ERROR, f"{text} is a multicast MAC address: ignored", "make the first octet an even number")
         return ""
-    if text.startswith(_VIRTUAL_ROUTER):
+    if text.startswith(_VRRP_MAC_PREFIXES):
         hint = "omit it: the virtual MAC address is derived from virtual_router_id"
         cursor.report(Severity.ERROR, f"{text} is in the range reserved for VRRP virtual MAC addresses: ignored", hint)
         return ""
@@ -152,7 +152,7 @@ VMAC: Final = Keyword(
 VMAC_ADDRESSES: Final = Keyword(
     "use_vmac_addr", flag(), "also create VMAC (macvlan) interfaces for the VIPs that are not on the instance's interface"
 )
-ON_BASE: Final = Keyword(
+XMIT_BASE: Final = Keyword(
     "vmac_xmit_base",
     flag(),
     "with `use_vmac`, send adverts from the base interface, with its own MAC address",
@@ -164,5 +164,5 @@ IPVLAN: Final = Keyword(
     "put the VIPs on an ipvlan interface, which shares the MAC address of the base interface",
 )
 
-GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (PREFIX, ADDRESS_PREFIX)
-INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (VMAC, VMAC_ADDRESSES, ON_BASE, IPVLAN)
+GLOBAL_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (PREFIX, ADDRESS_PREFIX)
+INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (VMAC, VMAC_ADDRESSES, XMIT_BASE, IPVLAN)

@@ -31,12 +31,12 @@ from relevo.config.language.arguments import MAX_INTERFACE_NAME
 from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
-from relevo.config.vrrp.addresses import OWN_LINK, placed
+from relevo.config.vrrp.addresses import USE_VMAC_OPTION, with_device
 from relevo.config.vrrp.keywords import DUAL_STACK, INTERFACE
 from relevo.config.vrrp.strict import STRICT
-from relevo.config.vrrp.virtual_link_keywords import ADDRESS_PREFIX, IPVLAN, ON_BASE, PREFIX, VMAC, VMAC_ADDRESSES, Ipvlan, Vmac
+from relevo.config.vrrp.virtual_link_keywords import ADDRESS_PREFIX, IPVLAN, PREFIX, VMAC, VMAC_ADDRESSES, XMIT_BASE, Ipvlan, Vmac
 from relevo.model import LinkKind, VirtualAddress, VirtualLink, VrrpInstance
-from relevo.model.vrrp import virtual_hardware_address
+from relevo.model.vrrp import virtual_mac_address
 
 
 def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VrrpInstance:
@@ -46,8 +46,8 @@ def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Vrrp
     addresses = tuple(map(placer.place, instance.addresses))
     excluded = tuple(map(placer.place, instance.excluded_addresses))
     links = (*((main,) if main else ()), *placer.links.values())
-    if not links and fields.effective(ON_BASE):
-        fields.report(Severity.WARNING, ON_BASE.key, "vmac_xmit_base requires use_vmac: ignored", "remove the line")
+    if not links and fields.effective(XMIT_BASE):
+        fields.report(Severity.WARNING, XMIT_BASE.key, "vmac_xmit_base requires use_vmac: ignored", "remove the line")
     advert_link = _advert_link(instance, fields, main)
     return replace(instance, addresses=addresses, excluded_addresses=excluded, virtual_links=links, advert_link=advert_link)
 
@@ -76,7 +76,7 @@ def _main_link(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Virt
 
 
 def _macvlan(name: str, base: str, instance: VrrpInstance, vmac: Vmac, *, ipv6: bool) -> VirtualLink:
-    hardware_address = vmac.hardware_address or virtual_hardware_address(instance.virtual_router_id, ipv6=ipv6)
+    hardware_address = vmac.hardware_address or virtual_mac_address(instance.virtual_router_id, ipv6=ipv6)
     if hardware_address.count(":") == 4:  # the VRID becomes the sixth octet, so all instances can use the same line
         hardware_address += f":{instance.virtual_router_id:02x}"
     return VirtualLink(name=name, base=base, hardware_address=hardware_address, group=vmac.group)
@@ -98,16 +98,16 @@ def _advert_link(instance: VrrpInstance, fields: Fields, main: VirtualLink | Non
     """Return the name of the link that sends the adverts; empty for the base interface."""
     if main is None or main.kind is LinkKind.IPVLAN:
         return ""
-    on_base = fields.effective(ON_BASE)
-    if on_base and fields.effective(STRICT):
+    xmit_base = fields.effective(XMIT_BASE)
+    if xmit_base and fields.effective(STRICT):
         message = "strict mode requires adverts from the virtual MAC address: vmac_xmit_base is ignored, as in keepalived"
-        fields.report(Severity.WARNING, ON_BASE.key, message, "remove the line")
-        on_base = False
-    if instance.unicast_peers and not on_base:  # a unicast packet must leave by the interface that has its source address
+        fields.report(Severity.WARNING, XMIT_BASE.key, message, "remove the line")
+        xmit_base = False
+    if instance.unicast_peers and not xmit_base:  # a unicast packet must leave by the interface that has its source address
         message = "unicast adverts are sent from the base interface, as with vmac_xmit_base"
         fields.report(Severity.NOTE, VMAC.key, message, "write vmac_xmit_base")
         return ""
-    return "" if on_base else main.name
+    return "" if xmit_base else main.name
 
 
 class _AddressPlacer:
@@ -128,13 +128,13 @@ class _AddressPlacer:
         takes_both_versions = main is not None and (main.kind is LinkKind.IPVLAN or self._dual_stack)
         fits_main = base == self._instance.interface and (ipv6 is self._instance.is_ipv6 or takes_both_versions)
         if fits_main and main is not None:
-            return placed(address, main.name)
-        if OWN_LINK in address.options or (self._use_vmac_addr and not fits_main):
-            link = self.links.get((base, ipv6)) or self._make(base, ipv6=ipv6)
-            return placed(address, link.name)
+            return with_device(address, main.name)
+        if USE_VMAC_OPTION in address.options or (self._use_vmac_addr and not fits_main):
+            link = self.links.get((base, ipv6)) or self._create_link(base, ipv6=ipv6)
+            return with_device(address, link.name)
         return address
 
-    def _make(self, base: str, *, ipv6: bool) -> VirtualLink:
+    def _create_link(self, base: str, *, ipv6: bool) -> VirtualLink:
         router_id = self._instance.virtual_router_id
         name = self._names.choose("", router_id, ipv6=ipv6, for_address=True)
         link = self.links[base, ipv6] = _macvlan(name, base, self._instance, self._vmac, ipv6=ipv6)
@@ -149,13 +149,13 @@ class LinkNames(msgspec.Struct, eq=False):
     reserved: set[str] = set()
     """The names written in the configuration. No generated name may take one, even if its instance comes later."""
     taken: set[str] = set()
-    counted: dict[tuple[str, int], int] = {}
+    last_suffix: dict[tuple[str, int], int] = {}
     """For each prefix and router id, the last suffix that was tried; the search continues there."""
 
     @classmethod
     def of(cls, defaults: Fields, instances: Sequence[Fields]) -> LinkNames:
         """Create the allocator with the prefixes of ``global_defs``, and reserve the explicitly configured names."""
-        links = (fields.given(row) for fields in instances for row in (VMAC, IPVLAN))
+        links = (fields.given(keyword_def) for fields in instances for keyword_def in (VMAC, IPVLAN))
         reserved = {link.name for link in links if link is not None}
         return cls(defaults.effective(PREFIX), defaults.given(ADDRESS_PREFIX, ""), reserved)
 
@@ -175,8 +175,8 @@ class LinkNames(msgspec.Struct, eq=False):
         yield _fit(prefix, f".{router_id}")
         if ipv6:
             yield _fit(f"{prefix}6", f".{router_id}")
-        for suffix in itertools.count(self.counted.get((prefix, router_id), 1)):
-            self.counted[prefix, router_id] = suffix
+        for suffix in itertools.count(self.last_suffix.get((prefix, router_id), 1)):
+            self.last_suffix[prefix, router_id] = suffix
             yield _fit(prefix, f".{router_id}.{suffix}")
 
 

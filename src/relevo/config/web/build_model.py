@@ -6,7 +6,7 @@ from ipaddress import ip_address
 
 from relevo.config.language.fields import Fields
 from relevo.config.text.diagnostics import Severity
-from relevo.config.web.keywords import CERTIFICATE, KEY, LISTEN, LOCAL, READ_TOKEN, SOCKET, WEB
+from relevo.config.web.keywords import CERTIFICATE, DEFAULT_LISTEN, KEY, LISTEN, READ_TOKEN, SOCKET, WEB
 from relevo.model import Endpoint
 from relevo.model.web import Web
 
@@ -18,20 +18,20 @@ def web(root: Fields) -> Web | None:
         return None
     listen: tuple[Endpoint, ...] = fields.given(LISTEN, ())
     if not listen and SOCKET.key not in fields:
-        listen = (LOCAL,)
+        listen = (DEFAULT_LISTEN,)
     if KEY.key in fields and CERTIFICATE.key not in fields:
         fields.report(Severity.WARNING, KEY.key, "'key' requires a certificate: ignored", "write certificate FILE")
-    lacking = " and ".join(row.name for row in (CERTIFICATE, READ_TOKEN) if row.key not in fields)
-    open_to_others = [endpoint for endpoint in listen if not ip_address(endpoint.address).is_loopback]
-    if lacking and open_to_others:
-        message = f"listen {open_to_others[0]} is reachable from other hosts, which requires {lacking}: ignored"
+    missing = " and ".join(keyword_def.name for keyword_def in (CERTIFICATE, READ_TOKEN) if keyword_def.key not in fields)
+    non_loopback = [endpoint for endpoint in listen if not ip_address(endpoint.address).is_loopback]
+    if missing and non_loopback:
+        message = f"listen {non_loopback[0]} is reachable from other hosts, which requires {missing}: ignored"
         fields.report(
             Severity.ERROR,
             LISTEN.key,
             message,
-            f"add {lacking}, or listen on 127.0.0.1 behind a reverse proxy that provides TLS and authentication",
+            f"add {missing}, or listen on 127.0.0.1 behind a reverse proxy that provides TLS and authentication",
         )
-        listen = tuple(endpoint for endpoint in listen if endpoint not in open_to_others)
+        listen = tuple(endpoint for endpoint in listen if endpoint not in non_loopback)
     if not listen and SOCKET.key not in fields:
         return None
     return fields.into(Web, listen=listen)

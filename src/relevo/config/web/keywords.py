@@ -10,7 +10,7 @@
         socket /run/relevo/web.sock
     }
 
-An empty block listens only on loopback, at ``LOCAL``.
+An empty block listens only on loopback, at ``DEFAULT_LISTEN``.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from typing import Any, Final
 from relevo.config.language.arguments import Argument, flag, text
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.registry import OURS, Again, Block, Keyword
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.model import Endpoint
 from relevo.model.web import DEFAULT_PORT, Web
 
-LOCAL: Final = Endpoint("127.0.0.1", DEFAULT_PORT)
+DEFAULT_LISTEN: Final = Endpoint("127.0.0.1", DEFAULT_PORT)
 """The default listen address."""
 
 
 def _listen(cursor: Cursor) -> tuple[Endpoint, ...]:
     address = cursor.address_with_zone("an address of this node")
-    return (Endpoint(address, cursor.port(1) if cursor.more() else DEFAULT_PORT),)
+    return (Endpoint(address, cursor.port(1) if cursor.has_more() else DEFAULT_PORT),)
 
 
 def _socket(cursor: Cursor) -> tuple[str, ...]:
@@ -49,61 +49,63 @@ LISTEN: Final = Keyword(
     "listen",
     Argument(_listen, "ADDRESS [PORT]"),
     "address and port of the dashboard, API and metrics; a non-loopback address requires `certificate` and `read_token`",
-    again=Again.JOIN,
-    default_text=f"{LOCAL.address} {LOCAL.port}, unless a socket is set",
-    since=OURS,
+    repeat=Repeat.JOIN,
+    default_text=f"{DEFAULT_LISTEN.address} {DEFAULT_LISTEN.port}, unless a socket is set",
+    since=RELEVO_ONLY,
 )
 SOCKET: Final = Keyword(
     "socket",
     Argument(_socket, "PATH"),
     "Unix socket for the dashboard, API and metrics; only the daemon's user can connect, and has write access",
     target="sockets",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-CERTIFICATE: Final = Keyword("certificate", text("a file"), "TLS certificate of the web server", default_text="none", since=OURS)
+CERTIFICATE: Final = Keyword(
+    "certificate", text("a file"), "TLS certificate of the web server", default_text="none", since=RELEVO_ONLY
+)
 KEY: Final = Keyword(
     "key",
     text("a file"),
     "private key of the web server's TLS certificate",
     default_text="read from the certificate file",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 READ_TOKEN: Final = Keyword(
     "read_token",
     text("a file"),
     "file with the token that grants read access to the dashboard, API and metrics",
     default_text="none: reading needs no token",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 WRITE_TOKEN: Final = Keyword(
     "write_token",
     text("a file"),
     "file with the token that grants write access: draining servers, planned failover and reload",
     default_text="none: write access only through the Unix socket",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 HOST_NAMES: Final = Keyword(
     "host_name",
     Argument(_names, "NAME …"),
     "host names under which browsers may reach the web server, in addition to its IP addresses",
     target="host_names",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
     default_text="localhost",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 KEEPALIVED_METRICS: Final = Keyword(
     "keepalived_metrics",
     flag(),
     "also export metrics under the names that keepalived exporters use, for existing dashboards and alert rules",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 WEB: Final[Keyword[Any]] = Keyword(
     "web",
     in_braces(Block("web", (LISTEN, SOCKET, CERTIFICATE, KEY, READ_TOKEN, WRITE_TOKEN, HOST_NAMES, KEEPALIVED_METRICS), (Web,))),
     "web server for the dashboard, API and metrics of this node",
-    again=Again.JOIN,
-    since=OURS,
+    repeat=Repeat.JOIN,
+    since=RELEVO_ONLY,
 )

@@ -8,18 +8,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.daemon.component import Entry, later
-from relevo.daemon.sandbox import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, RUN, TLS, Role
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, TLS, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import OWN, READ, WRITE, Access
 
 _ROLE: Final = Role(
     name="balancer",
     user="relevo-check",
-    number=64842,
-    why="runs health checks, also from source ports below 1024, and programs the data plane",
+    fallback_uid=64842,
+    purpose="runs health checks, also from source ports below 1024, and programs the data plane",
     capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK,
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     threads=True,
     modules=TLS,
@@ -28,11 +28,13 @@ _NETWORK: Final = ((Path("/proc/sys/net"), WRITE), (Path("/proc/self"), READ))
 """Network sysctls and tables. /proc/net is a link into /proc/self, so the tables need that directory too."""
 
 
-def _with(why: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()) -> Role:
+def _extended_role(
+    why: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()
+) -> Role:
     """Return the role with the additional privileges that a kernel data plane needs."""
     return replace(
         _ROLE,
-        why=f"{_ROLE.why}: {why}",
+        purpose=f"{_ROLE.purpose}: {why}",
         capabilities=_ROLE.capabilities.union(capabilities),
         calls=_ROLE.calls | calls,
         files=_NETWORK + files,
@@ -42,21 +44,21 @@ def _with(why: str, *capabilities: int, calls: frozenset[str] = frozenset(), fil
 ROLES: Final = {
     "memory": _ROLE,
     "proxy": _ROLE,
-    "ipvs": _with("IPVS through netlink", privileges.CAP_NET_ADMIN),
-    "ebpf": _with(
+    "ipvs": _extended_role("IPVS through netlink", privileges.CAP_NET_ADMIN),
+    "ebpf": _extended_role(
         "maps and hooks through bpf(2)",
         privileges.CAP_NET_ADMIN,
         privileges.CAP_PERFMON,
         privileges.CAP_BPF,
-        calls=CHANGE | {"bpf"},
+        calls=MODIFY_CALLS | {"bpf"},
         files=((Path("/sys/fs/bpf/relevo"), OWN), (Path("/sys/devices/system/cpu"), READ)),
     ),
 }
 """The role of the balancer process for each data plane."""
 
-ENTRY: Final = Entry(
+ENTRY: Final = ComponentSpec(
     "balancer",
-    later("relevo.daemon.balancer.component:BalancerPart"),
+    lazy_factory("relevo.daemon.balancer.component:BalancerComponent"),
     needed=lambda configuration, _: bool(configuration.virtual_servers or configuration.directors.addresses),
     roles=tuple(dict.fromkeys(ROLES.values())),
     always=True,

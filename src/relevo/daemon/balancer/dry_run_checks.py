@@ -13,25 +13,25 @@ from relevo.model.checks import NetworkCheck
 from relevo.probes import Engine
 from relevo.probes.tls import TlsContexts
 
-TRIAL_S: Final = 6.0
+DRY_RUN_TIMEOUT_S: Final = 6.0
 """Timeout for all checks together. It exceeds the default ``connect_timeout``, so that an unresponsive server gets a result."""
 
 
-async def ask_once(checks: Sequence[NetworkCheck], tls_files: TlsFiles) -> tuple[Result | None, ...]:
+async def run_checks_once(checks: Sequence[NetworkCheck], tls_files: TlsFiles) -> tuple[Result | None, ...]:
     """Return the result of each check, or ``None`` for a check that did not finish in time."""
     results: dict[int, Result] = {}
-    more = asyncio.Event()
+    progress = asyncio.Event()
 
     def finished(batch: list[tuple[int, Result]]) -> None:
         results.update(batch)
-        more.set()
+        progress.set()
 
     with contextlib.closing(Engine(finished)) as engine, contextlib.suppress(TimeoutError):
         engine.tls = TlsContexts(tls_files)
         for number, check in enumerate(checks):
             engine.start(number, check)
-        async with asyncio.timeout(TRIAL_S):
+        async with asyncio.timeout(DRY_RUN_TIMEOUT_S):
             while len(results) < len(checks):
-                await more.wait()
-                more.clear()
+                await progress.wait()
+                progress.clear()
     return tuple(results.get(number) for number in range(len(checks)))

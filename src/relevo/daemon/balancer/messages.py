@@ -8,22 +8,22 @@ import msgspec
 
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, Trace, TraceReport
 from relevo.daemon.bgp.messages import SpeakerReport
-from relevo.daemon.messages import Answer, Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
+from relevo.daemon.messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.host.files.tls_files import TlsFiles
-from relevo.model import Configuration, ServerOrder, ServiceKey
-from relevo.model.access_lists import AccessPart, Listings
-from relevo.model.checks import AskedCheck
+from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model.access_lists import AccessListSummary, AccessPart
+from relevo.model.checks import ProbeCheck
 from relevo.model.service_table import SyncState
 from relevo.node.balancer.bgp import Drained, RouteChanged
 from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.effects import ServerFound, ServiceFound
 from relevo.node.balancer.flood_protection import ShieldChanged
-from relevo.node.balancer.hello_exchange import HelloTaken, Parting, Standing
-from relevo.node.balancer.inputs import Input, Leave, Masters, Orders, Recalled, UseConfiguration
-from relevo.node.vrrp.effects import DirectorChanged, LocalAddresses
+from relevo.node.balancer.hello_exchange import HelloTaken, NodeHealth, StepDownReasons
+from relevo.node.balancer.inputs import DrainRoutes, Input, MasterInstances, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.vrrp.effects import LocalAddresses, PeerChanged
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot
 
@@ -32,8 +32,8 @@ class Start(msgspec.Struct, frozen=True):
     """The initial state of a balancer process.
 
     ``local`` holds the VIPs on this node (``None`` without VRRP), ``masters`` the instances in MASTER state, ``observed`` the
-    tracker values that checks use, and ``orders`` the overrides. ``left`` is true if the routes were withdrawn on request.
-    ``removed`` holds the services that reloads have removed, and is ``None`` when the daemon starts.
+    tracker values that checks use, and ``overrides`` the overrides. ``withdrawn`` is true if the routes were withdrawn on
+    request. ``removed`` holds the services that reloads have removed, and is ``None`` when the daemon starts.
     """
 
     configuration: Configuration
@@ -41,25 +41,25 @@ class Start(msgspec.Struct, frozen=True):
     local: frozenset[str] | None = None
     masters: frozenset[str] = frozenset()
     observed: tuple[Observation, ...] = ()
-    orders: tuple[ServerOrder, ...] = ()
-    left: bool = False
+    overrides: tuple[ServerOverride, ...] = ()
+    withdrawn: bool = False
     removed: frozenset[ServiceKey] | None = None
-    parting: Parting = Parting()
+    step_down: StepDownReasons = StepDownReasons()
     """Needed in the very first hello, because the new master may be waiting for it."""
-    recalled: Recalled | None = None
+    restored: RestoredState | None = None
 
     def inputs(self) -> Iterator[Input]:
         """Yield the inputs that restore the previous worker's state. They must precede the first configuration."""
-        yield Masters(self.masters)
+        yield MasterInstances(self.masters)
         yield from self.observed
-        yield Orders(self.orders)
-        yield self.parting
-        if self.recalled is not None:
-            yield self.recalled
+        yield UseOverrides(self.overrides)
+        yield self.step_down
+        if self.restored is not None:
+            yield self.restored
         if self.local is not None:
             yield LocalAddresses(self.local, frozenset())
-        if self.left:
-            yield Leave(gone=True)
+        if self.withdrawn:
+            yield DrainRoutes(gone=True)
 
 
 # -- from the balancer ------------------------------------------------------------------------------------------------
@@ -75,30 +75,30 @@ class ResultsChanged(msgspec.Struct, frozen=True, tag=True):
     """Changes to ``Services.results``. The supervisor keeps a copy for the next worker."""
 
     changed: tuple[tuple[CheckKey, Result], ...]
-    gone: tuple[CheckKey, ...]
+    removed: tuple[CheckKey, ...]
 
 
-class Report(Answer, frozen=True, tag=True):
+class SnapshotResponse(Response, frozen=True, tag=True):
     """Response to ``TakeSnapshot``."""
 
     snapshot: BalancerSnapshot
 
 
-class PlaneAnswer(Answer, frozen=True, tag=True):
-    """Response to ``PlaneCall``. ``total`` counts synced connections; ``mistakes`` describes invalid lines of a prefix list."""
+class PlaneResponse(Response, frozen=True, tag=True):
+    """Response to ``PlaneCall``. ``total`` counts synced connections; ``invalid_lines`` describes errors in a prefix list."""
 
     total: int = 0
-    mistakes: str = ""
+    invalid_lines: str = ""
     connections: ConnectionList | None = None
-    access: Listings | None = None
+    access: AccessListSummary | None = None
     trace: TraceReport | None = None
     sync: SyncState | None = None
     table: TableAnswer | None = None
     error: str = ""
 
 
-class AskedOnce(Answer, frozen=True, tag=True):
-    """Response to ``AskOnce``: the result of each check, or ``None`` for a check that did not finish in time."""
+class DryRunResults(Response, frozen=True, tag=True):
+    """Response to ``DryRunChecks``: the result of each check, or ``None`` for a check that did not finish in time."""
 
     results: tuple[Result | None, ...]
 
@@ -120,7 +120,7 @@ class CancelCheck(msgspec.Struct, frozen=True, tag=True):
 
 FromWorker = (
     Ready
-    | Said
+    | Reportable
     | ServerChanged
     | ServerFound
     | QuorumChanged
@@ -128,16 +128,16 @@ FromWorker = (
     | PlaneReady
     | RouteChanged
     | ShieldChanged
-    | DirectorChanged
+    | PeerChanged
     | HelloTaken
     | Drained
     | Synced
     | ShutdownNotice
     | ResultsChanged
-    | Report
-    | PlaneAnswer
-    | StepsTaken
-    | AskedOnce
+    | SnapshotResponse
+    | PlaneResponse
+    | ReloadSteps
+    | DryRunResults
     | RunCheck
     | CancelCheck
 )
@@ -159,29 +159,29 @@ class CheckEnded(msgspec.Struct, frozen=True, tag=True):
     number: int
     status: int | None
     reason: str = ""
-    asked: bool = True
+    attempted: bool = True
     """False if the command was not run because this node is temporarily out of resources."""
 
 
-class AskOnce(msgspec.Struct, frozen=True, tag=True):
+class DryRunChecks(msgspec.Struct, frozen=True, tag=True):
     """Run the checks of a planned configuration once, with its certificates."""
 
     number: int
-    checks: tuple[AskedCheck, ...]
+    checks: tuple[ProbeCheck, ...]
     tls_files: TlsFiles
 
 
 class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readaccess"):
     """One chunk of a prefix list."""
 
-    part: AccessPart
+    chunk: AccessPart
 
 
 PlaneRequest = Connections | Access | Trace | Table | Sync | CompleteSync | ReadAccess
 
 
 class PlaneCall(msgspec.Struct, frozen=True, tag=True):
-    """A data plane request from a control socket client or a planned failover. The response is ``PlaneAnswer``."""
+    """A data plane request from a control socket client or a planned failover. The response is ``PlaneResponse``."""
 
     number: int
     request: PlaneRequest
@@ -190,20 +190,20 @@ class PlaneCall(msgspec.Struct, frozen=True, tag=True):
 ToWorker = (
     PlaneCall
     | CheckEnded
-    | Leave
+    | DrainRoutes
     | SpeakerReport
     | UseConfiguration
-    | Orders
+    | UseOverrides
     | Observation
     | TakeSnapshot
     | Reload
     | TlsFiles
-    | Rehearse
-    | AskOnce
+    | DryRun
+    | DryRunChecks
     | Stop
     | LocalAddresses
-    | Masters
-    | Standing
-    | Parting
+    | MasterInstances
+    | NodeHealth
+    | StepDownReasons
     | PlaneRestarted
 )

@@ -44,25 +44,25 @@ class MiscChecks:
             del self._running[number]
             self._send(CancelCheck(number))
 
-    def ended(self, answer: CheckEnded) -> list[tuple[CheckKey, Result]]:
+    def ended(self, response: CheckEnded) -> list[tuple[CheckKey, Result]]:
         """Return the result of a command that has ended, if it is still needed."""
-        run = self._running.pop(answer.number, None)
+        run = self._running.pop(response.number, None)
         if run is None:
             return []
         key, check = run
         del self._numbers[key]
-        return [(key, _result_of_script(check, answer))]
+        return [(key, _result_of_script(check, response))]
 
 
-def _result_of_script(check: MiscCheck, answer: CheckEnded) -> Result:
+def _result_of_script(check: MiscCheck, response: CheckEnded) -> Result:
     """Convert an exit status to a result (keepalived.conf(5), "MISC_CHECK"). The check passes if its command is missing."""
-    if not answer.asked:
-        return Result.not_asked(answer.reason)
-    status = answer.status
+    if not response.attempted:
+        return Result.not_run(response.reason)
+    status = response.status
     if status is None:
-        return Result(detail=f"status unknown: {answer.reason}")
+        return Result(detail=f"status unknown: {response.reason}")
     if status == 0:
         return Result()
     if check.dynamic and status >= FIRST_WEIGHT:
-        return Result(detail=answer.reason, weight=Weight(status - FIRST_WEIGHT, instead=True))
-    return Result(Failure.SCRIPT, answer.reason)
+        return Result(detail=response.reason, weight=Weight(status - FIRST_WEIGHT, instead=True))
+    return Result(Failure.SCRIPT, response.reason)

@@ -10,9 +10,9 @@ from typing import Final
 
 from relevo.daemon.balancer.messages import CancelCheck, CheckEnded, RunCheck
 from relevo.errors import HostError
-from relevo.fsm.reporting import Say, hold_if
+from relevo.fsm.reporting import Reporter, raise_or_clear
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
-from relevo.host.processes.scripts import Command, prepare, problem_of
+from relevo.host.processes.scripts import Command, prepare, start_error
 from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
 from relevo.model.diff import check_names
@@ -20,20 +20,20 @@ from relevo.model.problems import Kind
 
 STARTS_AT_ONCE: Final = 4
 """Number of commands that are started before the supervisor yields to other work."""
-EACH_RUNS: Final = 2
+MAX_RUNS_PER_CHECK: Final = 2
 """Concurrent commands per check: one may still be ending because a reload changed the check."""
 MAX_RUNNING: Final = 256
 """Maximum number of concurrent commands. Further commands wait."""
-NO_ROOM: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
+RESOURCE_ERRORS: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
 """Errors that indicate a shortage of processes, memory or file descriptors."""
 
 
 class MiscCommands:
-    """Runs the commands. ``send`` sends results to the balancer; ``say`` reports commands that cannot run."""
+    """Runs the commands. ``send`` sends results to the balancer; ``report`` reports commands that cannot run."""
 
-    def __init__(self, send: Callable[[CheckEnded], None], say: Say) -> None:
+    def __init__(self, send: Callable[[CheckEnded], None], report: Reporter) -> None:
         self._send = send
-        self._say = say
+        self._report = report
         self._defaults = Configuration().global_defs
         self._checks: dict[tuple[str, str, int], MiscCheck] = {}
         self._running: dict[int, asyncio.Task[None]] = {}
@@ -53,7 +53,7 @@ class MiscCommands:
         }
         scripts = {_name(check.script): check.script for check in self._checks.values()}
         for name in self._unusable - scripts.keys():
-            self._note(name, "")
+            self._report_problem(name, "")
         for script in scripts.values():  # report problems now: the first run may be a minute away
             self._prepared(script)
 
@@ -68,8 +68,8 @@ class MiscCommands:
         if check is None:  # a reload has just removed it
             self._send(CheckEnded(number, None, "the check is no longer configured"))
             return
-        if len(self._running) >= EACH_RUNS * len(self._checks):  # only a compromised balancer requests this many
-            self._send(CheckEnded(number, None, "too many check commands are running", asked=False))
+        if len(self._running) >= MAX_RUNS_PER_CHECK * len(self._checks):  # only a compromised balancer requests this many
+            self._send(CheckEnded(number, None, "too many check commands are running", attempted=False))
             return
         task = asyncio.create_task(self._run(number, check), name=f"check {request.server}")
         self._running[number] = task
@@ -94,8 +94,10 @@ class MiscCommands:
             self._send(CheckEnded(number, None, "the command cannot run"))
             return
         async with self._slots:
-            result = await run_command(command.argv, limit_s=check.timeout_s, identity=command.identity, starting=self._starting)
-        self._send(_answer(number, result))
+            result = await run_command(
+                command.argv, timeout_s=check.timeout_s, identity=command.identity, starting=self._starting
+            )
+        self._send(_response(number, result))
 
     def _forget(self, number: int, task: asyncio.Task[None]) -> None:
         if self._running.get(number) is task:  # a restarted balancer reuses numbers from 1
@@ -105,28 +107,28 @@ class MiscCommands:
         """Return the command for a script, or ``None`` if it cannot run."""
         try:
             command = prepare(script, self._defaults)
-            problem = problem_of(command)
+            problem = start_error(command)
         except HostError as error:
             problem = str(error)
-        self._note(_name(script), problem)
+        self._report_problem(_name(script), problem)
         return None if problem else command
 
-    def _note(self, script: str, problem: str) -> None:
+    def _report_problem(self, script: str, problem: str) -> None:
         if bool(problem) != (script in self._unusable):
             self._unusable ^= {script}
             why = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
-            self._say(hold_if(Kind.CHECK_NOT_RUN, script, why, ask="relevo check"))
+            self._report(raise_or_clear(Kind.CHECK_NOT_RUN, script, why, ask="relevo check"))
 
 
 def _name(script: Script) -> str:
     return f"MISC_CHECK {script.argv[0]}"
 
 
-def _answer(number: int, result: CommandResult) -> CheckEnded:
+def _response(number: int, result: CommandResult) -> CheckEnded:
     match result.outcome:
         case Outcome.EXITED:
             return CheckEnded(number, result.number, result.reason)
         case Outcome.NOT_STARTED:
-            return CheckEnded(number, None, result.reason, asked=result.number not in NO_ROOM)
+            return CheckEnded(number, None, result.reason, attempted=result.number not in RESOURCE_ERRORS)
         case _:
             return CheckEnded(number, -1, result.reason)

@@ -1,56 +1,56 @@
 """Executes a ``PlaneCall`` in the balancer process, the only process with access to the data plane.
 
 The calls come from control socket clients (``relevo connections``, ``access``, ``trace``, ``sync``, ``ipvsadm``) and from the
-supervisor itself. To add one, add its type to ``PlaneRequest``, its result to ``PlaneAnswer``, and a case below.
+supervisor itself. To add one, add its type to ``PlaneRequest``, its result to ``PlaneResponse``, and a case below.
 """
 
 from __future__ import annotations
 
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, TableView, Trace, TraceReport
-from relevo.daemon.balancer.messages import CompleteSync, PlaneAnswer, PlaneCall, ReadAccess
+from relevo.daemon.balancer.messages import CompleteSync, PlaneCall, PlaneResponse, ReadAccess
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Say
+from relevo.fsm.reporting import Reporter
 from relevo.model import PlaneTimeouts
 from relevo.model.access_lists import AccessChange
 from relevo.model.service_table import Flow, Operation
 from relevo.node.balancer.ipvsadm_changes import ManualChanges
 from relevo.planes.errors import Refusal
 from relevo.planes.interface import Plane
-from relevo.planes.unsupported_features import refusal
+from relevo.planes.unsupported_features import check_manual_change
 
 
-async def answer(call: PlaneCall, plane: Plane, manual: ManualChanges, say: Say) -> PlaneAnswer:
+async def execute(call: PlaneCall, plane: Plane, manual: ManualChanges, report: Reporter) -> PlaneResponse:
     """Execute a call, and return any failure in the response's ``error``. ``manual`` records manual changes to the table."""
     number, request = call.number, call.request
     try:
         match request:
             case Connections():
-                return PlaneAnswer(number, connections=await _connections(request, plane))
+                return PlaneResponse(number, connections=await _connections(request, plane))
             case Access(deny=deny, allow=allow, forget=forget, limit=limit):
                 change = AccessChange(deny=tuple(deny), allow=tuple(allow), forget=tuple(forget))
-                return PlaneAnswer(number, access=await plane.change_access(change, limit))
-            case ReadAccess(part=part):
-                read = await plane.read_access(part)
+                return PlaneResponse(number, access=await plane.change_access(change, limit))
+            case ReadAccess(chunk=chunk):
+                read = await plane.read_access(chunk)
                 if read.summary:
-                    say(Log(read.summary))
-                return PlaneAnswer(number, mistakes=read.mistakes)
+                    report(Log(read.summary))
+                return PlaneResponse(number, invalid_lines=read.mistakes)
             case Trace(flow=flow):
-                return PlaneAnswer(number, trace=await _trace(flow, plane))
+                return PlaneResponse(number, trace=await _trace(flow, plane))
             case Table():
-                return PlaneAnswer(number, table=await change_table(request, plane, manual))
+                return PlaneResponse(number, table=await change_table(request, plane, manual))
             case Sync():
-                return PlaneAnswer(number, sync=await plane.sync_state(counted=True))
+                return PlaneResponse(number, sync=await plane.sync_state(counted=True))
             case CompleteSync():
-                return PlaneAnswer(number, total=await plane.complete_sync())
+                return PlaneResponse(number, total=await plane.complete_sync())
     except (PlaneError, ValueError, OSError) as error:
-        return PlaneAnswer(number, error=str(error))
+        return PlaneResponse(number, error=str(error))
 
 
 async def _connections(request: Connections, plane: Plane) -> ConnectionList:
     if request.drop:
         return ConnectionList(await plane.drop(request.filter))
-    matches = request.filter.test()
+    matches = request.filter.predicate()
     matching = [connection for connection in await plane.connections() if matches(connection)]
     return ConnectionList(len(matching), matching[: request.limit or None])
 
@@ -66,7 +66,7 @@ async def change_table(request: Table, plane: Plane, manual: ManualChanges) -> T
     refusals = await _apply(request.operations, plane)
     reasons = [str(refused or "") for refused in refusals]
     for operation, reason in zip(request.operations, reasons, strict=True):
-        manual.note(operation, reason)
+        manual.record(operation, reason)
     timeouts_problem = await plane.set_timeouts(request.timeouts) if request.timeouts != PlaneTimeouts() else ""
     zeroes = request.zero is not None or request.zero_all
     view = None
@@ -82,7 +82,7 @@ async def _apply(operations: list[Operation], plane: Plane) -> list[Refusal | No
     """Apply the operations that the data plane supports. Return each operation's error, or ``None`` if it succeeded."""
     capabilities = plane.capabilities()
     # Keyed by identity: of two equal operations only the second may fail, as with a duplicate line in a saved table.
-    refused = {id(operation): reason for operation in operations if (reason := refusal(operation, capabilities))}
+    refused = {id(operation): reason for operation in operations if (reason := check_manual_change(operation, capabilities))}
     possible = [operation for operation in operations if id(operation) not in refused]
     refused |= {id(failure.operation): failure.reason for failure in await plane.apply(possible)}
     return [refused.get(id(operation)) for operation in operations]

@@ -5,21 +5,21 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import Entry, later
-from relevo.daemon.sandbox import CHANGE, CONNECT, DESCRIPTORS, LOOK, RUN, Role
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, Role
 
 ROLE: Final = Role(
     name="bgp",
     user="relevo-bgp",
-    number=64847,
-    why="announces and withdraws routes through the control socket of BIRD, FRR or ExaBGP",
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE | {"listen", "accept", "accept4"},
+    fallback_uid=64847,
+    purpose="announces and withdraws routes through the control socket of BIRD, FRR or ExaBGP",
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS | MODIFY_CALLS | {"listen", "accept", "accept4"},
     families=(socket.AF_UNIX,),
 )
 
-ENTRY: Final = Entry(
+ENTRY: Final = ComponentSpec(
     "bgp",
-    later("relevo.daemon.bgp.component:BgpPart"),
+    lazy_factory("relevo.daemon.bgp.component:BgpComponent"),
     needed=lambda configuration, _: configuration.bgp is not None,
     roles=(ROLE,),
 )

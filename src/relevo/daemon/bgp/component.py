@@ -16,21 +16,29 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from relevo.daemon.bgp import ENTRY, worker
-from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes, FromWorker, SpeakerReport, Start, ToWorker
+from relevo.daemon.bgp.messages import (
+    AnnounceRoutes,
+    ExpectRoutes,
+    FromWorker,
+    SpeakerReport,
+    StaleRoutesCleared,
+    Start,
+    ToWorker,
+)
 from relevo.daemon.component import Daemon
-from relevo.daemon.mail.component import AlertsPart
-from relevo.daemon.worker_component import GivenUp, WorkerPart
+from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.worker_component import WorkerComponent, WorkerGivenUp
 from relevo.errors import HostError
-from relevo.fsm.reporting import Hold, Release, hold_if
-from relevo.host.processes.bgp_nexthop_interface import Lifeline
+from relevo.fsm.reporting import ClearProblem, RaiseProblem, raise_or_clear
+from relevo.host.processes.bgp_nexthop_interface import NextHopInterface
 from relevo.model import Configuration
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
 from relevo.model.problems import Kind, Level
-from relevo.node.balancer.bgp import RouteChanged, Withheld
+from relevo.node.balancer.bgp import RouteChanged, WithholdReason
 from relevo.observe.snapshot import BgpRouteSnapshot, BgpSnapshot
 
 
-class _Verdict(NamedTuple):
+class _RouteState(NamedTuple):
     """The balancer's latest decision about a prefix, and its time."""
 
     change: RouteChanged
@@ -41,122 +49,126 @@ class _Verdict(NamedTuple):
         return self.change.route is not None
 
 
-class BgpPart(WorkerPart[ToWorker]):
-    """Holds the balancer's latest decision about each route, and the next-hop interface (``Lifeline``)."""
+class BgpComponent(WorkerComponent[ToWorker]):
+    """Holds the balancer's latest decision about each route, and the next-hop interface (``NextHopInterface``)."""
 
     entry = ENTRY
-    says = FromWorker
-    hears = ToWorker
+    from_worker = FromWorker
+    to_worker = ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._declared = Bgp()
-        self._lifeline: Lifeline | None = None  # ``None`` with ExaBGP, or if the host does not allow it
-        self._verdicts: dict[str, _Verdict] = {}  # by prefix
+        self._next_hop: NextHopInterface | None = None  # ``None`` with ExaBGP, or if the host does not allow it
+        self._route_states: dict[str, _RouteState] = {}  # by prefix
         self._speaker = SpeakerReport()  # the worker's last report
 
-    def match(self, configuration: Configuration) -> None:
+    def configure(self, configuration: Configuration) -> None:
         self._declared = configuration.bgp or Bgp()
         if configuration.bgp is None:
             self._close()
-            self._note(SpeakerReport())
+            self._record_report(SpeakerReport())
         elif self.process is None:  # a running worker would neither use a new interface nor request that it be set up
-            self._match_lifeline()
+            self._ensure_next_hop()
         self.send(ExpectRoutes(self._declared.routes))
-        gone = self._verdicts.keys() - set(self._prefixes())
-        for prefix in gone:
-            if self._verdicts.pop(prefix).is_announced:
+        removed = self._route_states.keys() - set(self._prefixes())
+        for prefix in removed:
+            if self._route_states.pop(prefix).is_announced:
                 self._alert(prefix, "the route was removed from the configuration", announced=False)
-        if gone:
+        if removed:
             self.send(AnnounceRoutes(self._routes()))
 
-    def depends_on(self) -> object:
+    def fixed_settings(self) -> object:
         """Return the settings that identify the routing daemon."""
         return self._declared.daemon, self._declared.control, self._declared.file
 
-    def _match_lifeline(self) -> None:
+    def _ensure_next_hop(self) -> None:
         """Create the next-hop interface, if the routing daemon supports one."""
         problem = ""
         if self._declared.daemon is RoutingDaemon.EXABGP:
             self._close()
-        elif self._lifeline is None:
+        elif self._next_hop is None:
             try:
-                self._lifeline = Lifeline(f"{self._declared.control} {self._declared.file}")
+                self._next_hop = NextHopInterface(f"{self._declared.control} {self._declared.file}")
             except HostError as error:
                 problem = f"{error}: BGP routes will stay announced if all Relevo processes are killed at once"
-        self.say(hold_if(Kind.PROCESS_LIMITED, "process bgp", problem))
+        self.report(raise_or_clear(Kind.PROCESS_LIMITED, "process bgp", problem))
 
     def _close(self) -> None:
         """Remove the interface, which forces the routing daemon to withdraw any remaining routes."""
-        if self._lifeline is not None:
-            self._lifeline.close()
-            self._lifeline = None
+        if self._next_hop is not None:
+            self._next_hop.close()
+            self._next_hop = None
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop the worker, which withdraws the routes. Removing the interface withdraws any that remain."""
         try:
-            await super().end()
+            await super().shutdown()
         finally:
             self._close()
 
-    def given_up(self) -> None:
+    def on_give_up(self) -> None:
         """Remove the interface: without a worker, this is the only way to withdraw the routes."""
-        super().given_up()
+        super().on_give_up()
         self._close()
 
-    def hear(self, news: object) -> None:
+    def receive(self, event: object) -> None:
         """Apply the balancer's route decisions."""
-        match news:
+        match event:
             case RouteChanged():
-                self._change(news)
-            case GivenUp(name="balancer"):
-                self._withdraw(Withheld.STARTING, "the balancer process is not running")
+                self._change(event)
+            case WorkerGivenUp(name="balancer"):
+                self._withdraw(WithholdReason.STARTING, "the balancer process is not running")
 
-    def take(self, message: Any) -> None:
-        if isinstance(message, Cleared):
-            self._raise_lifeline()
+    def handle_message(self, message: Any) -> None:
+        if isinstance(message, StaleRoutesCleared):
+            self._set_next_hop_up()
         elif self.needed:  # once the ``bgp`` block is removed, a late report from the worker would never be cleared
-            self._note(message)
+            self._record_report(message)
 
-    def _note(self, report: SpeakerReport) -> None:
+    def _record_report(self, report: SpeakerReport) -> None:
         self._speaker = report
-        self.daemon.tell(report)
+        self.daemon.broadcast(report)
 
-    def _raise_lifeline(self) -> None:
+    def _set_next_hop_up(self) -> None:
         """Set the interface up, now that this cannot revive stale routes."""
-        if self._lifeline is not None and not self._lifeline.is_up:
+        if self._next_hop is not None and not self._next_hop.is_up:
             try:
-                self._lifeline.raise_up()
-                self.say(Release(Kind.ROUTES_FAIL))
+                self._next_hop.bring_up()
+                self.report(ClearProblem(Kind.ROUTES_FAIL))
             except HostError as error:
-                self.say(Hold(Kind.ROUTES_FAIL, self._declared.daemon, f"{error}: no BGP route can be announced", Level.CRITICAL))
+                self.report(
+                    RaiseProblem(
+                        Kind.ROUTES_FAIL, self._declared.daemon, f"{error}: no BGP route can be announced", Level.CRITICAL
+                    )
+                )
             self.send(AnnounceRoutes(self._routes()))
 
     def _change(self, message: RouteChanged) -> None:
         routes = (announcement.route for announcement in self._declared.announcements)
         declared = next((route for route in routes if route.prefix == message.prefix), None)
-        if declared is None or message.route not in (None, declared, declared.marked()):
+        if declared is None or message.route not in (None, declared, declared.with_graceful_shutdown()):
             return  # stale, or from a compromised balancer: routes are inserted into commands for BIRD and FRR
-        was_announced = message.prefix in self._verdicts and self._verdicts[message.prefix].is_announced
-        verdict = self._verdicts[message.prefix] = _Verdict(message, time.time())
+        was_announced = message.prefix in self._route_states and self._route_states[message.prefix].is_announced
+        route_state = self._route_states[message.prefix] = _RouteState(message, time.time())
         self.send(AnnounceRoutes(self._routes()))  # always all routes: the worker computes the difference
-        if verdict.is_announced is not was_announced:  # no alert if only the reason changed
-            self._alert(message.prefix, message.text, announced=verdict.is_announced)
+        if route_state.is_announced is not was_announced:  # no alert if only the reason changed
+            self._alert(message.prefix, message.text, announced=route_state.is_announced)
 
-    def _withdraw(self, why: Withheld, text: str) -> None:
+    def _withdraw(self, why: WithholdReason, text: str) -> None:
         """Withdraw all routes, because their services are no longer health-checked."""
-        for prefix, former in self._verdicts.items():
-            self._verdicts[prefix] = _Verdict(RouteChanged(prefix, None, why, text), time.time())
-            if former.is_announced:
+        for prefix, previous in self._route_states.items():
+            self._route_states[prefix] = _RouteState(RouteChanged(prefix, None, why, text), time.time())
+            if previous.is_announced:
                 self._alert(prefix, text, announced=False)
         self.send(AnnounceRoutes(self._routes()))
 
     def _alert(self, prefix: str, reason: str, *, announced: bool) -> None:
-        self.daemon.find(AlertsPart).dispatcher.route(prefix, reason, announced=announced)
+        self.daemon.find(AlertsComponent).dispatcher.route_changed(prefix, reason, announced=announced)
 
-    def body(self) -> Callable[[socket.socket], None]:
-        self._match_lifeline()  # it was closed if there was no worker for a while
-        interface = self._lifeline.name if self._lifeline is not None else ""
+    def entry_point(self) -> Callable[[socket.socket], None]:
+        self._ensure_next_hop()  # it was closed if there was no worker for a while
+        interface = self._next_hop.name if self._next_hop is not None else ""
         return partial(worker.serve, Start(self._declared, interface, self._routes()))
 
     async def snapshot(self) -> Mapping[str, Any]:
@@ -170,15 +182,15 @@ class BgpPart(WorkerPart[ToWorker]):
         return {"bgp": state, **await super().snapshot()}
 
     def _route(self, prefix: str) -> BgpRouteSnapshot:
-        unknown = RouteChanged(prefix, None, Withheld.STARTING, "the first health checks have not finished")
-        verdict = self._verdicts.get(prefix, _Verdict(unknown, time.time()))
+        unknown = RouteChanged(prefix, None, WithholdReason.STARTING, "the first health checks have not finished")
+        route_state = self._route_states.get(prefix, _RouteState(unknown, time.time()))
         return BgpRouteSnapshot(
             prefix=prefix,
-            announced=verdict.is_announced,
-            reason=verdict.change.why,
-            detail=verdict.change.text,
-            since_at=verdict.since_at,
-            neighbours=self._speaker.present.told.get(prefix, ()),
+            announced=route_state.is_announced,
+            reason=route_state.change.why,
+            detail=route_state.change.text,
+            since_at=route_state.since_at,
+            neighbours=self._speaker.present.exported_to.get(prefix, ()),
         )
 
     def _prefixes(self) -> list[str]:
@@ -186,6 +198,6 @@ class BgpPart(WorkerPart[ToWorker]):
 
     def _routes(self) -> tuple[BgpRoute, ...]:
         """Return the routes to announce: none while the next-hop interface is down."""
-        if self._lifeline is not None and not self._lifeline.is_up:
+        if self._next_hop is not None and not self._next_hop.is_up:
             return ()
-        return tuple(change.route for change, _ in self._verdicts.values() if change.route is not None)
+        return tuple(change.route for change, _ in self._route_states.values() if change.route is not None)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Ready, Stop
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.model.bgp import Bgp, BgpRoute
-from relevo.speakers.base import Present
+from relevo.speakers.base import SpeakerState
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -22,10 +22,10 @@ class SpeakerReport(msgspec.Struct, frozen=True, tag=True):
     """The state of the routing daemon, sent whenever it changes."""
 
     error: str = ""
-    present: Present = Present()
+    present: SpeakerState = SpeakerState()
 
 
-class Cleared(msgspec.Struct, frozen=True, tag=True):
+class StaleRoutesCleared(msgspec.Struct, frozen=True, tag=True):
     """No routes of a previous daemon remain, so the next-hop interface can be set up."""
 
 
@@ -41,5 +41,5 @@ class ExpectRoutes(msgspec.Struct, frozen=True, tag=True):
     routes: tuple[BgpRoute, ...]
 
 
-FromWorker = Ready | Said | SpeakerReport | Cleared
+FromWorker = Ready | Reportable | SpeakerReport | StaleRoutesCleared
 ToWorker = AnnounceRoutes | ExpectRoutes | Stop

@@ -1,7 +1,7 @@
 """The BGP worker: makes the routing daemon (the *speaker*: BIRD, FRR or ExaBGP) announce the routes that the balancer selects.
 
 The administrator may reload the speaker, change Relevo's routes or add neighbours at any time, so the worker never assumes that a
-route is still there. ``match`` compares the speaker's routes with the desired ones after every change and every two seconds,
+route is still there. ``reconcile`` compares the speaker's routes with the desired ones after every change and every two seconds,
 repairs the difference, and reports which neighbours receive each route.
 """
 
@@ -19,26 +19,26 @@ import msgspec
 
 from relevo.daemon import sandbox
 from relevo.daemon.bgp import ROLE
-from relevo.daemon.bgp.messages import AnnounceRoutes, Cleared, ExpectRoutes, SpeakerReport, Start, ToWorker
+from relevo.daemon.bgp.messages import AnnounceRoutes, ExpectRoutes, SpeakerReport, StaleRoutesCleared, Start, ToWorker
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.messages import Ready, Stop
 from relevo.errors import SpeakerError, SpeakerRefusal
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Incident, Symptom, limited
+from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem, process_limits_report
 from relevo.host.processes.landlock import OWN
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
-from relevo.model.problems import Kind, Mishap
-from relevo.speakers.base import Present, Speaker
+from relevo.model.problems import IncidentKind, Kind
+from relevo.speakers.base import Speaker, SpeakerState
 
-LOOK_S: Final = 2.0
+RECONCILE_INTERVAL_S: Final = 2.0
 """Seconds between two comparisons."""
-MAX_ODD: Final = 20
+MAX_UNPARSED_LINES: Final = 20
 """Maximum number of unparsable lines to log. They may contain a timestamp, so deduplication is not enough."""
-FIRST_PAUSE_S: Final = 2.0
-LONGEST_PAUSE_S: Final = 60.0
+INITIAL_BACKOFF_S: Final = 2.0
+MAX_BACKOFF_S: Final = 60.0
 """Initial and maximum backoff after the speaker has rejected the routes. The cause may be permanent."""
-TOLD_S: Final = 15.0
+EXPORT_TIMEOUT_S: Final = 15.0
 """Seconds until a route that no neighbour receives becomes a problem. FRR takes 5 s to apply a changed route-map."""
 _GROUPS: Final = {RoutingDaemon.BIRD: "bird", RoutingDaemon.FRR: "frrvty"}
 """The groups that own the control sockets in the packages of BIRD and FRR."""
@@ -50,7 +50,7 @@ class _FailedAttempt(msgspec.Struct, frozen=True):
     desired: frozenset[BgpRoute]
     actual: frozenset[BgpRoute]
     until: float
-    pause_s: float
+    backoff_s: float
 
 
 class BgpWorker:
@@ -62,7 +62,7 @@ class BgpWorker:
         self.desired = frozenset(desired)
         self._confirmed: frozenset[BgpRoute] | None = None  # the desired routes, if the last comparison found exactly these
         self._cleared = False  # whether a previous daemon's routes are gone
-        self._odd: set[str] = set()
+        self._logged_lines: set[str] = set()
         self._failed: _FailedAttempt | None = None
         self._report = SpeakerReport()
         self._has_reported = False  # until then, the supervisor holds the previous worker's last report
@@ -72,7 +72,7 @@ class BgpWorker:
     async def run(self) -> None:
         """Run until ``Stop`` arrives or the supervisor ends; either withdraws all routes."""
         await self.channel.open()
-        tasks = [asyncio.create_task(self._match_forever(), name="routes"), asyncio.create_task(self._watch(), name="changes")]
+        tasks = [asyncio.create_task(self._reconcile_loop(), name="routes"), asyncio.create_task(self._watch(), name="changes")]
         self.channel.send(Ready())
         async for message in self.channel.messages():
             match message:
@@ -80,7 +80,7 @@ class BgpWorker:
                     self.desired = frozenset(routes)
                     self._wake.set()
                 case ExpectRoutes(routes=routes):
-                    self.speaker.expect(routes)
+                    self.speaker.prepare(routes)
                     self._wake.set()
                 case Stop():
                     break
@@ -88,52 +88,52 @@ class BgpWorker:
             task.cancel()
         # Withdraw all routes with a final reconciliation.
         self.desired = frozenset()
-        await self.match()
+        await self.reconcile()
         await self.speaker.close()
         await self.channel.drain()
 
-    async def _match_forever(self) -> None:
+    async def _reconcile_loop(self) -> None:
         while True:
             self._wake.clear()
-            await self.match()
-            await is_set_within(self._wake, LOOK_S)
+            await self.reconcile()
+            await is_set_within(self._wake, RECONCILE_INTERVAL_S)
 
     async def _watch(self) -> None:
         """Compare at once when the speaker reports a change by another program."""
         while True:
-            await self.speaker.changed()
+            await self.speaker.wait_for_change()
             self._wake.set()
 
-    async def match(self) -> None:
+    async def reconcile(self) -> None:
         """Compare the speaker's routes with the desired ones, repair any difference, and report the result."""
-        desired, refusal = self.desired, ""
+        desired, rejection = self.desired, ""
         try:
             # New routes are announced before reading: even if reading fails, a withdrawal must get through.
             if desired != self._confirmed and not self._is_backing_off(desired):
                 self._confirmed = None  # if anything below fails, the speaker may have lost the earlier routes
-                refusal = await self._announce(desired)
+                rejection = await self._announce(desired)
             actual = await self.speaker.routes()
-            if actual != desired and not refusal and not self._is_backing_off(desired, actual):
+            if actual != desired and not rejection and not self._is_backing_off(desired, actual):
                 if self._confirmed == desired:  # the routes were right before
                     difference = _difference(actual, desired)
                     text = f"the routes in {self.speaker.name} were changed externally ({difference}): restoring them"
-                    self.channel.send(Incident(text, kind=Mishap.SET_RIGHT))
-                refusal = await self._announce(desired)
+                    self.channel.send(Incident(text, kind=IncidentKind.RESTORED))
+                rejection = await self._announce(desired)
                 actual = await self.speaker.routes()
                 self._failed = None if actual == desired else self._back_off(desired, actual)
-            self._confirmed = desired if actual == desired and not refusal else None
+            self._confirmed = desired if actual == desired and not rejection else None
             if not self._cleared and actual <= desired:
                 self._cleared = True
-                self.channel.send(Cleared())
-            present = Present(actual, *await self.speaker.told(actual))
+                self.channel.send(StaleRoutesCleared())
+            present = SpeakerState(actual, *await self.speaker.exports(actual))
         except SpeakerError as error:
-            self._publish(_text_of(error), Present())
+            self._publish(_text_of(error), SpeakerState())
         except Exception as error:  # a bug in a driver must not end the worker, which would withdraw all routes
-            self._publish(f"{self.speaker.name}: {type(error).__name__}: {error}", Present())
+            self._publish(f"{self.speaker.name}: {type(error).__name__}: {error}", SpeakerState())
         else:
-            self._log_odd_lines()
+            self._log_unparsed_lines()
             missing = f"{self.speaker.name} does not accept Relevo's routes: {_difference(actual, desired)}"
-            self._publish(refusal or ("" if actual == desired else missing), present)
+            self._publish(rejection or ("" if actual == desired else missing), present)
 
     async def _announce(self, routes: frozenset[BgpRoute]) -> str:
         """Announce these routes. Return the speaker's error, or an empty string."""
@@ -145,10 +145,10 @@ class BgpWorker:
 
     def _back_off(self, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute]) -> _FailedAttempt:
         """Return the record of a failed attempt. The pause doubles as long as attempts fail in the same way."""
-        previous, pause_s = self._failed, FIRST_PAUSE_S
+        previous, backoff_s = self._failed, INITIAL_BACKOFF_S
         if previous is not None and (previous.desired, previous.actual) == (desired, actual):
-            pause_s = min(2 * previous.pause_s, LONGEST_PAUSE_S)
-        return _FailedAttempt(desired, actual, asyncio.get_running_loop().time() + pause_s, pause_s)
+            backoff_s = min(2 * previous.backoff_s, MAX_BACKOFF_S)
+        return _FailedAttempt(desired, actual, asyncio.get_running_loop().time() + backoff_s, backoff_s)
 
     def _is_backing_off(self, desired: frozenset[BgpRoute], actual: frozenset[BgpRoute] | None = None) -> bool:
         """Whether announcing these routes failed recently, and nothing has changed since."""
@@ -157,19 +157,19 @@ class BgpWorker:
             return False
         return asyncio.get_running_loop().time() < failed.until
 
-    def _log_odd_lines(self) -> None:
+    def _log_unparsed_lines(self) -> None:
         """Log each line that the driver could not parse, once."""
-        odd, self.speaker.odd = self.speaker.odd, set()
-        for line in sorted(odd - self._odd)[: MAX_ODD - len(self._odd)]:
-            self._odd.add(line)
+        unparsed, self.speaker.unparsed_lines = self.speaker.unparsed_lines, set()
+        for line in sorted(unparsed - self._logged_lines)[: MAX_UNPARSED_LINES - len(self._logged_lines)]:
+            self._logged_lines.add(line)
             text = f"ignoring unrecognised output from {self.speaker.name}: {line[:200]!r}"
-            self.channel.send(Incident(text, kind=Mishap.LEFT_OUT))
+            self.channel.send(Incident(text, kind=IncidentKind.IGNORED))
 
-    def _publish(self, error: str, present: Present) -> None:
+    def _publish(self, error: str, present: SpeakerState) -> None:
         """Send the speaker's state to the supervisor if it has changed, and log when an error starts or ends."""
         previous, self._report = self._report, SpeakerReport(error, present)
         if error and error != previous.error:
-            self.channel.send(Symptom(error, kind=Kind.ROUTES_FAIL))
+            self.channel.send(ProblemLog(error, kind=Kind.ROUTES_FAIL))
         elif previous.error and not error:
             self.channel.send(Log(f"{self.speaker.name} accepts Relevo's routes again"))
         if self._report != previous or not self._has_reported:
@@ -178,13 +178,13 @@ class BgpWorker:
         if not error:
             self._check_neighbours(previous.present, present)
 
-    def _check_neighbours(self, previous: Present, present: Present) -> None:
-        """Log the neighbours that newly receive a route, and report a route that none has received for ``TOLD_S``."""
+    def _check_neighbours(self, previous: SpeakerState, present: SpeakerState) -> None:
+        """Log the neighbours that newly receive a route, and report a route that none has received for ``EXPORT_TIMEOUT_S``."""
         now = asyncio.get_running_loop().time()
         unexported = {}
         for prefix in sorted(route.prefix for route in present.routes):
-            names = present.told.get(prefix, ())
-            if names and set(names) - set(previous.told.get(prefix, ())):
+            names = present.exported_to.get(prefix, ())
+            if names and set(names) - set(previous.exported_to.get(prefix, ())):
                 self.channel.send(Log(f"{prefix} is announced to {' and '.join(names)}"))
             elif not names and present.neighbours:
                 unexported[prefix] = self._unexported.get(prefix, now)
@@ -192,8 +192,16 @@ class BgpWorker:
         connected = any(present.neighbours.values())
         why = f"check the export filter in {self.speaker.name}" if connected else "no neighbour is connected"
         for prefix, since in unexported.items():
-            if now - since >= TOLD_S:
-                self.channel.send(Hold(Kind.ROUTE_UNHEARD, prefix, why, ask=f"relevo explain {prefix}", lasts_s=2.5 * LOOK_S))
+            if now - since >= EXPORT_TIMEOUT_S:
+                self.channel.send(
+                    RaiseProblem(
+                        Kind.ROUTE_NOT_ANNOUNCED,
+                        prefix,
+                        why,
+                        ask=f"relevo explain {prefix}",
+                        expires_after_s=2.5 * RECONCILE_INTERVAL_S,
+                    )
+                )
 
 
 def _text_of(error: SpeakerError) -> str:
@@ -213,19 +221,19 @@ def serve(start: Start, sock: socket.socket) -> None:
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     declared = start.declared
     problems = []
-    folder = Path(declared.file).parent
+    directory = Path(declared.file).parent
     try:
-        folder.mkdir(parents=True)
-        folder.chmod(0o755)  # regardless of the umask: BIRD runs as its own user
-        sandbox.give(ROLE, folder)
+        directory.mkdir(parents=True)
+        directory.chmod(0o755)  # regardless of the umask: BIRD runs as its own user
+        sandbox.chown_to_role(ROLE, directory)
     except FileExistsError:
         pass  # an existing directory keeps its owner
     except OSError as error:
-        problems.append(f"cannot create {folder}: {error.strerror}")
+        problems.append(f"cannot create {directory}: {error.strerror}")
     speaker = speaker_of(declared, start.interface)  # before the sandbox: the ExaBGP driver creates a socket
-    speaker.expect(declared.routes)
-    files = [(folder, OWN)] if folder.exists() else []
-    channel.send(limited("bgp", [*problems, *sandbox.confine(ROLE, files, group=_group_of(declared))]))
+    speaker.prepare(declared.routes)
+    files = [(directory, OWN)] if directory.exists() else []
+    channel.send(process_limits_report("bgp", [*problems, *sandbox.confine(ROLE, files, group=_group_of(declared))]))
     asyncio.run(BgpWorker(speaker, channel, start.routes).run())
 
 

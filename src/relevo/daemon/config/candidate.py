@@ -12,74 +12,74 @@ from contextlib import contextmanager, suppress
 
 import msgspec
 
-from relevo.daemon.config.load_protocol import CHUNK, READ_S, Job, Reading, Texts
-from relevo.daemon.config.reader import TOO_SLOW, begin, not_begun, result_of
-from relevo.daemon.options import Options, part_of
+from relevo.daemon.config.load_protocol import CHUNK, LOAD_TIMEOUT_S, LoadRequest, LoadResult, SourceFiles
+from relevo.daemon.config.reader import TIMED_OUT, decode_result, fork_failure, fork_reader
+from relevo.daemon.options import Options, apply_options
 from relevo.errors import PlaneError
-from relevo.fsm.reporting import Incident, Say
-from relevo.host.processes.fork import end
+from relevo.fsm.reporting import Incident, Reporter
+from relevo.host.processes.fork import kill_and_reap
 from relevo.model import Configuration
-from relevo.model.problems import Mishap
+from relevo.model.problems import IncidentKind
 from relevo.planes import registry
 from relevo.wire.framing import MAX_BODY
 
 
 async def read_candidate(
-    file: str | Texts, options: Options, present: Configuration, plane: str, refused: Mapping[str, str]
-) -> Reading:
+    file: str | SourceFiles, options: Options, current: Configuration, plane: str, refused: Mapping[str, str]
+) -> LoadResult:
     """Read ``file`` for a reload. The result's ``error`` is set if the running daemon cannot use it.
 
-    ``present`` and ``plane`` are in use and limit what can change. ``refused`` holds the data planes that the system rejected.
+    ``current`` and ``plane`` are in use and limit what can change. ``refused`` holds the data planes that the system rejected.
     """
-    reading = await read_while_serving(file, options)
+    reading = await load_async(file, options)
     if reading.error or reading.blocking:
-        return Reading(findings=reading.findings, error=reading.error or reading.blocking)
-    if reading.torn:
-        return Reading(findings=reading.findings, error=f"{reading.torn}: the file may still be being written")
-    configuration = part_of(reading.configuration, options)
+        return LoadResult(diagnostics=reading.diagnostics, error=reading.error or reading.blocking)
+    if reading.truncated:
+        return LoadResult(diagnostics=reading.diagnostics, error=f"{reading.truncated}: the file may still be being written")
+    configuration = apply_options(reading.configuration, options)
     try:
         chosen = registry.choose(configuration, refused).name
     except PlaneError as error:
-        return Reading(findings=reading.findings, error=str(error))
-    refusal = _fixed_setting(present, configuration)
+        return LoadResult(diagnostics=reading.diagnostics, error=str(error))
+    rejection = _restart_required(current, configuration)
     # Connections live in the current data plane. A file that stops the balancer needs none, whichever `auto` would choose.
-    if chosen != plane and present.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
-        refusal = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
-    return msgspec.structs.replace(reading, configuration=configuration, error=refusal)
+    if chosen != plane and current.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
+        rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
+    return msgspec.structs.replace(reading, configuration=configuration, error=rejection)
 
 
-def _fixed_setting(former: Configuration, new: Configuration) -> str:
+def _restart_required(previous: Configuration, new: Configuration) -> str:
     """Return an error if a setting that requires a restart has changed, otherwise an empty string."""
     for name in ("net_namespace", "instance"):
-        if getattr(former.global_defs.processes, name) != getattr(new.global_defs.processes, name):
+        if getattr(previous.global_defs.processes, name) != getattr(new.global_defs.processes, name):
             return f"{name} cannot change while running; restart instead"
     return ""
 
 
-async def read_while_serving(file: str | Texts, options: Options) -> Reading:
+async def load_async(file: str | SourceFiles, options: Options) -> LoadResult:
     """Read and compile ``file`` and run the host checks in child processes, without blocking the event loop."""
     try:
-        pid, sock = begin(Job(file, options.config_id, options.strict, inspected=True))
+        pid, sock = fork_reader(LoadRequest(file, options.config_id, options.strict, check_host=True))
     except OSError as error:
-        return not_begun(error)
+        return fork_failure(error)
     sock.setblocking(False)
     loop = asyncio.get_running_loop()
     data = bytearray()
     try:
-        async with asyncio.timeout(READ_S):
+        async with asyncio.timeout(LOAD_TIMEOUT_S):
             while len(data) <= MAX_BODY and (chunk := await loop.sock_recv(sock, CHUNK)):
                 data += chunk
-        return result_of(data)
+        return decode_result(data)
     except TimeoutError:
-        return TOO_SLOW
+        return TIMED_OUT
     except OSError as error:
-        return Reading(error=f"cannot receive the result from the configuration reader process: {error.strerror}")
+        return LoadResult(error=f"cannot receive the result from the configuration reader process: {error.strerror}")
     finally:
-        end(pid, sock)
+        kill_and_reap(pid, sock)
 
 
 @contextmanager
-def being_read(marker: str, say: Say) -> Iterator[None]:
+def reload_marker(marker: str, report: Reporter) -> Iterator[None]:
     """Keep the empty file ``marker`` in place while the configuration is read. An empty name disables this."""
     if not marker:
         yield
@@ -89,7 +89,7 @@ def being_read(marker: str, say: Say) -> Iterator[None]:
     try:
         os.close(os.open(marker, flags, 0o644))
     except OSError as error:
-        say(Incident(f"cannot create reload_file {marker}: {error.strerror}", kind=Mishap.NOT_WRITTEN))
+        report(Incident(f"cannot create reload_file {marker}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
     try:
         yield
     finally:
@@ -97,7 +97,7 @@ def being_read(marker: str, say: Say) -> Iterator[None]:
 
 
 def remove_marker(marker: str) -> None:
-    """Remove the file that ``being_read`` creates."""
+    """Remove the file that ``reload_marker`` creates."""
     if marker:
         with suppress(OSError):
             os.unlink(marker)

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from relevo.config import Severity
-from relevo.config.tools.model_diagnostics import Remark
-from relevo.daemon.config.references import Path
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.daemon.config.references import KeywordPath
 from relevo.errors import HostError
 from relevo.host.files import run_dir
 from relevo.host.files.secret_files import read_key, read_password, read_token
@@ -22,67 +22,67 @@ from relevo.model.configuration import is_url
 from relevo.model.discovery import SourceKind
 from relevo.model.web import Web
 
-OFFLINE: Final = "--offline skips this check"
+OFFLINE_HINT: Final = "--offline skips this check"
 
 
-def look_at_files(configuration: Configuration) -> Iterator[Remark]:
-    """Yield a diagnostic for each unusable file. Prefix lists are checked by ``look_at_lists``."""
-    yield from _keys(configuration)
-    yield from _of_alerts(configuration)
-    yield from _of_sources(configuration)
+def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Yield a diagnostic for each unusable file. Prefix lists are checked by ``check_prefix_lists``."""
+    yield from _check_keys(configuration)
+    yield from _check_alerts(configuration)
+    yield from _check_sources(configuration)
     if configuration.web is not None:
-        yield from _of_web(configuration.web)
+        yield from _check_web(configuration.web)
 
 
-def look_at_lists(configuration: Configuration) -> Iterator[Remark]:
+def check_prefix_lists(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield the diagnostics for the prefix lists."""
     settings = configuration.global_defs
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         path = ("global_defs", keyword)
-        if file and (remark := out_of_reach(file, path) or _of_list(file, path)):
+        if file and (remark := permission_note(file, path) or _check_prefix_list(file, path)):
             yield remark
 
 
-def out_of_reach(file: str, path: Path) -> Remark | None:
+def permission_note(file: str, path: KeywordPath) -> ModelDiagnostic | None:
     """Return a note if the current user may not read a file. The daemon may still be able to read it."""
     try:
         os.close(os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     except PermissionError:
         if os.geteuid() not in (0, _user_of_daemon()):
             message = f"cannot check {file}: permission denied for the current user"
-            return Remark(Severity.NOTE, message, run_dir.WITH_SUDO, path, public=True)
+            return ModelDiagnostic(Severity.NOTE, message, run_dir.SUDO_HINT, path, public=True)
     except (OSError, ValueError):
         pass  # reported when the file is read
     return None
 
 
-def _keys(configuration: Configuration) -> Iterator[Remark]:
+def _check_keys(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     daemon, bgp = configuration.global_defs.lvs_sync_daemon, configuration.bgp
-    files: dict[Path, str] = {("global_defs", "lvs_sync_key"): daemon.key_file if daemon is not None else ""}
+    files: dict[KeywordPath, str] = {("global_defs", "lvs_sync_key"): daemon.key_file if daemon is not None else ""}
     files["global_defs", "directors_key"] = configuration.global_defs.directors.key_file
     files["bgp", "key"] = bgp.key_file if bgp is not None else ""
     for instance in configuration.vrrp_instances:
         for key in instance.auth_hmac.keys if instance.auth_hmac is not None else ():
             files["vrrp_instance", instance.name, "auth_hmac", str(key.number)] = key.file
     for path, file in files.items():
-        yield from _secret("the key", file, read_key, path)
+        yield from _check_secret("the key", file, read_key, path)
 
 
-def _of_alerts(configuration: Configuration) -> Iterator[Remark]:
+def _check_alerts(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     def read_url(file: str) -> None:
         if not is_url(read_password(file, "the URL").strip()):
             raise HostError(f"{file} does not contain a URL")
 
     mail, path = configuration.global_defs.mail, ("global_defs", "smtp_password")
-    yield from _secret("the password", mail.password_file, lambda file: read_password(file).encode(), path)
+    yield from _check_secret("the password", mail.password_file, lambda file: read_password(file).encode(), path)
     if mail.webhook.startswith("file:"):
-        yield from _opened("the webhook", mail.webhook.removeprefix("file:"), read_url, ("global_defs", "webhook"))
+        yield from _check_file("the webhook", mail.webhook.removeprefix("file:"), read_url, ("global_defs", "webhook"))
 
 
-def _of_sources(configuration: Configuration) -> Iterator[Remark]:
+def _check_sources(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield the diagnostics for the files of ``discover``. A file that several services share is reported once."""
 
-    def read_authority(file: str) -> None:
+    def read_ca_file(file: str) -> None:
         from relevo.host.sockets.tcp_connect import verifying_context
 
         _require_file(file)
@@ -91,98 +91,100 @@ def _of_sources(configuration: Configuration) -> Iterator[Remark]:
         except ValueError as error:
             raise HostError(str(error)) from None
 
-    files: dict[tuple[str, str, Callable[[str], object]], Path] = {}
+    files: dict[tuple[str, str, Callable[[str], object]], KeywordPath] = {}
     for service in configuration.virtual_servers:
         path = ("virtual_server", service.name, "discover")
         for source in service.discovery.sources if service.discovery is not None else ():
             files.setdefault(("the token", source.token_file, read_token), path)
-            files.setdefault(("the CA file", source.authority, read_authority), path)
+            files.setdefault(("the CA file", source.authority, read_ca_file), path)
             files.setdefault(("the server list", source.at if source.kind is SourceKind.FILE else "", _require_file), path)
     for (purpose, file, read), place in files.items():
-        yield from _opened(purpose, file, read, place)
+        yield from _check_file(purpose, file, read, place)
 
 
-def _of_web(web: Web) -> Iterator[Remark]:
+def _check_web(web: Web) -> Iterator[ModelDiagnostic]:
     for keyword, file in (("read_token", web.read_token), ("write_token", web.write_token)):
-        yield from _opened(keyword, file, lambda file: read_password(file, "the token"), ("web", keyword))
+        yield from _check_file(keyword, file, lambda file: read_password(file, "the token"), ("web", keyword))
     if web.certificate:
-        yield from _of_certificate(web)
+        yield from _check_certificate(web)
     for socket in web.sockets:
-        folder = os.path.dirname(socket)
-        if not os.path.isdir(folder) and not folder.startswith("/run/"):  # directories under /run are created at startup
-            message = f"the socket's directory {folder} does not exist"
-            yield Remark(Severity.WARNING, message, OFFLINE, ("web", "socket", socket), "socket")
+        directory = os.path.dirname(socket)
+        if not os.path.isdir(directory) and not directory.startswith("/run/"):  # directories under /run are created at startup
+            message = f"the socket's directory {directory} does not exist"
+            yield ModelDiagnostic(Severity.WARNING, message, OFFLINE_HINT, ("web", "socket", socket), "socket")
 
 
-def _of_certificate(web: Web) -> Iterator[Remark]:
+def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
     from relevo.daemon.web.worker import read_files
 
     path = ("web", "certificate")
     for file in filter(None, (web.certificate, web.key)):
-        if remarks := list(_opened("the certificate", file, _require_file, path)):
+        if remarks := list(_check_file("the certificate", file, _require_file, path)):
             yield from remarks
             return
     files = read_files(Web(certificate=web.certificate, key=web.key))
     for problem in files.problems:
-        yield Remark(Severity.WARNING, problem, f"provide a certificate and its key in PEM format; {OFFLINE}", path)
+        yield ModelDiagnostic(Severity.WARNING, problem, f"provide a certificate and its key in PEM format; {OFFLINE_HINT}", path)
     if files.certificate is not None and files.certificate.ends_at < time.time():
-        yield Remark(
+        yield ModelDiagnostic(
             Severity.WARNING, f"the certificate {web.certificate} has expired: browsers will reject it", "renew it", path
         )
 
 
-def _of_list(file: str, path: Path) -> Remark | None:
-    from relevo.host.files.prefix_lists import Tally, parts_of, prefixes_in
+def _check_prefix_list(file: str, path: KeywordPath) -> ModelDiagnostic | None:
+    from relevo.host.files.prefix_lists import LineCounts, parse_prefixes, read_chunks
 
-    tally = Tally()
+    tally = LineCounts()
     try:
-        for lines in parts_of(file):
-            for _ in prefixes_in(lines, tally):
+        for lines in read_chunks(file):
+            for _ in parse_prefixes(lines, tally):
                 pass
     except OSError as error:
         message = f"cannot read {file}: {error.strerror or error}" if os.path.exists(file) else f"{file} does not exist"
-        return Remark(Severity.WARNING, message, f"the file is read at startup and by relevo reload; {OFFLINE}", path)
-    if not tally.wrong:
+        return ModelDiagnostic(
+            Severity.WARNING, message, f"the file is read at startup and by relevo reload; {OFFLINE_HINT}", path
+        )
+    if not tally.invalid:
         return None
-    consequence = "no line is valid, so the previous list stays in effect" if tally.is_no_list else "the other lines are used"
+    consequence = "no line is valid, so the previous list stays in effect" if tally.is_invalid else "the other lines are used"
     hint = "each line must be an address, a prefix such as 192.0.2.0/24, or a range such as 192.0.2.10-192.0.2.19"
-    return Remark(Severity.WARNING, f"{file}: {tally.mistakes()}: {consequence}", hint, path)
+    return ModelDiagnostic(Severity.WARNING, f"{file}: {tally.describe_errors()}: {consequence}", hint, path)
 
 
-def _secret(purpose: str, file: str, read: Callable[[str], bytes], path: Path) -> Iterator[Remark]:
-    """Yield the diagnostics of ``_opened``, or a note about trailing whitespace, which is an invisible part of the secret."""
-    remarks = list(_opened(purpose, file, read, path))
+def _check_secret(purpose: str, file: str, read: Callable[[str], bytes], path: KeywordPath) -> Iterator[ModelDiagnostic]:
+    """Yield the diagnostics of ``_check_file``, or a note about trailing whitespace, which is an invisible part of the secret."""
+    remarks = list(_check_file(purpose, file, read, path))
     yield from remarks
     secret = read(file) if file and not remarks else b""
     is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a space by chance
     if is_text and secret[-1:] in (b" ", b"\t"):
         message = f"{file} ends with whitespace, which is part of the secret"
-        yield Remark(Severity.NOTE, message, "remove the whitespace if it is unintended", path)
+        yield ModelDiagnostic(Severity.NOTE, message, "remove the whitespace if it is unintended", path)
 
 
-def _opened(purpose: str, file: str, read: Callable[[str], object], path: Path) -> Iterator[Remark]:
+def _check_file(purpose: str, file: str, read: Callable[[str], object], path: KeywordPath) -> Iterator[ModelDiagnostic]:
     """Yield a diagnostic if ``read`` rejects a file, or if the daemon's user may not read it."""
     if not file:
         return
-    if unknown := out_of_reach(file, path):
+    if unknown := permission_note(file, path):
         yield unknown
         return
     try:
         read(file)
     except HostError as error:  # if the file does not exist, its "name" may be the secret itself, written by mistake
         message = f"cannot use {purpose}: {error}"
-        yield Remark(Severity.WARNING, message, error.hint or OFFLINE, path, public=os.path.exists(file))
+        yield ModelDiagnostic(Severity.WARNING, message, error.hint or OFFLINE_HINT, path, public=os.path.exists(file))
         return
     status, user = os.stat(file), _user_of_daemon()
     if user not in (0, status.st_uid) and not status.st_mode & 0o044:  # the check may run as root, which reads everything
         message = f"cannot use {purpose}: the daemon runs as user {user}, which may not read {file}"
-        yield Remark(Severity.WARNING, message, f"chown {user} {file}", path, public=True)
+        yield ModelDiagnostic(Severity.WARNING, message, f"chown {user} {file}", path, public=True)
 
 
 def _user_of_daemon() -> int:
     """Return the UID of the daemon on this host, or root's if no daemon is running."""
     try:
-        return run_dir.RUN.stat().st_uid
+        return run_dir.DEFAULT_RUN_DIR.stat().st_uid
     except OSError:
         return 0
 

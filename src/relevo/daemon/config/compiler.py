@@ -1,4 +1,4 @@
-"""The compiler process: turns the texts that the ``reader`` sends into a ``Reading``. It cannot open files.
+"""The compiler process: turns the texts that the ``reader`` sends into a ``LoadResult``. It cannot open files.
 
 The daemon imports this module but must not keep ``relevo.config`` in memory. That package is therefore imported inside the
 functions, and ``serve`` imports it before entering the sandbox. ``load_protocol`` defines the protocol.
@@ -21,19 +21,19 @@ from relevo.daemon import sandbox
 from relevo.daemon.config.load_protocol import (
     INCLUDE,
     INSPECT,
-    READ_S,
+    LOAD_TIMEOUT_S,
     RESULT,
     Include,
     IncludedFile,
-    Job,
+    LoadRequest,
+    LoadResult,
     MainFile,
-    Reading,
-    Text,
+    SourceFile,
     encode,
     next_frame,
 )
 from relevo.errors import ConfigurationError, RelevoError
-from relevo.non_utf8 import text_of
+from relevo.non_utf8 import decode_lossless
 from relevo.wire.framing import Deframer, decoder, frame
 
 if TYPE_CHECKING:
@@ -65,39 +65,39 @@ COMPILER: Final = sandbox.Role(
 )
 
 
-def serve(job: Job, sock: socket.socket) -> None:
+def serve(job: LoadRequest, sock: socket.socket) -> None:
     """Enter the sandbox, compile the texts received from ``sock``, and send the result."""
-    from relevo.config import Places, compile_text
-    from relevo.daemon.config.configuration import blocking_problem
-    from relevo.daemon.config.host_check_process import add_findings
-    from relevo.host.files.host_facts import surroundings
+    from relevo.config import PositionIndex, compile_text
+    from relevo.daemon.config.configuration import blocking_error
+    from relevo.daemon.config.host_check_process import add_diagnostics
+    from relevo.host.files.host_facts import collect_host_facts
 
-    around = surroundings(job.file, job.config_id)  # before the sandbox: routing table names are read from files
+    environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files
     gc.disable()  # the process is too short-lived to need garbage collection
-    not_confined = _confine()
-    reader, places = _Reader(sock), Places()
+    sandbox_errors = _confine()
+    reader, positions = _Reader(sock), PositionIndex()
     main = decoder(MainFile)(reader.receive())
     try:
         if main.error:
             raise ConfigurationError(main.error, hint=main.hint)
-        compiled = compile_text(main.text, job.file, reader.include, places=places, surroundings=around)
-        reading = _as_reading(compiled, blocking_problem(compiled, strict=job.strict), not_confined)
-        if job.inspected and not reading.blocking:
-            add_findings(compiled, places, job.file, reader.inspect)
-            reading = replace(reading, findings=(*not_confined, *_log_lines(compiled)))
-        reading.texts.files.extend([Text(text_of(os.fsencode(job.file)), main.text), *reader.included_texts()])
+        compiled = compile_text(main.text, job.file, reader.include, positions=positions, environment=environment)
+        loaded = _as_load_result(compiled, blocking_error(compiled, strict=job.strict), sandbox_errors)
+        if job.check_host and not loaded.blocking:
+            add_diagnostics(compiled, positions, job.file, reader.inspect)
+            loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)))
+        loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
     except RelevoError as error:
-        reading = Reading(error=_encodable(str(error)), hint=_encodable(error.hint))
+        loaded = LoadResult(error=_encodable(str(error)), hint=_encodable(error.hint))
     try:
-        result = encode(reading)
+        result = encode(loaded)
     except UnicodeEncodeError:
-        result = encode(Reading(error="a value in the configuration is not valid UTF-8"))
+        result = encode(LoadResult(error="a value in the configuration is not valid UTF-8"))
     sock.sendall(frame(RESULT + result))
 
 
 def _confine() -> list[str]:
     """Limit memory and CPU time, and drop all privileges. Return the errors for any that could not be dropped."""
-    limits = {resource.RLIMIT_AS: MAX_MEMORY, resource.RLIMIT_CPU: math.ceil(READ_S), resource.RLIMIT_CORE: 0}
+    limits = {resource.RLIMIT_AS: MAX_MEMORY, resource.RLIMIT_CPU: math.ceil(LOAD_TIMEOUT_S), resource.RLIMIT_CORE: 0}
     for kind, limit in limits.items():
         with contextlib.suppress(ValueError, OSError):  # the existing limit is already lower
             resource.setrlimit(kind, (limit, limit))
@@ -127,37 +127,37 @@ class _Reader:
         files = self._included[include] = self._decode_files(self.receive())
         return [Included(os.fsdecode(file.path), file.text, file.error, file.missing) for file in files]
 
-    def inspect(self, question: bytes) -> bytes:
-        self._sock.sendall(frame(INSPECT + question))
+    def inspect(self, request: bytes) -> bytes:
+        self._sock.sendall(frame(INSPECT + request))
         return self.receive().removeprefix(INSPECT)
 
-    def included_texts(self) -> Iterator[Text]:
+    def included_texts(self) -> Iterator[SourceFile]:
         for include, files in self._included.items():
-            pattern, including = text_of(include.pattern), text_of(include.including)
+            pattern, including = decode_lossless(include.pattern), decode_lossless(include.including)
             for file in files:
-                yield Text(text_of(file.path), file.text, file.error, file.missing, pattern, including)
+                yield SourceFile(decode_lossless(file.path), file.text, file.error, file.missing, pattern, including)
 
 
-def _as_reading(compiled: Compiled, blocking: str, not_confined: list[str]) -> Reading:
+def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]) -> LoadResult:
     from relevo.config import Severity, exit_status, render
 
-    findings = compiled.findings.in_order()
-    errors = [f"{finding.place}: {finding.message}" for finding in findings if finding.severity is Severity.ERROR]
+    findings = compiled.diagnostics.in_order()
+    errors = [f"{finding.position}: {finding.message}" for finding in findings if finding.severity is Severity.ERROR]
     more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
-    return Reading(
+    return LoadResult(
         configuration=compiled.configuration,
-        findings=(*not_confined, *_log_lines(compiled)),
-        rendered=(*not_confined, *(_encodable(render(finding, compiled.sources)) for finding in findings)),
+        diagnostics=(*sandbox_errors, *_log_lines(compiled)),
+        rendered=(*sandbox_errors, *(_encodable(render(finding, compiled.sources)) for finding in findings)),
         blocking=_encodable(blocking),
-        status=exit_status(compiled.findings),
-        torn=_encodable(compiled.findings.torn),
-        left_out=_encodable(f"{errors[0]}{more}" if errors else ""),
+        status=exit_status(compiled.diagnostics),
+        truncated=_encodable(compiled.diagnostics.truncation_reason),
+        ignored_errors=_encodable(f"{errors[0]}{more}" if errors else ""),
     )
 
 
 def _log_lines(compiled: Compiled) -> list[str]:
-    findings = compiled.findings.in_order()
-    return [_encodable(f"{finding.place}: {finding.severity.value}: {finding.message}") for finding in findings]
+    findings = compiled.diagnostics.in_order()
+    return [_encodable(f"{finding.position}: {finding.severity.value}: {finding.message}") for finding in findings]
 
 
 def _encodable(text: str) -> str:

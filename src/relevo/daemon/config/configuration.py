@@ -4,35 +4,35 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config import Compiled, Places, Severity, compile_text, exit_status, flatten
+from relevo.config import Compiled, PositionIndex, Severity, compile_text, exit_status, flatten
 from relevo.host.files.configuration_file import read_configuration
-from relevo.host.files.host_facts import surroundings
+from relevo.host.files.host_facts import collect_host_facts
 from relevo.host.files.includes import read_included
 
 BLOCKING: Final = (Severity.MISSING, Severity.FATAL)
 """Severities that prevent a start or reload."""
 
 
-def compile_file(file: str, config_id: str | None = None, places: Places | None = None) -> Compiled:
+def compile_file(file: str, config_id: str | None = None, positions: PositionIndex | None = None) -> Compiled:
     """Read and compile a configuration file; ``ConfigurationError`` if it cannot be read. ``config_id`` is for ``@id`` lines."""
-    text, around = read_configuration(file), surroundings(file, config_id)
-    return compile_text(text, file, read_included, places=places, surroundings=around)
+    text, environment = read_configuration(file), collect_host_facts(file, config_id)
+    return compile_text(text, file, read_included, positions=positions, environment=environment)
 
 
 def flat_text(file: str, config_id: str | None = None) -> str:
     """Return the text of a configuration file with includes and definitions expanded."""
-    return flatten(read_configuration(file), file, read_included, surroundings(file, config_id))
+    return flatten(read_configuration(file), file, read_included, collect_host_facts(file, config_id))
 
 
-def blocking_problem(compiled: Compiled, *, strict: bool) -> str:
+def blocking_error(compiled: Compiled, *, strict: bool) -> str:
     """Return why a configuration must not be used, or an empty string.
 
     As in keepalived, unknown keywords and blocks are ignored, and a missing argument is fatal.
     """
-    for finding in compiled.findings.in_order():
+    for finding in compiled.diagnostics.in_order():
         if finding.severity in BLOCKING:
-            return f"{finding.place}: {finding.message}"
-    if strict and exit_status(compiled.findings):
-        worst = compiled.findings.in_order()[0]
-        return f"{worst.place}: {worst.message} (--strict)"
+            return f"{finding.position}: {finding.message}"
+    if strict and exit_status(compiled.diagnostics):
+        worst = compiled.diagnostics.in_order()[0]
+        return f"{worst.position}: {worst.message} (--strict)"
     return ""

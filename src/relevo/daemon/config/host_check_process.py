@@ -16,15 +16,15 @@ from typing import Final
 
 import msgspec
 
-from relevo.config import Compiled, Places, Severity
-from relevo.config.tools.lint import pitfalls
-from relevo.config.tools.model_diagnostics import Remark
+from relevo.config import Compiled, PositionIndex, Severity
+from relevo.config.tools.lint import likely_mistakes
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.load_protocol import next_frame
-from relevo.daemon.config.references import Path, sync_path
+from relevo.daemon.config.references import KeywordPath, sync_path
 from relevo.model import Configuration
 from relevo.wire.framing import Deframer, decoder
 
-NOT_KNOWN: Final = Remark(
+NOT_CHECKED: Final = ModelDiagnostic(
     Severity.WARNING,
     "could not check the files, scripts and interfaces that the configuration references: run relevo check",
     "",
@@ -32,40 +32,44 @@ NOT_KNOWN: Final = Remark(
 )
 
 
-class Question(msgspec.Struct, frozen=True):
+class HostCheckRequest(msgspec.Struct, frozen=True):
     """The configuration to check."""
 
     model: Configuration
-    sync_path: Path
+    sync_path: KeywordPath
 
 
-class Answer(msgspec.Struct, frozen=True):
+class HostCheckResponse(msgspec.Struct, frozen=True):
     """The diagnostics, and the data plane that the configuration would use on this host."""
 
-    remarks: list[Remark]
+    remarks: list[ModelDiagnostic]
     plane: str
 
 
-def add_findings(compiled: Compiled, places: Places, file: str, ask: Callable[[bytes], bytes]) -> None:
-    """Add the warnings that ``check`` reports beyond the compiler's. ``ask`` returns the inspector's response, or no bytes."""
+def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> None:
+    """Add the warnings that ``check`` reports beyond the compiler's. ``send_request`` returns the inspector's response, or no
+    bytes.
+    """
     model = compiled.configuration
     try:
-        body = ask(msgspec.msgpack.encode(Question(model, sync_path(model, places))))
+        body = send_request(msgspec.msgpack.encode(HostCheckRequest(model, sync_path(model, positions))))
     except UnicodeEncodeError:  # the caller rejects the file for this error
         return
-    answer: Answer = decoder(Answer)(body) if body else Answer([NOT_KNOWN], model.global_defs.plane)
-    for remark in (*answer.remarks, *pitfalls(model, places, answer.plane)):
+    response: HostCheckResponse = (
+        decoder(HostCheckResponse)(body) if body else HostCheckResponse([NOT_CHECKED], model.global_defs.plane)
+    )
+    for remark in (*response.remarks, *likely_mistakes(model, positions, response.plane)):
         if remark.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
-            remark.add_to(compiled.findings, places, file)
-    compiled.findings.hide_secrets()
+            remark.add_to(compiled.diagnostics, positions, file)
+    compiled.diagnostics.hide_secrets()
 
 
 def serve(reader: socket.socket) -> None:
     """Respond to the reader's request, if one arrives."""
-    from relevo.daemon.config.preflight import Inspection  # imported here because the compiler does not need it
+    from relevo.daemon.config.preflight import HostChecks  # imported here because the compiler does not need it
 
     if body := next_frame(reader, Deframer()):
-        question: Question = decoder(Question)(body)
-        inspection = Inspection(question.model, question.sync_path)
-        inspection.look_for_daemon()
-        reader.sendall(msgspec.msgpack.encode(Answer(inspection.remarks, inspection.plane)))
+        request: HostCheckRequest = decoder(HostCheckRequest)(body)
+        inspection = HostChecks(request.model, request.sync_path)
+        inspection.run_in_daemon()
+        reader.sendall(msgspec.msgpack.encode(HostCheckResponse(inspection.diagnostics, inspection.plane)))

@@ -9,7 +9,7 @@ and the ``compiler`` parses them without privileges. Each frame from the compile
     [IncludedFile, …]             ───────▶
                                   ◀───────  INSPECT   a request for the host checks, in a plan or a reload
     INSPECT, and the response     ───────▶
-                                  ◀───────  RESULT    ``Reading``, which the reader forwards undecoded
+                                  ◀───────  RESULT    ``LoadResult``, which the reader forwards undecoded
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from typing import Final
 import msgspec
 
 from relevo.model import Configuration
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 from relevo.wire.framing import Deframer
 
-READ_S: Final = 120.0
+LOAD_TIMEOUT_S: Final = 120.0
 """Timeout for loading a configuration: ten times what 100 000 real servers take on a slow host."""
 CHUNK: Final = 1 << 20
 """Bytes that are received at once."""
@@ -35,7 +35,7 @@ INSPECT: Final = b"!"
 RESULT: Final = b"="
 
 
-class Text(msgspec.Struct, frozen=True, omit_defaults=True):
+class SourceFile(msgspec.Struct, frozen=True, omit_defaults=True):
     """A file's contents or read error. An included file matched ``pattern`` in the file ``including``."""
 
     path: str
@@ -46,39 +46,39 @@ class Text(msgspec.Struct, frozen=True, omit_defaults=True):
     including: str = ""
 
 
-class Texts(msgspec.Struct, frozen=True):
+class SourceFiles(msgspec.Struct, frozen=True):
     """All files of a configuration, main file first. They suffice to compile it again after the files on disk have changed."""
 
-    files: list[Text] = []
+    files: list[SourceFile] = []
 
 
-class Reading(msgspec.Struct, frozen=True):
+class LoadResult(msgspec.Struct, frozen=True):
     """The result of loading a configuration file."""
 
     configuration: Configuration = Configuration()
-    findings: tuple[str, ...] = ()  # one log line each; includes the host checks, which never block
+    diagnostics: tuple[str, ...] = ()  # one log line each; includes the host checks, which never block
     rendered: tuple[str, ...] = ()  # the compiler's diagnostics, with source excerpts
     blocking: str = ""  # why the file must not be used
     status: int = 0  # keepalived's exit status for that
-    torn: str = ""  # why the file appears to be partially written
-    left_out: str = ""  # the errors that caused parts of the file to be ignored
+    truncated: str = ""  # why the file appears to be partially written
+    ignored_errors: str = ""  # the errors that caused parts of the file to be ignored
     error: str = ""  # why there is no configuration at all
     hint: str = ""
-    texts: Texts = msgspec.field(default_factory=Texts)
+    texts: SourceFiles = msgspec.field(default_factory=SourceFiles)
 
 
-class Job(msgspec.Struct, frozen=True):
-    """A load request: a file name, or the ``Texts`` of an earlier load, for which no file is opened."""
+class LoadRequest(msgspec.Struct, frozen=True):
+    """A load request: a file name, or the ``SourceFiles`` of an earlier load, for which no file is opened."""
 
-    source: str | Texts
+    source: str | SourceFiles
     config_id: str | None  # selects the lines with ``@id``
     strict: bool  # whether any diagnostic blocks the file
-    inspected: bool = False  # whether to run the host checks
+    check_host: bool = False  # whether to run the host checks
 
     @property
     def file(self) -> str:
         """The name of the main file."""
-        return self.source if isinstance(self.source, str) else os.fsdecode(bytes_of(self.source.files[0].path))
+        return self.source if isinstance(self.source, str) else os.fsdecode(encode_lossless(self.source.files[0].path))
 
 
 class MainFile(msgspec.Struct, frozen=True):

@@ -16,106 +16,108 @@ import pwd
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.config import Compiled, Places, Severity
-from relevo.config.tools.model_diagnostics import Remark
+from relevo.config import Compiled, PositionIndex, Severity
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.config.tools.own_addresses import own_addresses
 from relevo.daemon.config import references
-from relevo.daemon.config.check_referenced_files import OFFLINE, look_at_files, look_at_lists, out_of_reach
+from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_files, check_prefix_lists, permission_note
 from relevo.errors import HostError, PlaneError
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses, local_networks
-from relevo.host.processes.scripts import needs_shell, prepare, problem_of
+from relevo.host.processes.scripts import needs_shell, prepare, start_error
 from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Script
 from relevo.model.script import DEFAULT_USER
 
-LOOKUP_S: Final = 3.0
+LOOKUP_TIMEOUT_S: Final = 3.0
 """Timeout for resolving a host name."""
 
 
 class Preflight:
-    """Adds the host checks' diagnostics to the compiler's. ``places`` supplies their source positions."""
+    """Adds the host checks' diagnostics to the compiler's. ``positions`` supplies their source positions."""
 
-    def __init__(self, compiled: Compiled, places: Places, file: str) -> None:
-        self._compiled, self._places, self._file = compiled, places, file
-        self.plane = compiled.configuration.global_defs.plane  # after ``look``, the data plane that "auto" selects on this host
+    def __init__(self, compiled: Compiled, positions: PositionIndex, file: str) -> None:
+        self._compiled, self._positions, self._file = compiled, positions, file
+        self.plane = compiled.configuration.global_defs.plane  # after ``run``, the data plane that "auto" selects on this host
 
-    def look(self) -> None:
+    def run(self) -> None:
         """Run all host checks, and add their diagnostics."""
         model = self._compiled.configuration
-        inspection = Inspection(model, references.sync_path(model, self._places))
-        inspection.look()
-        self.plane = inspection.plane
-        for remark in inspection.remarks:
-            remark.add_to(self._compiled.findings, self._places, self._file)
+        checks = HostChecks(model, references.sync_path(model, self._positions))
+        checks.run()
+        self.plane = checks.plane
+        for diagnostic in checks.diagnostics:
+            diagnostic.add_to(self._compiled.diagnostics, self._positions, self._file)
 
 
-class Inspection:
-    """Checks a model against this host, and collects the diagnostics in ``remarks``.
+class HostChecks:
+    """Checks a model against this host, and collects the diagnostics in ``diagnostics``.
 
     A user is waiting for the result, so each method imports its dependencies only if the configuration needs that check.
     """
 
-    def __init__(self, model: Configuration, sync_path: references.Path) -> None:
+    def __init__(self, model: Configuration, sync_path: references.KeywordPath) -> None:
         self.model = model
-        self.remarks: list[Remark] = []
+        self.diagnostics: list[ModelDiagnostic] = []
         self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
         self._sync_path = sync_path
 
-    def look(self) -> None:
+    def run(self) -> None:
         """Run all checks."""
-        self.look_for_daemon()
-        self._look_at_expressions()
-        self._look_for_mail_server()
-        self.remarks += look_at_lists(self.model)
+        self.run_in_daemon()
+        self._check_regexes()
+        self._check_mail_server()
+        self.diagnostics += check_prefix_lists(self.model)
 
-    def look_for_daemon(self) -> None:
+    def run_in_daemon(self) -> None:
         """Run the checks that are safe in the daemon: root parses no regex or prefix list, and a reload must not wait for DNS."""
-        self._look_for_interfaces()
-        self._look_for_scripts()
-        self._look_at_certificates()
-        self._look_for_own_addresses()
-        self.remarks += look_at_files(self.model)
-        if self._asks_of_a_plane():
-            self._look_at_plane()
+        self._check_interfaces()
+        self._check_scripts()
+        self._check_certificates()
+        self._check_own_addresses()
+        self.diagnostics += check_files(self.model)
+        if self._uses_data_plane():
+            self._check_data_plane()
 
     def _add(self, severity: Severity, message: str, hint: str, *path: str) -> None:
         """Add a diagnostic at the position of ``path``, whose last element is a keyword."""
         self._add_at(path, severity, message, hint, path[-1])
 
-    def _add_at(self, path: references.Path, severity: Severity, message: str, hint: str, keyword: str) -> None:
-        self.remarks.append(Remark(severity, message, hint, path, keyword))
+    def _add_at(self, path: references.KeywordPath, severity: Severity, message: str, hint: str, keyword: str) -> None:
+        self.diagnostics.append(ModelDiagnostic(severity, message, hint, path, keyword))
 
     # -- interfaces and scripts --------------------------------------------------------------------------------
 
-    def _look_for_interfaces(self) -> None:
+    def _check_interfaces(self) -> None:
         interfaces = Interfaces()
-        elsewhere = self.model.global_defs.processes.net_namespace  # that namespace's interfaces are not visible from here
+        namespace = self.model.global_defs.processes.net_namespace  # that namespace's interfaces are not visible from here
         for interface in references.interfaces(self.model, self._sync_path):
             if "$" in interface.name:  # an undefined variable is left unexpanded
                 message = f"{interface.owner}: '{interface.name}' contains an undefined variable"
                 hint = "define the variable before this line, or write the interface name"
-            elif not elsewhere and interfaces.find(interface.name) is None:
+            elif not namespace and interfaces.find(interface.name) is None:
                 message = f"interface {interface.name} of {interface.owner} does not exist on this host"
-                hint = f"{interface.without}; {OFFLINE}"
+                hint = f"{interface.if_missing}; {OFFLINE_HINT}"
             else:
                 continue
             self._add_at(interface.path, Severity.WARNING, message, hint, interface.keyword)
         interfaces.close()
 
-    def _look_for_scripts(self) -> None:
+    def _check_scripts(self) -> None:
         """Report the users that do not exist, and the scripts that cannot run, each once."""
         defaults = self.model.global_defs
         missing_default = _missing_identity(defaults.script_user, defaults.script_group)
         if missing_default:
             message = f"{missing_default} of script_user does not exist on this host: scripts cannot run"
-            self._add(Severity.WARNING, message, f"create it, or specify another one; {OFFLINE}", "global_defs", "script_user")
+            self._add(
+                Severity.WARNING, message, f"create it, or specify another one; {OFFLINE_HINT}", "global_defs", "script_user"
+            )
         inspected: set[Script] = set()
         runs_without_user = False
         for script, keyword, path in references.scripts(self.model):
             if script in inspected or (missing_default and not script.user):
                 continue
             inspected.add(script)
-            if self._look_at_script(script, keyword, path) and not (script.user or defaults.script_user):
+            if self._check_script(script, keyword, path) and not (script.user or defaults.script_user):
                 runs_without_user = True
         if runs_without_user and defaults.enable_script_security and _missing_identity(DEFAULT_USER, ""):
             # keepalived never ran these scripts (get_default_script_user), so they start running after the migration.
@@ -124,13 +126,13 @@ class Inspection:
             )
             self._add(Severity.WARNING, message, "specify their user with script_user", "global_defs", "enable_script_security")
 
-    def _look_at_script(self, script: Script, keyword: str, path: references.Path) -> bool:
+    def _check_script(self, script: Script, keyword: str, path: references.KeywordPath) -> bool:
         """Report a script that cannot run or has no ``#!`` line. Return whether it can run."""
         owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
         try:
             program = _runnable_program(script, self.model.global_defs)
         except HostError as error:
-            self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {error}", OFFLINE, keyword)
+            self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {error}", OFFLINE_HINT, keyword)
             return False
         if needs_shell(program):
             # A keepalived built without libmagic, such as Debian's, fails to start it and treats that as a success.
@@ -140,9 +142,9 @@ class Inspection:
 
     # -- health checks -----------------------------------------------------------------------------------------
 
-    def _look_at_expressions(self) -> None:
+    def _check_regexes(self) -> None:
         """Report each invalid regular expression of the HTTP checks once."""
-        expressions: dict[tuple[str, tuple[str, ...]], references.Path] = {}
+        expressions: dict[tuple[str, tuple[str, ...]], references.KeywordPath] = {}
         for check, path in references.checks(self.model):
             for url in check.urls if isinstance(check, HttpCheck) else ():
                 if url.regex:
@@ -158,7 +160,7 @@ class Inspection:
                 hint = error.hint or "see pcre2pattern(3)"
                 self._add_at(path, Severity.ERROR, f"{error}: the check always fails", hint, "regex")
 
-    def _look_at_certificates(self) -> None:
+    def _check_certificates(self) -> None:
         """Report the files of the ``SSL`` block that cannot be used."""
         if not any(isinstance(check, HttpCheck) and check.tls for check, _ in references.checks(self.model)):
             return
@@ -167,27 +169,31 @@ class Inspection:
 
         tls = self.model.tls
         for file in filter(None, (tls.authorities, tls.certificate, tls.key)):
-            if unknown := out_of_reach(file, ("SSL",)):
-                self.remarks.append(unknown)
+            if unknown := permission_note(file, ("SSL",)):
+                self.diagnostics.append(unknown)
                 return
         for problem in TlsContexts(read_tls_files(self.model)).problems:
-            self._add(Severity.WARNING, f"SSL: {problem}", f"provide files in PEM format; {OFFLINE}", "SSL")
+            self._add(Severity.WARNING, f"SSL: {problem}", f"provide files in PEM format; {OFFLINE_HINT}", "SSL")
 
     # -- names and addresses -----------------------------------------------------------------------------------
 
-    def _look_for_mail_server(self) -> None:
+    def _check_mail_server(self) -> None:
         server = self.model.global_defs.mail.server
         if server is None:
             return
-        from relevo.host.processes.hostname import name_problem
+        from relevo.host.processes.hostname import resolution_error
 
-        if problem := name_problem(server.address, LOOKUP_S):
+        if problem := resolution_error(server.address, LOOKUP_TIMEOUT_S):
             message = f"cannot resolve mail server {server.address}: {problem}"
             self._add(
-                Severity.WARNING, message, f"emails are queued until the name resolves; {OFFLINE}", "global_defs", "smtp_server"
+                Severity.WARNING,
+                message,
+                f"emails are queued until the name resolves; {OFFLINE_HINT}",
+                "global_defs",
+                "smtp_server",
             )
 
-    def _look_for_own_addresses(self) -> None:
+    def _check_own_addresses(self) -> None:
         """Report addresses that should be local but are not. The file may belong to the other node."""
         addresses = own_addresses(self.model)
         # That namespace's addresses are not visible from here.
@@ -199,19 +205,19 @@ class Inspection:
             return
         for own in addresses:
             if own.address not in local:
-                message = f"{own.keyword} {own.address} is not an address of this host: {own.without}"
-                self._add_at(own.path, Severity.WARNING, message, f"use an address of this node; {OFFLINE}", own.keyword)
+                message = f"{own.keyword} {own.address} is not an address of this host: {own.consequence}"
+                self._add_at(own.path, Severity.WARNING, message, f"use an address of this node; {OFFLINE_HINT}", own.keyword)
 
     # -- the data plane ----------------------------------------------------------------------------------------
 
-    def _asks_of_a_plane(self) -> bool:
+    def _uses_data_plane(self) -> bool:
         settings = self.model.global_defs
         return settings.plane != "auto" or bool(self.model.virtual_servers or settings.lvs_sysctls or settings.lvs_sync_daemon)
 
-    def _look_at_plane(self) -> None:
+    def _check_data_plane(self) -> None:
         """Report features that the data plane does not support. Importing the data planes takes as long as all other checks."""
         from relevo.planes import registry
-        from relevo.planes.unsupported_features import shortcomings
+        from relevo.planes.unsupported_features import unsupported_features
 
         try:
             plane = registry.choose(self.model)
@@ -220,23 +226,23 @@ class Inspection:
             return
         self.plane, capabilities = plane.name, registry.capabilities(plane.name)
         names = {service.name for service in self.model.virtual_servers}
-        for lacking in shortcomings(self.model, capabilities):
-            name = lacking.message.partition(": ")[0]
+        for unsupported in unsupported_features(self.model, capabilities):
+            name = unsupported.message.partition(": ")[0]
             path = ("virtual_server", name) if name in names else ("global_defs",)
-            self._add(Severity.NOTE, lacking.message, lacking.hint, *path, lacking.keyword)
-        for message in registry.lacking_here(plane.name, self.model) if self.model.virtual_servers else ():
+            self._add(Severity.NOTE, unsupported.message, unsupported.hint, *path, unsupported.keyword)
+        for message in registry.host_limitations(plane.name, self.model) if self.model.virtual_servers else ():
             text = f"data plane {plane.name} on this host: {message}"
             self._add(
                 Severity.NOTE, text, "run relevo doctor to see what the other data planes support", "global_defs", "data_plane"
             )
         if plane.name != "proxy":  # with the proxy, real servers reply to the proxy itself
-            self._look_for_neighbours()
+            self._check_nat_subnets()
         if not capabilities.any_address:
-            self._look_for_announced_addresses(plane.name)
+            self._check_announced_addresses(plane.name)
         if capabilities.sync_keys:
-            self._look_for_sync_key()
+            self._check_sync_key()
 
-    def _look_for_neighbours(self) -> None:
+    def _check_nat_subnets(self) -> None:
         """Warn about NAT servers on the same subnet as their VIP, whose replies bypass the director."""
         try:
             networks = local_networks()
@@ -244,10 +250,10 @@ class Inspection:
             return
         for service in self.model.virtual_servers:
             virtual = ip_address(service.endpoint.address)
-            near = [network for network in networks if virtual in network]
+            vip_networks = [network for network in networks if virtual in network]
             for server in service.real_servers:
                 address = server.endpoint.address
-                shared = next((network for network in near if ip_address(address) in network), None)
+                shared = next((network for network in vip_networks if ip_address(address) in network), None)
                 if server.forwarding is not Forwarding.NAT or shared is None:
                     continue
                 message = (
@@ -261,7 +267,7 @@ class Inspection:
                 path = ("virtual_server", service.name, "real_server", address)
                 self._add_at(path, Severity.WARNING, message, hint, "lb_kind")
 
-    def _look_for_announced_addresses(self, plane: str) -> None:
+    def _check_announced_addresses(self, plane: str) -> None:
         """Report VIPs that are announced by BGP but are not configured on this node."""
         if self.model.bgp is None:
             return
@@ -278,10 +284,10 @@ class Inspection:
                     f"{missing} is announced but is not configured on this node: data plane '{plane}' will not receive its "
                     "packets"
                 )
-                hint = f"static_ipaddress {{ {missing} dev lo }}; {OFFLINE}"
+                hint = f"static_ipaddress {{ {missing} dev lo }}; {OFFLINE_HINT}"
                 self._add(Severity.WARNING, message, hint, "virtual_server", service.name)
 
-    def _look_for_sync_key(self) -> None:
+    def _check_sync_key(self) -> None:
         daemon = self.model.global_defs.lvs_sync_daemon
         if daemon is not None and not daemon.key_file:
             message = f"connection sync has no key: any host on {daemon.interface} can inject forged connections"
@@ -294,7 +300,7 @@ def _runnable_program(script: Script, defaults: GlobalDefs) -> str:
     if missing := _missing_identity(script.user, script.group):
         raise HostError(f"{missing} does not exist on this host")
     command = prepare(script, defaults)
-    if problem := problem_of(command):
+    if problem := start_error(command):
         raise HostError(problem)
     return command.argv[0]
 

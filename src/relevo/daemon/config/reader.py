@@ -20,53 +20,53 @@ from relevo.daemon.config import compiler
 from relevo.daemon.config.load_protocol import (
     CHUNK,
     INSPECT,
-    READ_S,
+    LOAD_TIMEOUT_S,
     RESULT,
     Include,
     IncludedFile,
-    Job,
+    LoadRequest,
+    LoadResult,
     MainFile,
-    Reading,
-    Texts,
+    SourceFiles,
     encode,
     next_frame,
 )
 from relevo.errors import ConfigurationError
 from relevo.host import libc
-from relevo.host.processes.fork import end, fork_connected, how_it_ended
-from relevo.non_utf8 import bytes_of, text_of
-from relevo.wire.framing import MAX_BODY, Deframer, Unreadable, decoder, frame
+from relevo.host.processes.fork import describe_exit, fork_connected, kill_and_reap
+from relevo.non_utf8 import decode_lossless, encode_lossless
+from relevo.wire.framing import MAX_BODY, Deframer, InvalidMessage, decoder, frame
 
-INSPECT_S: Final = 5.0
+HOST_CHECK_TIMEOUT_S: Final = 5.0
 """Seconds for which a reload waits for the inspector."""
-TOO_SLOW: Final = Reading(error=f"reading the configuration timed out after {READ_S:g} s")
+TIMED_OUT: Final = LoadResult(error=f"reading the configuration timed out after {LOAD_TIMEOUT_S:g} s")
 
-_decode_reading: Final = decoder(Reading)
+_decode_result: Final = decoder(LoadResult)
 
 
 # -- in the caller ---------------------------------------------------------------------------------------------------
 
 
-def read_apart(file: str, config_id: str | None, *, strict: bool) -> Reading:
+def load_in_child(file: str, config_id: str | None, *, strict: bool) -> LoadResult:
     """Read and compile ``file`` in child processes, and wait for the result."""
     try:
-        pid, sock = begin(Job(file, config_id, strict))
+        pid, sock = fork_reader(LoadRequest(file, config_id, strict))
     except OSError as error:
-        return not_begun(error)
+        return fork_failure(error)
     try:
-        return result_of(to_end(sock, READ_S))
+        return decode_result(read_to_end(sock, LOAD_TIMEOUT_S))
     except TimeoutError:
-        return TOO_SLOW
+        return TIMED_OUT
     finally:
-        end(pid, sock)
+        kill_and_reap(pid, sock)
 
 
-def begin(job: Job) -> tuple[int, socket.socket]:
-    """Fork a reader. Return its PID and the socket that delivers its ``Reading``; raise ``OSError`` if the fork fails."""
+def fork_reader(job: LoadRequest) -> tuple[int, socket.socket]:
+    """Fork a reader. Return its PID and the socket that delivers its ``LoadResult``; raise ``OSError`` if the fork fails."""
     return fork_connected(partial(_read, job), "relevo-reader")
 
 
-def to_end(sock: socket.socket, limit_s: float | None = None) -> bytearray:
+def read_to_end(sock: socket.socket, limit_s: float | None = None) -> bytearray:
     """Read from a socket until the other side closes it. Raise ``TimeoutError`` after ``limit_s`` seconds."""
     deadline = None if limit_s is None else time.monotonic() + limit_s
     data = bytearray()
@@ -83,33 +83,33 @@ def to_end(sock: socket.socket, limit_s: float | None = None) -> bytearray:
     return data
 
 
-def not_begun(error: OSError) -> Reading:
+def fork_failure(error: OSError) -> LoadResult:
     """Return the result for a reader that could not be forked."""
-    return Reading(error=f"cannot start the configuration reader process: {error.strerror}")
+    return LoadResult(error=f"cannot start the configuration reader process: {error.strerror}")
 
 
-def result_of(data: bytearray) -> Reading:
-    """Decode a reader's output. Empty or invalid output gives a ``Reading`` with an ``error``."""
+def decode_result(data: bytearray) -> LoadResult:
+    """Decode a reader's output. Empty or invalid output gives a ``LoadResult`` with an ``error``."""
     if not data:
-        return Reading(error="the configuration reader process exited without a result")
+        return LoadResult(error="the configuration reader process exited without a result")
     try:
-        reading: Reading = _decode_reading(data)
-    except Unreadable as error:
-        return Reading(error=f"the configuration reader process sent an invalid result: {error}")
-    return reading
+        result: LoadResult = _decode_result(data)
+    except InvalidMessage as error:
+        return LoadResult(error=f"the configuration reader process sent an invalid result: {error}")
+    return result
 
 
 # -- in the reader ---------------------------------------------------------------------------------------------------
 
 
-def _read(job: Job, caller: socket.socket) -> None:
+def _read(job: LoadRequest, caller: socket.socket) -> None:
     """Start the compiler, supply it with files, and forward its result."""
     from relevo.host.files.configuration_file import read_configuration
 
     # Both are forked first, and load their modules while the file is read.
     pid, to_compiler = fork_connected(partial(compiler.serve, job), "relevo-compiler")
     to_inspector = None
-    if job.inspected:
+    if job.check_host:
         _, to_inspector = fork_connected(_inspect, "relevo-inspect")
     try:
         main = MainFile(read_configuration(job.source) if isinstance(job.source, str) else job.source.files[0].text)
@@ -120,30 +120,30 @@ def _read(job: Job, caller: socket.socket) -> None:
         result = _serve(to_compiler, job.source, to_inspector)
         if result is None:
             _, status = os.waitpid(pid, 0)
-            how = how_it_ended(os.waitstatus_to_exitcode(status))
-            result = encode(Reading(error=f"the configuration compiler process {how}"))
+            exit_reason = describe_exit(os.waitstatus_to_exitcode(status))
+            result = encode(LoadResult(error=f"the configuration compiler process {exit_reason}"))
     except ConfigurationError as error:
-        result = encode(Reading(error=str(error)))
-    except (OSError, Unreadable) as error:
-        result = encode(Reading(error=f"protocol error from the configuration compiler process: {error}"))
+        result = encode(LoadResult(error=str(error)))
+    except (OSError, InvalidMessage) as error:
+        result = encode(LoadResult(error=f"protocol error from the configuration compiler process: {error}"))
     with contextlib.suppress(BrokenPipeError):  # the caller has been killed
         caller.sendall(result)
 
 
-def _serve(to_compiler: socket.socket, source: str | Texts, to_inspector: socket.socket | None) -> bytes | None:
-    """Handle the compiler's requests. Return its encoded ``Reading``, or ``None`` if it dies first."""
+def _serve(to_compiler: socket.socket, source: str | SourceFiles, to_inspector: socket.socket | None) -> bytes | None:
+    """Handle the compiler's requests. Return its encoded ``LoadResult``, or ``None`` if it dies first."""
     frames, decode = Deframer(), decoder(Include)
     while (message := next_frame(to_compiler, frames)) is not None:
         kind, body = message[:1], message[1:]
         if kind == RESULT:
             return body
         if kind == INSPECT and to_inspector is not None:
-            answer = INSPECT + _ask_inspector(to_inspector, body)
+            response = INSPECT + _request_host_checks(to_inspector, body)
         elif isinstance(source, str):
-            answer = encode(_from_disk(decode(body)))
+            response = encode(_from_disk(decode(body)))
         else:
-            answer = encode(_from_texts(decode(body), source))
-        to_compiler.sendall(frame(answer))
+            response = encode(_from_texts(decode(body), source))
+        to_compiler.sendall(frame(response))
     return None
 
 
@@ -154,20 +154,20 @@ def _from_disk(include: Include) -> list[IncludedFile]:
     return [IncludedFile(os.fsencode(file.path), file.text, file.error, file.missing) for file in files]
 
 
-def _from_texts(include: Include, texts: Texts) -> list[IncludedFile]:
-    pattern, including = text_of(include.pattern), text_of(include.including)
+def _from_texts(include: Include, texts: SourceFiles) -> list[IncludedFile]:
+    pattern, including = decode_lossless(include.pattern), decode_lossless(include.including)
     files = [file for file in texts.files[1:] if file.pattern == pattern and file.including == including]
     if not files:  # a variable in the pattern has changed; skipping the files would remove their services
         raise ConfigurationError(f"include {pattern} does not match any file stored for rollback")
-    return [IncludedFile(bytes_of(file.path), file.text, file.error, file.missing) for file in files]
+    return [IncludedFile(encode_lossless(file.path), file.text, file.error, file.missing) for file in files]
 
 
-def _ask_inspector(to_inspector: socket.socket, question: bytes) -> bytes:
+def _request_host_checks(to_inspector: socket.socket, request: bytes) -> bytes:
     """Return the inspector's response, or no bytes if it fails or times out."""
     try:
-        to_inspector.settimeout(INSPECT_S)
-        to_inspector.sendall(frame(question))
-        return bytes(to_end(to_inspector, INSPECT_S))
+        to_inspector.settimeout(HOST_CHECK_TIMEOUT_S)
+        to_inspector.sendall(frame(request))
+        return bytes(read_to_end(to_inspector, HOST_CHECK_TIMEOUT_S))
     except OSError:
         return b""
 

@@ -11,8 +11,8 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from relevo.host.files.configuration_file import belongs_to_kernel
-from relevo.host.files.regular_file import without_waiting
+from relevo.host.files.configuration_file import is_pseudo_file
+from relevo.host.files.regular_file import nonblocking_opener
 from relevo.model import Configuration
 from relevo.observe.config_diff import Difference
 
@@ -20,7 +20,7 @@ MAX_READ: Final = 64 << 20
 """Maximum size of a file that is hashed; a million prefixes take less. Larger files are compared by modification time."""
 
 
-class NamedFile(NamedTuple):
+class ReferencedFile(NamedTuple):
     """A referenced file and its purpose."""
 
     purpose: str
@@ -32,43 +32,43 @@ class ChangedFile(NamedTuple):
 
     purpose: str
     path: str
-    former: str
+    previous: str
     new: str
 
     def as_difference(self) -> Difference:
         """Return the change as a configuration difference."""
-        return Difference((self.purpose, self.path), self.former, self.new)
+        return Difference((self.purpose, self.path), self.previous, self.new)
 
 
 class _State(NamedTuple):
-    rights: str
+    permissions: str
     digest: bytes | int
 
 
-Contents = Mapping[NamedFile, _State | None]
+FileStates = Mapping[ReferencedFile, _State | None]
 """``None`` stands for an unreadable file."""
 
 
-def contents_of(configuration: Configuration) -> Contents:
+def file_states(configuration: Configuration) -> FileStates:
     """Return the digest and permissions of each referenced file."""
-    return {named: _content(named.path) for named in _named(configuration) if named.path}
+    return {referenced: _file_state(referenced.path) for referenced in _referenced_files(configuration) if referenced.path}
 
 
-def changed_files(former: Contents, new: Contents) -> list[ChangedFile]:
+def changed_files(previous: FileStates, new: FileStates) -> list[ChangedFile]:
     """Return the changed files. A file that only one side references already shows as a configuration difference."""
-    changed = (named for named in new if named in former and former[named] != new[named])
-    return [ChangedFile(*named, *_in_words(former[named], new[named])) for named in changed]
+    changed = (referenced for referenced in new if referenced in previous and previous[referenced] != new[referenced])
+    return [ChangedFile(*referenced, *_describe(previous[referenced], new[referenced])) for referenced in changed]
 
 
-def _in_words(former: _State | None, new: _State | None) -> tuple[str, str]:
-    if former is None or new is None:
-        return ("not readable", "readable") if former is None else ("readable", "not readable")
-    if former.digest == new.digest:
-        return former.rights, new.rights
-    return "old content", "new content" if former.rights == new.rights else f"new content, {new.rights}"
+def _describe(previous: _State | None, new: _State | None) -> tuple[str, str]:
+    if previous is None or new is None:
+        return ("not readable", "readable") if previous is None else ("readable", "not readable")
+    if previous.digest == new.digest:
+        return previous.permissions, new.permissions
+    return "old content", "new content" if previous.permissions == new.permissions else f"new content, {new.permissions}"
 
 
-def _named(configuration: Configuration) -> Iterator[NamedFile]:
+def _referenced_files(configuration: Configuration) -> Iterator[ReferencedFile]:
     settings, web, tls = configuration.global_defs, configuration.web, configuration.tls
     mail, sync = settings.mail, settings.lvs_sync_daemon
     for purpose, paths in (
@@ -80,16 +80,16 @@ def _named(configuration: Configuration) -> Iterator[NamedFile]:
         ("lvs_sync_key", () if sync is None else (sync.key_file,)),
         ("directors_key", (configuration.directors.key_file,)),
     ):
-        yield from (NamedFile(purpose, path) for path in paths)
+        yield from (ReferencedFile(purpose, path) for path in paths)
 
 
-def _content(path: str) -> _State | None:
+def _file_state(path: str) -> _State | None:
     try:
         status = os.stat(path)
-        rights = f"mode {stat.S_IMODE(status.st_mode):o}, owner {status.st_uid}:{status.st_gid}"
-        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_READ or belongs_to_kernel(path):
-            return _State(rights, status.st_mtime_ns)
-        with open(path, "rb", opener=without_waiting) as file:
-            return _State(rights, hashlib.file_digest(file, "blake2b").digest())
+        permissions = f"mode {stat.S_IMODE(status.st_mode):o}, owner {status.st_uid}:{status.st_gid}"
+        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_READ or is_pseudo_file(path):
+            return _State(permissions, status.st_mtime_ns)
+        with open(path, "rb", opener=nonblocking_opener) as file:
+            return _State(permissions, hashlib.file_digest(file, "blake2b").digest())
     except (OSError, ValueError):
         return None

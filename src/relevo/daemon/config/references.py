@@ -4,7 +4,7 @@
         interface eth0                     ("vrrp_instance", "VI_1", "interface")
         notify_master /etc/master.sh       ("vrrp_instance", "VI_1", "notify_master")
 
-``relevo.config.Places`` holds the line and column of each path. Add every new keyword that takes a script here.
+``relevo.config.PositionIndex`` holds the line and column of each path. Add every new keyword that takes a script here.
 """
 
 from __future__ import annotations
@@ -18,75 +18,77 @@ from relevo.model import Check, Configuration, Script, TrackerKind, VrrpInstance
 from relevo.model.checks import MiscCheck
 
 if TYPE_CHECKING:
-    from relevo.config import Places
+    from relevo.config import PositionIndex
 
-Path = tuple[str, ...]
+KeywordPath = tuple[str, ...]
 """A keyword path: block keywords, block names and a keyword, outermost first. It is not a file path."""
 
 NOTIFY_KEYWORDS: Final = {"any": "notify", "lower_priority": "notify_master_rx_lower_pri"}
 """Keywords of ``VrrpNotify`` that are not ``notify_`` and the name of the field."""
 
 
-class NamedInterface(msgspec.Struct, frozen=True):
+class InterfaceReference(msgspec.Struct, frozen=True):
     """An interface, the block that references it, and the effect of its absence. ``path`` locates its name after ``keyword``."""
 
     name: str
     owner: str
-    without: str
+    if_missing: str
     keyword: str
-    path: Path
+    path: KeywordPath
 
 
-def sync_path(configuration: Configuration, places: Places) -> Path:
+def sync_path(configuration: Configuration, positions: PositionIndex) -> KeywordPath:
     """Return the path of the keyword that declares the sync daemon: the current keyword or the deprecated one."""
     blocks = [("global_defs", ""), *(("vrrp_instance", instance.name) for instance in configuration.vrrp_instances)]
     for block in blocks:
         for keyword in ("lvs_sync_daemon", "lvs_sync_daemon_interface"):
-            if places.of(*block, keyword) != places.of(*block):  # for a missing keyword, the block's position is returned
+            if positions.of(*block, keyword) != positions.of(*block):  # for a missing keyword, the block's position is returned
                 return (*block, keyword)
     return ("global_defs", "lvs_sync_daemon")
 
 
-def interfaces(configuration: Configuration, sync_path: Path) -> Iterator[NamedInterface]:
+def interfaces(configuration: Configuration, sync_path: KeywordPath) -> Iterator[InterfaceReference]:
     """Yield each referenced interface. ``sync_path`` locates the keyword of the sync daemon."""
     for instance in configuration.vrrp_instances:
         yield from _interfaces_of(instance)
     daemon = configuration.global_defs.lvs_sync_daemon
     if daemon is not None:
-        yield NamedInterface(daemon.interface, "lvs_sync_daemon", "connections are not synchronised", sync_path[-1], sync_path)
+        yield InterfaceReference(
+            daemon.interface, "lvs_sync_daemon", "connections are not synchronised", sync_path[-1], sync_path
+        )
 
 
-def _interfaces_of(instance: VrrpInstance) -> Iterator[NamedInterface]:
+def _interfaces_of(instance: VrrpInstance) -> Iterator[InterfaceReference]:
     owner = f"vrrp_instance '{instance.name}'"
 
-    def named(name: str, subject: str, without: str, keyword: str, *words: str) -> NamedInterface:
-        return NamedInterface(name, subject, without, keyword, ("vrrp_instance", instance.name, keyword, *words))
+    def reference(name: str, subject: str, if_missing: str, keyword: str, *words: str) -> InterfaceReference:
+        return InterfaceReference(name, subject, if_missing, keyword, ("vrrp_instance", instance.name, keyword, *words))
 
-    yield named(instance.interface, owner, "the instance stays in FAULT until the interface appears", "interface")
+    yield reference(instance.interface, owner, "the instance stays in FAULT until the interface appears", "interface")
     for link in instance.virtual_links:
         if link.base != instance.interface:
-            yield named(link.base, f"{link.name} of {owner}", "its addresses cannot be set", "use_vmac")
+            yield reference(link.base, f"{link.name} of {owner}", "its addresses cannot be set", "use_vmac")
     expected = {"", instance.interface, *(link.name for link in instance.virtual_links)}  # the VRRP process creates these
     blocks = {"virtual_ipaddress": instance.addresses, "virtual_ipaddress_excluded": instance.excluded_addresses}
     for keyword, addresses in blocks.items():
         for address in addresses:
             device, subject = address.device, f"address {address} of {owner}"
             if device not in expected:
-                yield named(device, subject, "the address cannot be set", keyword, str(address), device)
+                yield reference(device, subject, "the address cannot be set", keyword, str(address), device)
     for tracked in instance.tracked:
         if tracked.kind is TrackerKind.INTERFACE:
-            without = "the interface is treated as down; keepalived ignores the line"
-            yield named(tracked.name, f"track_interface of {owner}", without, "track_interface", tracked.name)
+            if_missing = "the interface is treated as down; keepalived ignores the line"
+            yield reference(tracked.name, f"track_interface of {owner}", if_missing, "track_interface", tracked.name)
 
 
-def scripts(configuration: Configuration) -> Iterator[tuple[Script, str, Path]]:
+def scripts(configuration: Configuration) -> Iterator[tuple[Script, str, KeywordPath]]:
     """Yield each script with its keyword and path."""
-    for script, keyword, path in _places_for_scripts(configuration):
+    for script, keyword, path in _script_settings(configuration):
         if script is not None:
             yield script, keyword, path
 
 
-def _places_for_scripts(configuration: Configuration) -> Iterator[tuple[Script | None, str, Path]]:
+def _script_settings(configuration: Configuration) -> Iterator[tuple[Script | None, str, KeywordPath]]:
     processes, fifos = configuration.global_defs.processes, configuration.global_defs.fifos
     for keyword, script in (
         ("startup_script", processes.startup_script),
@@ -120,13 +122,13 @@ def _places_for_scripts(configuration: Configuration) -> Iterator[tuple[Script |
             yield server.notify_down, "notify_down", (*of_server, "notify_down")
 
 
-def _notify_scripts(notify: VrrpNotify, *path: str) -> Iterator[tuple[Script | None, str, Path]]:
+def _notify_scripts(notify: VrrpNotify, *path: str) -> Iterator[tuple[Script | None, str, KeywordPath]]:
     for kind in notify.__struct_fields__:
         keyword = NOTIFY_KEYWORDS.get(kind, f"notify_{kind}")
         yield getattr(notify, kind), keyword, (*path, keyword)
 
 
-def checks(configuration: Configuration) -> Iterator[tuple[Check, Path]]:
+def checks(configuration: Configuration) -> Iterator[tuple[Check, KeywordPath]]:
     """Yield each check with the path of its server, including the checks for discovered servers."""
     for service in configuration.virtual_servers:
         for server in service.possible_servers:

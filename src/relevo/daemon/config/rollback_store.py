@@ -20,25 +20,25 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.daemon.config.load_protocol import Text, Texts
+from relevo.daemon.config.load_protocol import SourceFile, SourceFiles
 from relevo.errors import ControlError
-from relevo.host.files.atomic_write import write_at_once
+from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.configuration_file import MAX_CONFIGURATION
-from relevo.host.files.regular_file import without_waiting
+from relevo.host.files.regular_file import nonblocking_opener
 from relevo.model import Configuration
-from relevo.non_utf8 import bytes_of, text_of
+from relevo.non_utf8 import decode_lossless, encode_lossless
 
 FORMAT: Final = 1
 """Format version of the index. An index written by a later release is never modified."""
 _INDEX: Final = "index.json"
-_NAME_KEPT: Final = 100
+_MAX_NAME_BYTES: Final = 100
 """Maximum bytes of the original file name that are used in the copy's name."""
 
 
 class Version(msgspec.Struct, frozen=True):
     """A configuration that was in use. In ``copies``, each text is replaced by the file name of its copy."""
 
-    copies: Texts
+    copies: SourceFiles
     meaning: str  # digest of the model, independent of comments and layout
     used_at: float  # when that model came into use
 
@@ -54,22 +54,22 @@ class _Index(_Format, frozen=True):
     former: Version | None = None
 
 
-class Former(msgspec.Struct, frozen=True):
+class PreviousConfiguration(msgspec.Struct, frozen=True):
     """The previous configuration: its texts, when it came into use, and the ``copy`` of its main file."""
 
-    texts: Texts
+    texts: SourceFiles
     used_at: float
     copy: str
 
 
-class KeptConfigurations:
+class RollbackStore:
     """The current and the previous configuration in a state directory."""
 
     def __init__(self, state: Path) -> None:
-        self.folder = state / "configurations"
+        self.directory = state / "configurations"
         self._failure = ""
 
-    def keep(self, texts: Texts, configuration: Configuration) -> str:
+    def store(self, texts: SourceFiles, configuration: Configuration) -> str:
         """Store a configuration that comes into use. Return the error, or an empty string.
 
         The current configuration becomes the previous one only if the new model differs. A reload for a changed comment or a new
@@ -77,32 +77,32 @@ class KeptConfigurations:
         """
         try:
             index = self._index()
-            self.folder.mkdir(mode=0o700, exist_ok=True)
-            copies = Texts([replace(text, text=self._copy(text)) for text in texts.files])
+            self.directory.mkdir(mode=0o700, exist_ok=True)
+            copies = SourceFiles([replace(text, text=self._copy(text)) for text in texts.files])
             new = Version(copies, _digest(msgspec.msgpack.encode(configuration)), time.time())
-            present, former = index.present, index.former
+            present, previous = index.present, index.former
             # Compare the texts too: another release builds a different model from the same file.
             if present is not None and (present.meaning == new.meaning or present.copies == copies):
                 new = replace(new, used_at=present.used_at)
             elif present is not None:
-                former = present
-            self._write(index, _Index(present=new, former=former))
+                previous = present
+            self._write(index, _Index(present=new, former=previous))
             self._failure = ""
         except (OSError, ControlError) as error:
-            self._failure = f"{self.folder}: {error.strerror}" if isinstance(error, OSError) else str(error)
+            self._failure = f"{self.directory}: {error.strerror}" if isinstance(error, OSError) else str(error)
         return self._failure
 
-    def former(self) -> Former:
+    def previous(self) -> PreviousConfiguration:
         """Return the previous configuration. Raise ``ControlError`` if it is not stored."""
         if self._failure:  # the index's previous entry is out of date
             raise ControlError(f"the previous configuration could not be stored: {self._failure}")
         version = self._index().former
         if version is None or not version.copies.files:
             raise ControlError("no previous configuration is stored: this node has used only one so far")
-        texts = Texts([replace(copy, text=self._text(copy.text)) for copy in version.copies.files])
-        return Former(texts, version.used_at, str(self.folder / version.copies.files[0].text))
+        texts = SourceFiles([replace(copy, text=self._text(copy.text)) for copy in version.copies.files])
+        return PreviousConfiguration(texts, version.used_at, str(self.directory / version.copies.files[0].text))
 
-    def went_back(self) -> None:
+    def record_rollback(self) -> None:
         """Record a rollback. The target remains the previous configuration, so a second rollback does not restore the bad one."""
         with contextlib.suppress(OSError, ControlError):  # the next reload then still finds it in the index, or fails too
             index = self._index()
@@ -113,7 +113,7 @@ class KeptConfigurations:
         try:
             content = self._read(_INDEX)
             if msgspec.json.decode(content, type=_Format).format > FORMAT:
-                raise ControlError(f"{self.folder} was written by a later release and is left unchanged")
+                raise ControlError(f"{self.directory} was written by a later release and is left unchanged")
             return msgspec.json.decode(content, type=_Index)
         except (OSError, ValueError, RecursionError):  # a DecodeError is a ValueError
             return _Index()
@@ -121,23 +121,25 @@ class KeptConfigurations:
     def _write(self, before: _Index, index: _Index) -> None:
         if index == before:
             return
-        write_at_once(self.folder / _INDEX, msgspec.json.encode(index), 0o600)  # first, so that no index lists a deleted copy
+        write_atomically(
+            self.directory / _INDEX, msgspec.json.encode(index), 0o600
+        )  # first, so that no index lists a deleted copy
         needed = {copy.text for version in (index.present, index.former) if version for copy in version.copies.files}
-        for name in set(os.listdir(self.folder)) - needed - {_INDEX}:
-            (self.folder / name).unlink()
+        for name in set(os.listdir(self.directory)) - needed - {_INDEX}:
+            (self.directory / name).unlink()
 
-    def _copy(self, text: Text) -> str:
+    def _copy(self, text: SourceFile) -> str:
         """Ensure that a copy of a text exists, and return its name."""
         if text.error:
             return ""
-        content = bytes_of(text.text)
-        name = f"{_digest(content)}-{os.path.basename(text.path).encode('ascii', 'ignore')[:_NAME_KEPT].decode()}"
+        content = encode_lossless(text.text)
+        name = f"{_digest(content)}-{os.path.basename(text.path).encode('ascii', 'ignore')[:_MAX_NAME_BYTES].decode()}"
         with contextlib.suppress(OSError):
             if self._read(name) == content:
                 return name
         # No fsync(2), which would take seconds for a thousand included files. The digest detects an incomplete copy.
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        with open(os.open(self.folder / name, flags, 0o600), "wb") as file:
+        with open(os.open(self.directory / name, flags, 0o600), "wb") as file:
             file.write(content)
         return name
 
@@ -147,13 +149,13 @@ class KeptConfigurations:
         try:
             content = self._read(name)
         except OSError as error:
-            raise ControlError(f"cannot read the stored copy {self.folder / name}: {error.strerror}") from error
+            raise ControlError(f"cannot read the stored copy {self.directory / name}: {error.strerror}") from error
         if not name.startswith(f"{_digest(content)}-"):
-            raise ControlError(f"the stored copy {self.folder / name} is corrupt or was modified")
-        return text_of(content)
+            raise ControlError(f"the stored copy {self.directory / name} is corrupt or was modified")
+        return decode_lossless(content)
 
     def _read(self, name: str) -> bytes:
-        with open(self.folder / name, "rb", opener=without_waiting) as file:
+        with open(self.directory / name, "rb", opener=nonblocking_opener) as file:
             return file.read(min(os.fstat(file.fileno()).st_size, 2 * MAX_CONFIGURATION))
 
 

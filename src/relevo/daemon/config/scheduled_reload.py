@@ -15,24 +15,24 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from relevo.daemon.component import Daemon, Part
+from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.requests import reload_for
-from relevo.fsm.reporting import Incident, Release, hold_if
+from relevo.fsm.reporting import ClearProblem, Incident, raise_or_clear
 from relevo.host.files.text_encoding import as_utf_8
-from relevo.host.files.watched_files import FileWatcher, read_beginning
+from relevo.host.files.watched_files import FileWatcher, read_head
 from relevo.model import Configuration
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 from relevo.model.process import ReloadSettings
 from relevo.severity import Severity
 
-LONGEST_WAIT_S: Final = 30.0
+MAX_WAIT_S: Final = 30.0
 """Maximum interval between checks of the file and the clock: the clock may be stepped, and the directory may appear later."""
 MAX_LINE: Final = 64
 """Bytes of the file that are read: a time has at most 20."""
 _TIME: Final = re.compile(r"(?:(?:(\d\d|\d{4})-(\d\d)-(\d\d)) )?(\d\d):(\d\d):(\d\d)(Z?)", re.ASCII)
 
 
-class ScheduledReload(Part):
+class ScheduledReload(Component):
     """Watches the file, and reloads at the scheduled time."""
 
     def __init__(self, daemon: Daemon, clock: Callable[[], float] = time.time) -> None:
@@ -43,19 +43,19 @@ class ScheduledReload(Part):
         self._timer: asyncio.TimerHandle | None = None
         self.at: float | None = None  # the Unix time of the reload that is scheduled
 
-    def match(self, configuration: Configuration) -> None:
+    def configure(self, configuration: Configuration) -> None:
         """Adopt the reload settings, and read the time file."""
         settings = configuration.global_defs.reload
         if settings.time_file != self._settings.time_file:
             self._close()
-            self.say(Release(Kind.NOT_IN_FORCE))
+            self.report(ClearProblem(Kind.NOT_IN_EFFECT))
         self._settings = settings
         if settings.time_file:
             if self._watcher is None:
                 self._watch(settings.time_file)
             self._update()
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         self._close()
 
     def _close(self) -> None:
@@ -86,31 +86,31 @@ class ScheduledReload(Part):
         # Do this first: as soon as 03:00:00 has passed, ``_read`` interprets it as tomorrow.
         if self.at is not None and self.at <= self._clock():
             self._fire()
-        former, self.at = self.at, self._read()
-        if former != self.at:
-            self._log_change(former)
+        previous, self.at = self.at, self._read()
+        if previous != self.at:
+            self._log_change(previous)
         if self._timer is not None:
             self._timer.cancel()
-        wait_s = LONGEST_WAIT_S if self.at is None else min(LONGEST_WAIT_S, max(0.0, self.at - self._clock()))
+        wait_s = MAX_WAIT_S if self.at is None else min(MAX_WAIT_S, max(0.0, self.at - self._clock()))
         self._timer = asyncio.get_running_loop().call_later(wait_s, self._tick)
 
-    def _log_change(self, former: float | None) -> None:
+    def _log_change(self, previous: float | None) -> None:
         if self.at is None:
-            self.daemon.log(f"Cancelling reload scheduled for {_text(former)}", Severity.NOTICE)
-        elif former is None:
-            self.daemon.log(f"Scheduling reload for {_text(self.at)}", Severity.NOTICE)
+            self.daemon.log(f"Cancelling reload scheduled for {_format_time(previous)}", Severity.NOTICE)
+        elif previous is None:
+            self.daemon.log(f"Scheduling reload for {_format_time(self.at)}", Severity.NOTICE)
         else:
-            self.daemon.log(f"Reload time updated from {_text(former)} to {_text(self.at)}", Severity.NOTICE)
+            self.daemon.log(f"Reload time updated from {_format_time(previous)} to {_format_time(self.at)}", Severity.NOTICE)
 
     def _read(self) -> float | None:
         """Return the time in the file. An invalid time is a problem until it is fixed, because the operator expects a reload."""
         line = _first_line(self._settings.time_file)
         if line is None:  # a missing file is normal, and cancels a scheduled reload
-            self.say(Release(Kind.NOT_IN_FORCE))
+            self.report(ClearProblem(Kind.NOT_IN_EFFECT))
             return None
         at = reload_time(line, self._clock())
-        complaint = f"{self._settings.time_file}: {at}" if isinstance(at, str) else ""
-        self.say(hold_if(Kind.NOT_IN_FORCE, "reload_time_file", complaint))
+        problem = f"{self._settings.time_file}: {at}" if isinstance(at, str) else ""
+        self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "reload_time_file", problem))
         return None if isinstance(at, str) else at
 
     def _fire(self) -> None:
@@ -121,9 +121,9 @@ class ScheduledReload(Part):
             try:
                 Path(path).unlink(missing_ok=True)
             except OSError as error:
-                self.say(Incident(f"cannot remove reload_time_file {path}: {error.strerror}", kind=Mishap.NOT_WRITTEN))
+                self.report(Incident(f"cannot remove reload_time_file {path}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
         self.daemon.log("Starting the reload scheduled by reload_time_file", Severity.NOTICE)
-        self.daemon.begin(reload_for(self.daemon, "reload_time_file"), "reload")
+        self.daemon.start_task(reload_for(self.daemon, "reload_time_file"), "reload")
 
 
 def reload_time(line: str, now: float) -> float | str:
@@ -154,9 +154,9 @@ def _full_year(digits: str) -> int:
 
 def _first_line(path: str) -> str | None:
     """Return the first line of a regular file, ``None`` if there is none or if it is empty."""
-    data = read_beginning(path, MAX_LINE)
+    data = read_head(path, MAX_LINE)
     return as_utf_8(data).decode("ascii", "replace").partition("\n")[0] if data else None
 
 
-def _text(at: float | None) -> str:
+def _format_time(at: float | None) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))

@@ -7,7 +7,7 @@ This stores the following in ``orders.json`` for the next run of the daemon:
     [{"service": "[192.0.2.1]:tcp:80", "server": "10.0.0.3:80", "mode": "drain", "keep": true, "reason": "disk swap", …}]
 
 An override takes effect immediately. If the file cannot be written, the command reports that, and the write is retried. Later
-releases must be able to read this file: fields of ``ServerOrder`` may be added with a default, but never renamed.
+releases must be able to read this file: fields of ``ServerOverride`` may be added with a default, but never renamed.
 """
 
 from __future__ import annotations
@@ -24,37 +24,39 @@ from msgspec.structs import replace
 from relevo.api import schema
 from relevo.errors import ControlError, UnknownName
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Release, Say, hold_if
+from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter, raise_or_clear
 from relevo.fsm.server_health import MAX_WEIGHT
-from relevo.host.files.atomic_write import write_at_once
-from relevo.host.files.regular_file import without_waiting
-from relevo.model import Configuration, Endpoint, ServerMode, ServerOrder, VirtualServer
+from relevo.host.files.atomic_write import write_atomically
+from relevo.host.files.regular_file import nonblocking_opener
+from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
 from relevo.model.problems import Kind
-from relevo.non_utf8 import in_one_line
-from relevo.observe.service_names import is_named, is_same, plain, server_and_service
+from relevo.non_utf8 import escape_line
+from relevo.observe.service_names import is_named, is_same, normalise, server_and_service
 from relevo.severity import Severity
 
-NAMED: Final = 20
+MAX_LISTED: Final = 20
 """Maximum number of services or servers that an error message lists."""
 MAX_FILE: Final = 64 << 20
 """Maximum file size in bytes: enough for a hundred thousand overrides with long reasons."""
 RETRY_S: Final = 5.0
 """Seconds before a failed write is retried."""
 
-Later = Callable[[float, Callable[[], None]], None]
+CallLater = Callable[[float, Callable[[], None]], None]
 """Schedules a function to be called after a delay in seconds."""
 
 
-class ServerOrders:
+class ServerOverrides:
     """The active overrides. ``changed`` receives all of them after each change; those with ``keep`` are stored in ``file``."""
 
-    def __init__(self, file: Path, changed: Callable[[tuple[ServerOrder, ...]], None], say: Say, later: Later) -> None:
-        self.present: tuple[ServerOrder, ...] = ()
+    def __init__(
+        self, file: Path, changed: Callable[[tuple[ServerOverride, ...]], None], report: Reporter, call_later: CallLater
+    ) -> None:
+        self.active: tuple[ServerOverride, ...] = ()
         self._file = file
         self._changed = changed
-        self._say = say
-        self._later = later
-        self._written: tuple[ServerOrder, ...] = ()  # the overrides that a restart would load
+        self._report = report
+        self._call_later = call_later
+        self._written: tuple[ServerOverride, ...] = ()  # the overrides that a restart would load
         self._write_error = ""  # why the last write failed; empty after a success
         self._retry_pending = False  # one timer is enough, however many writes fail
         self._unknown: list[msgspec.Raw] = []  # entries from a later release, preserved in case it runs here again
@@ -62,7 +64,7 @@ class ServerOrders:
     def recover(self, configuration: Configuration) -> None:
         """Load the overrides that a previous run stored."""
         try:
-            with open(self._file, "rb", opener=without_waiting) as file:
+            with open(self._file, "rb", opener=nonblocking_opener) as file:
                 entries = msgspec.json.decode(file.read(MAX_FILE), type=list[msgspec.Raw])
         except FileNotFoundError:
             return
@@ -72,20 +74,20 @@ class ServerOrders:
                 self._file.rename(aside)
             except OSError:
                 aside = self._file
-            self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"{error}; its contents are in {aside}"))
+            self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._file), f"{error}; its contents are in {aside}"))
             return
         kept = tuple(filter(None, map(self._read, entries)))
-        self.present = _still_valid(configuration, kept)
+        self.active = _still_valid(configuration, kept)
         self._written = kept if configuration.virtual_servers else ()  # a VRRP-only daemon leaves the file unchanged
         self.save()
-        for order in self.present:
-            self._log(order, ", restored after the restart")
+        for override in self.active:
+            self._log(override, ", restored after the restart")
 
     def configure(self, configuration: Configuration) -> None:
         """Drop the overrides for servers that a reload removed."""
-        self._use(_still_valid(configuration, self.present))
+        self._use(_still_valid(configuration, self.active))
 
-    def give(self, request: schema.Server, configuration: Configuration, by: str) -> list[ServerOrder]:
+    def apply(self, request: schema.Server, configuration: Configuration, by: str) -> list[ServerOverride]:
         """Apply an override from the administrator ``by`` to each server in a request, and return the overrides.
 
         If a name matches no server, raise ``UnknownName`` and change nothing.
@@ -95,25 +97,25 @@ class ServerOrders:
             raise ControlError(f"the reason is too long: at most {schema.MAX_REASON} characters are allowed, got {len(reason)}")
         if not 0 <= request.weight <= MAX_WEIGHT:
             raise ControlError(f"invalid weight: expected 0 to {MAX_WEIGHT}")
-        template = ServerOrder("", "", request.mode, request.weight, request.keep, by, time.time(), in_one_line(reason))
-        orders = {(order.service, order.server): order for order in self.present}
-        new_orders = []
+        template = ServerOverride("", "", request.mode, request.weight, request.keep, by, time.time(), escape_line(reason))
+        overrides = {(override.service, override.server): override for override in self.active}
+        new_overrides = []
         for service, endpoint in _servers_of(request, configuration):
-            order = replace(template, service=service.name, server=str(endpoint), identity=_identity(service))
-            new_orders.append(_merged(orders.get((order.service, order.server)), order))
-        orders |= {(order.service, order.server): order for order in new_orders}
+            override = replace(template, service=service.name, server=str(endpoint), identity=_identity(service))
+            new_overrides.append(_merged(overrides.get((override.service, override.server)), override))
+        overrides |= {(override.service, override.server): override for override in new_overrides}
         # "ready" clears an override, and is not stored.
-        self._use(tuple(order for order in orders.values() if order.mode is not ServerMode.READY))
-        for order in new_orders:
-            self._log(order)
-        self._say(Release(Kind.ORDERS_LOST))  # the operator is managing the overrides again
-        return new_orders
+        self._use(tuple(override for override in overrides.values() if override.mode is not ServerMode.READY))
+        for override in new_overrides:
+            self._log(override)
+        self._report(ClearProblem(Kind.OVERRIDES_LOST))  # the operator is managing the overrides again
+        return new_overrides
 
-    def not_kept(self, orders: list[ServerOrder]) -> str:
+    def write_error_for(self, overrides: list[ServerOverride]) -> str:
         """Return the last write error if the file is out of date for any of these overrides, otherwise an empty string."""
-        servers = {(order.service, order.server) for order in orders}
+        servers = {(override.service, override.server) for override in overrides}
         differing = set(self._written).symmetric_difference(self._to_keep())
-        return self._write_error if any((order.service, order.server) in servers for order in differing) else ""
+        return self._write_error if any((override.service, override.server) in servers for override in differing) else ""
 
     def save(self) -> None:
         """Write the file if it is out of date."""
@@ -126,50 +128,56 @@ class ServerOrders:
             write_error = f"{self._file}: {error.strerror}"
             if not self._retry_pending:
                 self._retry_pending = True
-                self._later(RETRY_S, self._retry)
+                self._call_later(RETRY_S, self._retry)
         if write_error != self._write_error:
             self._write_error = write_error
-            self._say(hold_if(Kind.STATE_NOT_KEPT, "state folder", write_error))
+            self._report(raise_or_clear(Kind.STATE_NOT_SAVED, "state folder", write_error))
 
     def _retry(self) -> None:
         self._retry_pending = False
         self.save()
 
-    def _write(self, entries: list[ServerOrder | msgspec.Raw]) -> None:
+    def _write(self, entries: list[ServerOverride | msgspec.Raw]) -> None:
         if entries:
-            write_at_once(self._file, msgspec.json.encode(entries), 0o600)
+            write_atomically(self._file, msgspec.json.encode(entries), 0o600)
         else:
             self._file.unlink(missing_ok=True)
 
-    def _read(self, entry: msgspec.Raw) -> ServerOrder | None:
+    def _read(self, entry: msgspec.Raw) -> ServerOverride | None:
         """Decode one entry of the file. Return ``None`` if this release does not recognise it."""
         try:
-            order = msgspec.json.decode(entry, type=ServerOrder)
+            override = msgspec.json.decode(entry, type=ServerOverride)
         except msgspec.ValidationError as error:
             self._unknown.append(msgspec.Raw(bytes(entry)))
-            self._say(Hold(Kind.ORDERS_LOST, str(self._file), f"an unrecognised entry is ignored and left in the file: {error}"))
+            self._report(
+                RaiseProblem(
+                    Kind.OVERRIDES_LOST, str(self._file), f"an unrecognised entry is ignored and left in the file: {error}"
+                )
+            )
             return None
-        return order if 0 <= order.weight <= MAX_WEIGHT else None
+        return override if 0 <= override.weight <= MAX_WEIGHT else None
 
-    def _use(self, orders: tuple[ServerOrder, ...]) -> None:
-        if orders != self.present:
-            self.present = orders
-            self._changed(orders)
+    def _use(self, overrides: tuple[ServerOverride, ...]) -> None:
+        if overrides != self.active:
+            self.active = overrides
+            self._changed(overrides)
         self.save()
 
-    def _to_keep(self) -> tuple[ServerOrder, ...]:
-        return tuple(order for order in self.present if order.keep)
+    def _to_keep(self) -> tuple[ServerOverride, ...]:
+        return tuple(override for override in self.active if override.keep)
 
-    def _log(self, order: ServerOrder, more: str = "") -> None:
-        self._say(Log(f"relevo server: {order.server} of VS {order.service}: {order.told()}{more}", Severity.NOTICE))
+    def _log(self, override: ServerOverride, suffix: str = "") -> None:
+        self._report(
+            Log(f"relevo server: {override.server} of VS {override.service}: {override.describe()}{suffix}", Severity.NOTICE)
+        )
 
 
-def _merged(before: ServerOrder | None, order: ServerOrder) -> ServerOrder:
+def _merged(before: ServerOverride | None, override: ServerOverride) -> ServerOverride:
     """Return the effective override. A repetition keeps the author and time; one without a reason keeps the previous reason."""
-    if before is None or str(before) != str(order):
-        return order
-    order = replace(order, reason=order.reason or before.reason)
-    return before if (before.keep, before.reason) == (order.keep, order.reason) else order
+    if before is None or str(before) != str(override):
+        return override
+    override = replace(override, reason=override.reason or before.reason)
+    return before if (before.keep, before.reason) == (override.keep, override.reason) else override
 
 
 def _servers_of(request: schema.Server, configuration: Configuration) -> list[tuple[VirtualServer, Endpoint]]:
@@ -191,13 +199,13 @@ def _services_named(name: str, configuration: Configuration) -> list[VirtualServ
     """Return the service with exactly this name, or else all that match it in another notation, or raise ``UnknownName``."""
     declared = configuration.virtual_servers
     services = [service for service in declared if service.name == name]
-    services = services or [service for service in declared if _is_meant(service, name)]
+    services = services or [service for service in declared if _matches(service, name)]
     if not services:
         raise UnknownName(f"unknown virtual server {name}; available: {_listed(service.endpoint for service in declared)}")
     return services
 
 
-def _is_meant(service: VirtualServer, name: str) -> bool:
+def _matches(service: VirtualServer, name: str) -> bool:
     """Whether a name matches a service: its name in the log, its group, or an address and port."""
     return name == "all" or is_named(is_same, name, service.name, service.group, *map(str, service.keys))
 
@@ -205,7 +213,7 @@ def _is_meant(service: VirtualServer, name: str) -> bool:
 def _bare(name: str) -> str:
     """Strip the protocol and service that a server name copied from the log may include."""
     server, _service = server_and_service(name)
-    _protocol, endpoint = plain(server)
+    _protocol, endpoint = normalise(server)
     return endpoint
 
 
@@ -216,23 +224,23 @@ def _names_of_server(endpoint: Endpoint, service: VirtualServer) -> set[str]:
 
 
 def _listed(names: Iterable[object]) -> str:
-    return " ".join(map(str, islice(names, NAMED))) or "none"
+    return " ".join(map(str, islice(names, MAX_LISTED))) or "none"
 
 
 def _identity(service: VirtualServer) -> str:
     return "" if service.identity == service.name else service.identity
 
 
-def _still_valid(configuration: Configuration, orders: tuple[ServerOrder, ...]) -> tuple[ServerOrder, ...]:
+def _still_valid(configuration: Configuration, overrides: tuple[ServerOverride, ...]) -> tuple[ServerOverride, ...]:
     """Return the overrides for servers that are configured or may be discovered again, with the current service names."""
-    if not orders:
+    if not overrides:
         return ()
     # An override without an identity is matched by name: its service has one address, or an older release stored it.
     services = {name: service for service in configuration.virtual_servers for name in (service.name, service.identity)}
     present = {(service.name, str(real.endpoint)) for service in configuration.virtual_servers for real in service.real_servers}
     valid = []
-    for order in orders:
-        service = services.get(order.identity or order.service)
-        if service is not None and (service.discovery is not None or (service.name, order.server) in present):
-            valid.append(replace(order, service=service.name, identity=_identity(service)))
+    for override in overrides:
+        service = services.get(override.identity or override.service)
+        if service is not None and (service.discovery is not None or (service.name, override.server) in present):
+            valid.append(replace(override, service=service.name, identity=_identity(service)))
     return tuple(valid)

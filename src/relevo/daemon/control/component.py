@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from relevo.api.schema import Request, limit_s
+from relevo.api.schema import Request, response_timeout_s
 from relevo.api.server import ControlServer
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.component import Daemon, Part
+from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.requests import handle
-from relevo.errors import NoAnswer
+from relevo.errors import NoResponse
 from relevo.host.files.run_dir import SOCKET_NAME
 
 
-class ControlPart(Part):
+class ControlComponent(Component):
     """Dispatches requests. During startup they wait, because there is no data plane or worker yet."""
 
     def __init__(self, daemon: Daemon) -> None:
@@ -30,9 +30,11 @@ class ControlPart(Part):
         self._started.set()  # waiting requests resume after all components have started: nothing is awaited in between
 
     async def _handle(self, request: Request) -> Any:
-        if not await is_set_within(self._started, limit_s(request) / 2):  # leave the other half of the timeout for the response
-            raise NoAnswer("the daemon is still starting and has not executed the request", hint="try again")
+        if not await is_set_within(
+            self._started, response_timeout_s(request) / 2
+        ):  # leave the other half of the timeout for the response
+            raise NoResponse("the daemon is still starting and has not executed the request", hint="try again")
         return await handle(self.daemon, request)
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         await self._server.close()

@@ -14,12 +14,12 @@ from typing import Final
 
 import msgspec
 
-from relevo.daemon.component import Part
+from relevo.daemon.component import Component
 from relevo.fsm.reporting import Incident
-from relevo.host.files.atomic_write import write_at_once
+from relevo.host.files.atomic_write import write_atomically
 from relevo.model import Configuration
 from relevo.model.configuration import DumpFiles
-from relevo.model.problems import Mishap
+from relevo.model.problems import IncidentKind
 from relevo.observe import keepalived_dumps
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
@@ -30,8 +30,8 @@ FILE_MODE: Final = 0o600
 class Dump(msgspec.Struct, frozen=True):
     """The files for one signal: Relevo's file name, keepalived's file name, and the configured location of the latter."""
 
-    ours: str
-    theirs: str
+    relevo_file: str
+    keepalived_file: str
     declared: Callable[[DumpFiles], str]
     write: Callable[[Configuration, Snapshot], bytes]
 
@@ -56,7 +56,7 @@ CLEAR: Final = signal.SIGRTMAX - 1
 NOT_CLEARED: Final = "ignoring the signal to clear statistics: counters cannot be reset; read them twice and subtract"
 
 
-class Dumps(Part):
+class DumpsComponent(Component):
     """Writes the snapshot that ``relevo status -j`` prints or, for statistics, only its VRRP section."""
 
     def start(self) -> None:
@@ -66,24 +66,26 @@ class Dumps(Part):
         loop.add_signal_handler(CLEAR, lambda: self.daemon.log(NOT_CLEARED, Severity.NOTICE))
 
     def _begin(self, number: int) -> None:
-        self.daemon.begin(self._write(number), "dump")
+        self.daemon.start_task(self._write(number), "dump")
 
     async def _write(self, number: int) -> None:
         dump, configuration = DUMPS[number], self.daemon.configuration
         snapshot = await self.daemon.snapshot()
         content = msgspec.json.encode(snapshot.director if number == signal.SIGUSR2 else snapshot)
-        self._replace(self.daemon.options.runtime / dump.ours, msgspec.json.format(content, indent=2) + b"\n")
-        place = dump.declared(configuration.global_defs.dumps)
-        if not place and self.daemon.options.in_place_of_keepalived:
-            place = f"{os.environ.get('TMPDIR') or '/tmp'}/"  # noqa: S108 - an existing file is replaced, never opened
-        if place:
-            path = Path(place) / dump.theirs if place.endswith("/") else Path(place)
+        self._replace(self.daemon.options.runtime / dump.relevo_file, msgspec.json.format(content, indent=2) + b"\n")
+        location = dump.declared(configuration.global_defs.dumps)
+        if not location and self.daemon.options.in_place_of_keepalived:
+            location = f"{os.environ.get('TMPDIR') or '/tmp'}/"  # noqa: S108 - an existing file is replaced, never opened
+        if location:
+            path = Path(location) / dump.keepalived_file if location.endswith("/") else Path(location)
             self._replace(path, dump.write(configuration, snapshot))
 
     def _replace(self, path: Path, content: bytes) -> None:
         """Write a file atomically. A symbolic link is replaced, not followed."""
         try:
-            write_at_once(path, content, FILE_MODE)
+            write_atomically(path, content, FILE_MODE)
             self.daemon.log(f"wrote {path}", Severity.NOTICE)
         except OSError as error:
-            self.say(Incident(f"cannot write {path}: {error.strerror}", severity=Severity.ERROR, kind=Mishap.NOT_WRITTEN))
+            self.report(
+                Incident(f"cannot write {path}: {error.strerror}", severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN)
+            )

@@ -17,13 +17,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.files.regular_file import without_waiting
+from relevo.host.files.regular_file import nonblocking_opener
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import Event, EventKind
 
 MAX_FILE: Final = 1 << 20
 """Size in bytes at which a file is rotated: about three thousand events."""
-BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 """The boot ID, which changes at every boot (random(4))."""
 _OTHERS, _SERVERS = "events", "server-events"
 
@@ -40,14 +40,14 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 class EventFiles:
-    """The files in ``folder``, for the daemon that started at ``run``."""
+    """The files in ``directory``, for the daemon that started at ``run``."""
 
-    def __init__(self, folder: Path, run: float) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, run: float) -> None:
+        self.directory = directory
         self._run = run
         self._boot = ""
         with contextlib.suppress(OSError):
-            self._boot = BOOT.read_text()[:8]
+            self._boot = BOOT_ID.read_text()[:8]
 
     def append(self, events: Iterable[Event]) -> None:
         """Append events, or raise ``OSError``. There is no fsync, so a power failure may lose the last few seconds."""
@@ -56,13 +56,15 @@ class EventFiles:
             line = msgspec.json.encode(_Line(self._run, self._boot, event))
             by_file.setdefault(_SERVERS if event.kind is EventKind.SERVER else _OTHERS, []).append(line + b"\n")
         for name, lines in by_file.items():
-            older, present = self._paths(name)
-            with open(present, "a+b", opener=_private) as file:
+            older, current = self._paths(name)
+            with open(current, "a+b", opener=_open_private) as file:
                 size = file.tell()
-                is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"  # a partial line would corrupt the next one
-                size += file.write(b"".join([b"\n" if is_torn else b"", *lines]))
+                is_truncated = (
+                    size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
+                )  # a partial line would corrupt the next one
+                size += file.write(b"".join([b"\n" if is_truncated else b"", *lines]))
             if size >= MAX_FILE:
-                present.replace(older)
+                current.replace(older)
 
     def earlier(self, since_at: float, until_at: float) -> list[Event]:
         """Return the events of previous daemons in a period, in order, each with the number 0."""
@@ -76,7 +78,7 @@ class EventFiles:
         """Yield the instance transitions that previous daemons recorded, oldest first."""
         return (line.event for line in self._lines(_OTHERS) if line.event.kind is EventKind.INSTANCE)
 
-    def death(self) -> Reason | None:
+    def crash_reason(self) -> Reason | None:
         """Return how the previous daemon ended, or ``None`` if there was none or it stopped normally."""
         last, stopped = None, None
         for last in self._lines(_OTHERS):
@@ -84,10 +86,10 @@ class EventFiles:
                 stopped = last.run
         if last is None or last.run == stopped:
             return None
-        return Reason(Why.MACHINE_DIED if last.boot and self._boot and last.boot != self._boot else Why.DAEMON_DIED)
+        return Reason(Why.HOST_CRASHED if last.boot and self._boot and last.boot != self._boot else Why.DAEMON_DIED)
 
     def _paths(self, name: str) -> tuple[Path, Path]:
-        return self.folder / f"{name}.1.jsonl", self.folder / f"{name}.jsonl"
+        return self.directory / f"{name}.1.jsonl", self.directory / f"{name}.jsonl"
 
     def _lines(self, name: str) -> Iterator[_Line]:
         """Yield the lines of previous daemons. Open errors are ignored here, because ``append`` fails too and reports them."""
@@ -95,13 +97,13 @@ class EventFiles:
 
 
 def _read(path: Path) -> Iterator[_Line]:
-    with contextlib.suppress(OSError), open(path, "rb", opener=without_waiting) as file:
+    with contextlib.suppress(OSError), open(path, "rb", opener=nonblocking_opener) as file:
         # Relevo's files barely exceed the limit. A much larger file is foreign, and must not cost time or memory.
         while file.tell() < 8 * MAX_FILE and (text := file.readline(MAX_FILE)):
             with contextlib.suppress(ValueError, RecursionError):
                 yield _decode(text)
 
 
-def _private(path: str, flags: int) -> int:
+def _open_private(path: str, flags: int) -> int:
     """Open with mode 0600, without following a symbolic link or blocking on a FIFO."""
     return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)

@@ -7,14 +7,14 @@ from typing import Final
 
 import msgspec
 
-from relevo.daemon.component import Daemon, Part
+from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.event_files import EventFiles
-from relevo.fsm.reporting import Hold, Release
+from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model.problems import Kind
 from relevo.model.reason import Reason
 from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind
 
-WRITE_AGAIN_S: Final = 5.0
+WRITE_RETRY_S: Final = 5.0
 """Seconds before a failed write of events is retried."""
 
 
@@ -22,36 +22,36 @@ class Recovered(msgspec.Struct, frozen=True):
     """The instance transitions of previous daemons, and how the last daemon ended if it did not stop normally."""
 
     transitions: tuple[Event, ...]
-    death: Reason | None
+    crash_reason: Reason | None
 
 
-class KeptEvents(Part):
+class EventPersistence(Component):
     """Writes events in batches soon after they happen, so that a failing rack causes one write."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._files = EventFiles(daemon.options.state, daemon.record.started_at)
+        self._files = EventFiles(daemon.options.state, daemon.history_store.started_at)
         self._unwritten: list[Event] = []
-        self._fails = False
+        self._write_failed = False
 
     def start(self) -> None:
         """Start writing only once the daemon runs, so that a failed start is not recorded as a crash."""
-        record = self.daemon.record
+        record = self.daemon.history_store
         if record.files is not None:  # a reload
             return
-        death = self._files.death()
-        self.daemon.tell(Recovered(tuple(self._files.transitions()), death))
-        record.files, record.keep = self._files, self._keep
+        crash_reason = self._files.crash_reason()
+        self.daemon.broadcast(Recovered(tuple(self._files.transitions()), crash_reason))
+        record.files, record.persist = self._files, self._enqueue
         for event in record.history.latest(record.history.last):
-            self._keep(event)
-        if death is not None:
-            self.daemon.log(f"the previous run on this node ended abnormally: {death}")
-            record.add(EventKind.DAEMON, "relevo", "had died", death)
+            self._enqueue(event)
+        if crash_reason is not None:
+            self.daemon.log(f"the previous run on this node ended abnormally: {crash_reason}")
+            record.add(EventKind.DAEMON, "relevo", "had died", crash_reason)
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         self._write()
 
-    def _keep(self, event: Event) -> None:
+    def _enqueue(self, event: Event) -> None:
         if not self._unwritten:
             asyncio.get_running_loop().call_soon(self._write)
         self._unwritten.append(event)
@@ -63,10 +63,10 @@ class KeptEvents(Part):
         try:
             self._files.append(events)
         except OSError as error:
-            self._fails, self._unwritten = True, events[-MAX_OTHER_EVENTS:]
-            asyncio.get_running_loop().call_later(WRITE_AGAIN_S, self._write)
-            self.say(Hold(Kind.STATE_NOT_KEPT, "state folder", f"{self._files.folder}: {error.strerror}"))
+            self._write_failed, self._unwritten = True, events[-MAX_OTHER_EVENTS:]
+            asyncio.get_running_loop().call_later(WRITE_RETRY_S, self._write)
+            self.report(RaiseProblem(Kind.STATE_NOT_SAVED, "state folder", f"{self._files.directory}: {error.strerror}"))
         else:
-            if self._fails:
-                self._fails = False
-                self.say(Release(Kind.STATE_NOT_KEPT))
+            if self._write_failed:
+                self._write_failed = False
+                self.report(ClearProblem(Kind.STATE_NOT_SAVED))

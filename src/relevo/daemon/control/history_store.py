@@ -17,8 +17,8 @@ from relevo.daemon.clock import Clock
 from relevo.daemon.control.event_files import EventFiles
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import Event, EventKind, History
-from relevo.observe.explain import span
-from relevo.observe.rates import EVERY_S, Rates
+from relevo.observe.explain import format_duration
+from relevo.observe.rates import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 60.0
@@ -28,40 +28,40 @@ MAX_EVENTS: Final = 12_000
 
 SAMPLING_SHARE: Final = 0.01
 """Fraction of the time that sampling may take. The cost of a snapshot grows with the number of servers."""
-RAREST_S: Final = 60.0
+MAX_SAMPLE_INTERVAL_S: Final = 60.0
 """Maximum seconds between two samples."""
 
 
-class Record:
-    """Holds the event history and the rates, and wakes waiting clients. ``keep`` writes an event to the ``files``."""
+class HistoryStore:
+    """Holds the event history and the rates, and wakes waiting clients. ``persist`` writes an event to the ``files``."""
 
     def __init__(self) -> None:
         self.history = History()
         self.rates = Rates()
         self.started_at = time.time()
         self.files: EventFiles | None = None
-        self.keep: Callable[[Event], None] = lambda _: None
+        self.persist: Callable[[Event], None] = lambda _: None
         self._next = asyncio.Event()
         self._clock = Clock()
         self._offset = self._clock.offset
 
     def add(self, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> None:
         """Record an event that happened now, and wake the waiting clients."""
-        self._note_clock()
-        self.keep(self.history.add(time.time(), kind, name, state, reason, server))
+        self._record_clock_step()
+        self.persist(self.history.add(time.time(), kind, name, state, reason, server))
         self._next.set()
         self._next = asyncio.Event()  # a new event for subsequent waiters, so that the old one never needs clearing
 
-    def amend(self, instance: str, former: Reason, reason: Reason) -> None:
+    def amend(self, instance: str, previous: Reason, reason: Reason) -> None:
         """Replace the reason of an instance's transition with a more precise one."""
-        if (event := self.history.amend(instance, former, reason)) is not None:
-            self.keep(event)
+        if (event := self.history.amend(instance, previous, reason)) is not None:
+            self.persist(event)
 
-    def _note_clock(self) -> None:
+    def _record_clock_step(self) -> None:
         """Add an event if the clock was stepped. Earlier events keep their times, as log lines do; numbers give the order."""
         if step_s := self._clock.offset - self._offset:
             self._offset = self._clock.offset  # update first, because ``add`` calls this method again
-            why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (span(abs(step_s)),))
+            why = Reason(Why.SET_FORWARD if step_s > 0 else Why.SET_BACK, (format_duration(abs(step_s)),))
             self.add(EventKind.DAEMON, "clock", "set", why)
 
     def _in_period(self, request: schema.Events, limit: int) -> list[Event]:
@@ -72,10 +72,10 @@ class Record:
             events = self.files.earlier(since_at, until_at) + events
         return events[-limit:]
 
-    async def answer(self, request: schema.Events) -> schema.EventList:
+    async def query(self, request: schema.Events) -> schema.EventList:
         """Return the events that match a request."""
         limit = min(max(request.limit, 0) or MAX_EVENTS, MAX_EVENTS)
-        self._note_clock()
+        self._record_clock_step()
         if request.after is None and (request.since_at is not None or request.until_at is not None):
             return schema.EventList(self.started_at, self._in_period(request, limit))
         if request.after is None:
@@ -92,10 +92,10 @@ class Record:
         return schema.EventList(self.started_at, self.history.after(after, limit))
 
     async def sample(self, snapshot: Callable[[], Awaitable[Snapshot]]) -> None:
-        """Sample counters every ``EVERY_S``, or less often if that is too expensive, until cancelled."""
-        await asyncio.sleep(EVERY_S)  # wait for the workers to start
+        """Sample counters every ``INTERVAL_S``, or less often if that is too expensive, until cancelled."""
+        await asyncio.sleep(INTERVAL_S)  # wait for the workers to start
         while True:
-            begun = time.monotonic()
+            started = time.monotonic()
             self.rates.add(await snapshot())
-            affordable_s = (time.monotonic() - begun) / SAMPLING_SHARE
-            await asyncio.sleep(min(max(EVERY_S, affordable_s), RAREST_S))
+            affordable_s = (time.monotonic() - started) / SAMPLING_SHARE
+            await asyncio.sleep(min(max(INTERVAL_S, affordable_s), MAX_SAMPLE_INTERVAL_S))

@@ -18,24 +18,24 @@ from relevo import __version__
 from relevo.alerts.message import Alert
 from relevo.api import schema
 from relevo.api.schema import Request
-from relevo.api.server import person
-from relevo.daemon.balancer.component import BalancerPart
+from relevo.api.server import display_user
+from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
-from relevo.daemon.mail.component import AlertsPart
-from relevo.daemon.vrrp.component import DirectorPart
-from relevo.errors import ControlError, NoAnswer, RelevoError, UnknownName
+from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.errors import ControlError, NoResponse, RelevoError, UnknownName
 from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
-from relevo.model.access_lists import Listings
+from relevo.model.access_lists import AccessListSummary
 from relevo.model.process import PlaneAtStop
 from relevo.model.reason import Reason, Why
-from relevo.node.recorder.file import written
-from relevo.non_utf8 import in_one_line
+from relevo.node.recorder.file import encode_recording
+from relevo.non_utf8 import escape_line
 from relevo.observe.event_history import EventKind
 from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 
-MAX_NAMED: Final = 5
+MAX_LISTED: Final = 5
 """Maximum number of prefixes or operations in one log line."""
 BGP: Final = "bgp"
 """The name by which ``relevo failover`` refers to all BGP routes of this node."""
@@ -44,172 +44,172 @@ BGP: Final = "bgp"
 async def handle(daemon: Daemon, request: Request) -> Any:
     """Handle a request, or raise ``ControlError``. Requests that change state are logged with the requester."""
     if not schema.changes(request):
-        return await answer(request, daemon)
+        return await dispatch(request, daemon)
     action = _describe(request)
     try:
-        result = await answer(request, daemon)
+        result = await dispatch(request, daemon)
     except RelevoError as error:
         _log_request(daemon, action, "refused", f"{request.by}: {error}")
         raise
-    why = in_one_line(request.reason) if isinstance(request, schema.Server) else ""
+    why = escape_line(request.reason) if isinstance(request, schema.Server) else ""
     _log_request(daemon, action, "done", f"{request.by}: {why}" if why else request.by)
     return result
 
 
 @singledispatch
-async def answer(request: Request, daemon: Daemon) -> Any:
+async def dispatch(request: Request, daemon: Daemon) -> Any:
     """Dispatch a request to the handler for its type."""
     raise ControlError(f"unsupported request {type(request).__name__}")
 
 
-async def reload_for(daemon: Daemon, who: str) -> None:
+async def reload_for(daemon: Daemon, requester: str) -> None:
     """Reload for a trigger that expects no response, such as a signal. The result goes to the log and the events."""
     with contextlib.suppress(RelevoError):
-        await handle(daemon, schema.Reload(by=who))
+        await handle(daemon, schema.Reload(by=requester))
 
 
-def take_signal(daemon: Daemon, number: signal.Signals) -> None:
+def handle_signal(daemon: Daemon, number: signal.Signals) -> None:
     """Reload or stop, and record the signal as the cause. The event loop does not provide the sender."""
-    who = Reason(Why.SIGNAL, (number.name,))
+    requester = Reason(Why.SIGNAL, (number.name,))
     if number is signal.SIGHUP:
-        daemon.begin(reload_for(daemon, str(who)), "reload")
+        daemon.start_task(reload_for(daemon, str(requester)), "reload")
     else:
-        _stop_for(daemon, who)
-        _log_request(daemon, "stop", "done", str(who))
+        _stop_for(daemon, requester)
+        _log_request(daemon, "stop", "done", str(requester))
 
 
-def _stop_for(daemon: Daemon, who: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
+def _stop_for(daemon: Daemon, requester: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
     if not daemon.stopping:  # the first requester is recorded as the cause
-        daemon.find(DirectorPart).causes.end(who)
+        daemon.find(VrrpComponent).failover_reasons.record_stop(requester)
     daemon.stop(at_stop)
 
 
 # -- the daemon ---------------------------------------------------------------------------------------------------------
 
 
-@answer.register
+@dispatch.register
 async def _status(request: schema.Status, daemon: Daemon) -> Snapshot:
     snapshot = await daemon.snapshot(request.age_s)
     # A snapshot cannot express that a worker has exited on request, and would show a fault.
-    if daemon.stopping and (daemon.find(DirectorPart).has_ended or daemon.find(BalancerPart).has_ended):
-        raise NoAnswer("the daemon is stopping", hint="it may still be sending alerts or running its shutdown_script")
+    if daemon.stopping and (daemon.find(VrrpComponent).has_ended or daemon.find(BalancerComponent).has_ended):
+        raise NoResponse("the daemon is stopping", hint="it may still be sending alerts or running its shutdown_script")
     return snapshot
 
 
-@answer.register
+@dispatch.register
 async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
-    return await daemon.record.answer(request)
+    return await daemon.history_store.query(request)
 
 
-@answer.register
+@dispatch.register
 async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
-    memories = {"director": daemon.find(DirectorPart).recording, "balancer": daemon.find(BalancerPart).recording}
+    memories = {"director": daemon.find(VrrpComponent).recording, "balancer": daemon.find(BalancerComponent).recording}
     node = daemon.configuration.global_defs.router_id or gethostname()
     # This takes about a second, so it runs in a thread to avoid delaying other requests.
-    content = await asyncio.to_thread(written, memories, __version__, node, time.time())
+    content = await asyncio.to_thread(encode_recording, memories, __version__, node, time.time())
     return schema.Recording(content.decode())
 
 
-@answer.register
+@dispatch.register
 async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
-    return schema.RateHistory(daemon.record.rates.series())
+    return schema.RateHistory(daemon.history_store.rates.series())
 
 
-@answer.register
-async def _reload(request: schema.Reload | schema.ReloadFormer, daemon: Daemon) -> schema.Reloaded:
-    outcome = await daemon.reload(former=isinstance(request, schema.ReloadFormer))
+@dispatch.register
+async def _reload(request: schema.Reload | schema.ReloadPrevious, daemon: Daemon) -> schema.Reloaded:
+    outcome = await daemon.reload(previous=isinstance(request, schema.ReloadPrevious))
     if isinstance(outcome, str):  # why the file was rejected
         raise ControlError(outcome)
     return outcome
 
 
-@answer.register
+@dispatch.register
 async def _plan(request: schema.Plan, daemon: Daemon) -> schema.ReloadPlan:
     return await daemon.plan(request)
 
 
-@answer.register
+@dispatch.register
 async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Done:
-    _stop_for(daemon, _who(request), request.plane)
+    _stop_for(daemon, _requester(request), request.plane)
     return schema.Done()
 
 
-@answer.register
+@dispatch.register
 async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
     mail = daemon.configuration.global_defs.mail
     if not mail.webhook and (not mail.recipients or mail.server is None):
         raise ControlError("cannot send a test alert: global_defs needs notification_email and smtp_server, or a webhook")
     alert = Alert("Test", "=> relevo alert test: alerts from this node are being delivered <=")
-    daemon.find(AlertsPart).mailbox.send(alert)
+    daemon.find(AlertsComponent).pending_alerts.send(alert)
     return schema.Done()
 
 
 # -- services and the data plane ----------------------------------------------------------------------------------------
 
 
-@answer.register
+@dispatch.register
 async def _server(request: schema.Server, daemon: Daemon) -> schema.ServersSet:
-    orders = daemon.find(BalancerPart).orders
-    new_orders = orders.give(request, daemon.configuration, _who(request))
-    return schema.ServersSet(new_orders, orders.not_kept(new_orders))
+    overrides = daemon.find(BalancerComponent).overrides
+    new_overrides = overrides.apply(request, daemon.configuration, _requester(request))
+    return schema.ServersSet(new_overrides, overrides.write_error_for(new_overrides))
 
 
-@answer.register
+@dispatch.register
 async def _plane(_: schema.Plane, daemon: Daemon) -> schema.PlaneName:
     return schema.PlaneName(daemon.plane.name)
 
 
-@answer.register
+@dispatch.register
 async def _connections(request: schema.Connections, daemon: Daemon) -> schema.ConnectionList | None:
-    return (await daemon.find(BalancerPart).call(request, schema.CALL_S)).connections
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).connections
 
 
-@answer.register
-async def _access(request: schema.Access, daemon: Daemon) -> Listings | None:
-    return (await daemon.find(BalancerPart).call(request, schema.CALL_S)).access
+@dispatch.register
+async def _access(request: schema.Access, daemon: Daemon) -> AccessListSummary | None:
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).access
 
 
-@answer.register
+@dispatch.register
 async def _trace(request: schema.Trace, daemon: Daemon) -> schema.TraceReport | None:
-    return (await daemon.find(BalancerPart).call(request, schema.CALL_S)).trace
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).trace
 
 
-@answer.register
+@dispatch.register
 async def _table(request: schema.Table, daemon: Daemon) -> schema.TableAnswer | None:
-    return (await daemon.find(BalancerPart).call(request, schema.CALL_S)).table
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).table
 
 
-@answer.register
+@dispatch.register
 async def _sync(request: schema.Sync, daemon: Daemon) -> schema.SyncReport:
-    reply = await daemon.find(BalancerPart).call(request, schema.CALL_S)
+    reply = await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)
     return schema.SyncReport(daemon.plane.name, time.time(), reply.sync)
 
 
 # -- planned failover ---------------------------------------------------------------------------------------------------
 
 
-@answer.register
-async def _failover(request: schema.Failover, daemon: Daemon) -> schema.HandedOver:
+@dispatch.register
+async def _failover(request: schema.Failover, daemon: Daemon) -> schema.FailoverResult:
     """Fail an instance over to a peer, or withdraw the BGP routes. With ``back``, undo that."""
     instance = _instance_named(request.instance, daemon.configuration)
-    director, balancer = daemon.find(DirectorPart), daemon.find(BalancerPart)
+    vrrp, balancer = daemon.find(VrrpComponent), daemon.find(BalancerComponent)
     names = [declared.name for declared in daemon.configuration.vrrp_instances]
     if instance == BGP and BGP not in names and daemon.configuration.bgp is not None:  # an instance may be named "bgp"
         if problem := await balancer.withdraw(back=request.back):
             raise ControlError(f"the routes may still be announced: {problem}")
-        return schema.HandedOver(not request.back)
+        return schema.FailoverResult(not request.back)
     if instance not in names:
         raise UnknownName(f"unknown vrrp_instance '{instance}'; available: {' '.join(names) or 'none'}")
-    if director.process is None:
-        raise NoAnswer("the VRRP process is not running: see the log for the cause")
+    if vrrp.process is None:
+        raise NoResponse("the VRRP process is not running: see the log for the cause")
     if request.back:
-        director.take_back(instance)
-        return schema.HandedOver(False)
-    if instance not in director.masters:
+        vrrp.undo_failover(instance)
+        return schema.FailoverResult(False)
+    if instance not in vrrp.masters:
         raise ControlError(f"{instance} is not master on this node: run the command on the master")
     await balancer.complete_sync()  # first: the new master must have the connections before their packets arrive
-    await director.hand_over(instance, _who(request))
-    return schema.HandedOver(True)
+    await vrrp.fail_over(instance, _requester(request))
+    return schema.FailoverResult(True)
 
 
 def _instance_named(name: str, configuration: Configuration) -> str:
@@ -228,35 +228,35 @@ def _describe(request: Request) -> str:
     """Describe a state-changing request for the log."""
     match request:
         case schema.Server(service=service, server=server, mode=mode, weight=weight):
-            order = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode
-            return f"server {server} of {service} {order}"
+            override = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode
+            return f"server {server} of {service} {override}"
         case schema.Failover(instance=instance, back=back):
             return f"failover {instance}{' back' if back else ''}"
-        case schema.ReloadFormer():
+        case schema.ReloadPrevious():
             return "reload --rollback"
         case schema.Connections():
             return "drop connections"
         case schema.Access(deny=deny, allow=allow, forget=forget):
             lists = {"deny": deny, "allow": allow, "forget": forget}
-            return f"access: {', '.join(_some_prefixes(verb, prefixes) for verb, prefixes in lists.items() if prefixes)}"
+            return f"access: {', '.join(_describe_prefixes(verb, prefixes) for verb, prefixes in lists.items() if prefixes)}"
         case schema.Table():
-            return f"table: {_of_table(request)}"
+            return f"table: {_describe_table(request)}"
         case _:
             return schema.COMMANDS[type(request)]
 
 
-def _of_table(request: schema.Table) -> str:
-    actions = [_operation(operation) for operation in request.operations[:MAX_NAMED]]
-    if len(request.operations) > MAX_NAMED:
-        actions.append(f"{len(request.operations) - MAX_NAMED} more")
+def _describe_table(request: schema.Table) -> str:
+    actions = [_describe_operation(operation) for operation in request.operations[:MAX_LISTED]]
+    if len(request.operations) > MAX_LISTED:
+        actions.append(f"{len(request.operations) - MAX_LISTED} more")
     if request.timeouts != PlaneTimeouts():
         actions.append("set timeouts")
     if request.zero or request.zero_all:
         actions.append(f"zero the counters of {request.zero or 'all'}")
-    return in_one_line("; ".join(actions))
+    return escape_line("; ".join(actions))
 
 
-def _operation(operation: service_table.Operation) -> str:
+def _describe_operation(operation: service_table.Operation) -> str:
     match operation:
         case service_table.AddService(service=service) | service_table.EditService(service=service):
             verb = "add" if isinstance(operation, service_table.AddService) else "edit"
@@ -270,16 +270,16 @@ def _operation(operation: service_table.Operation) -> str:
             return f"delete server {endpoint} of {key}"
 
 
-def _some_prefixes(verb: str, prefixes: list[str]) -> str:
-    named = in_one_line(" ".join(prefixes[:MAX_NAMED]))  # prevent log injection by a client
-    more = len(prefixes) - MAX_NAMED
+def _describe_prefixes(verb: str, prefixes: list[str]) -> str:
+    named = escape_line(" ".join(prefixes[:MAX_LISTED]))  # prevent log injection by a client
+    more = len(prefixes) - MAX_LISTED
     return f"{verb} {named} and {more} others" if more > 0 else f"{verb} {named}"
 
 
 def _log_request(daemon: Daemon, action: str, state: str, reason: str) -> None:
     daemon.log(f"request: {action}: {state}, by {reason}", Severity.NOTICE)
-    daemon.record.add(EventKind.REQUEST, action, state, reason)
+    daemon.history_store.add(EventKind.REQUEST, action, state, reason)
 
 
-def _who(request: Request) -> str:
-    return in_one_line(person(request.by))
+def _requester(request: Request) -> str:
+    return escape_line(display_user(request.by))

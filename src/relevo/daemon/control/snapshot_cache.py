@@ -13,16 +13,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Generic, TypeVar
 
-PAUSE: Final = 19
+PAUSE_FACTOR: Final = 19
 """The pause after a collection, as a multiple of its duration. This limits clients to 5% of the daemon's time."""
-LONGEST_PAUSE_S: Final = 0.5
-HANGS_S: Final = 2.0
+MAX_PAUSE_S: Final = 0.5
+HUNG_S: Final = 2.0
 """A collection this slow was blocked by the data plane or a worker. Two shorter ones and a pause fit in a client's timeout."""
 
 T = TypeVar("T")
 
 
-class Shared(Generic[T]):
+class SnapshotCache(Generic[T]):
     """Calls ``collect`` for its clients, never concurrently."""
 
     def __init__(self, collect: Callable[[], Awaitable[T]]) -> None:
@@ -45,16 +45,16 @@ class Shared(Generic[T]):
         loop = asyncio.get_running_loop()
         if latest is not None and not latest.done():
             await asyncio.wait([latest])
-            if loop.time() - self._latest_began >= HANGS_S and not _failed(latest):
+            if loop.time() - self._latest_began >= HUNG_S and not _failed(latest):
                 self._next = None
                 return latest.result()
         await asyncio.sleep(max(0.0, self._pause_ends - loop.time()))
         self._latest, self._next = self._next, None
-        begun = self._latest_began = loop.time()
+        started = self._latest_began = loop.time()
         try:
             return await self._collect()
         finally:
-            self._pause_ends = loop.time() + min(PAUSE * (loop.time() - begun), LONGEST_PAUSE_S)
+            self._pause_ends = loop.time() + min(PAUSE_FACTOR * (loop.time() - started), MAX_PAUSE_S)
 
 
 def _failed(task: asyncio.Task[Any]) -> bool:

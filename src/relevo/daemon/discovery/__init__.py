@@ -5,17 +5,17 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import Entry, later
-from relevo.daemon.sandbox import CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, OPEN_CALLS, RESOLVER_FILES, TLS, Role
 
 ROLE: Final = Role(
     name="discovery",
     user="relevo-discover",
-    number=64848,
-    why="queries name servers, files and APIs for real servers",
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK,
+    fallback_uid=64848,
+    purpose="queries name servers, files and APIs for real servers",
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
-    files=NAMES,
+    files=RESOLVER_FILES,
     threads=True,
     modules=(
         *TLS,
@@ -26,10 +26,10 @@ ROLE: Final = Role(
     ),
 )
 
-ENTRY: Final = Entry(
+ENTRY: Final = ComponentSpec(
     "discovery",
-    later("relevo.daemon.discovery.component:DiscoveryPart"),
+    lazy_factory("relevo.daemon.discovery.component:DiscoveryComponent"),
     needed=lambda configuration, _: any(service.discovery is not None for service in configuration.virtual_servers),
     roles=(ROLE,),
-    completes=True,
+    augments=True,
 )

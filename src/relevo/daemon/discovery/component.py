@@ -19,49 +19,60 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.daemon.balancer.component import BalancerPart
+from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
 from relevo.daemon.discovery import ENTRY, worker
-from relevo.daemon.discovery.messages import FolderReplaced, Forget, FromWorker, Names, SourceAnswer, Start, Tokens, ToWorker
-from relevo.daemon.worker_component import WorkerPart
-from relevo.discovery.base import checked, pause_of, readable
-from relevo.discovery.resolve_hosts import names_in
-from relevo.discovery.server_list import read_listing
+from relevo.daemon.discovery.messages import (
+    DirectoryReplaced,
+    ForgetSource,
+    FromWorker,
+    ResolveNames,
+    SourceResult,
+    Start,
+    Tokens,
+    ToWorker,
+)
+from relevo.daemon.worker_component import WorkerComponent
+from relevo.discovery.base import poll_interval, printable, sanitise_result
+from relevo.discovery.resolve_hosts import host_names_in
+from relevo.discovery.server_list import parse_server_list
 from relevo.errors import HostError
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Incident, hold_if, hold_these
-from relevo.host.files.atomic_write import write_at_once
+from relevo.fsm.reporting import Incident, raise_or_clear, set_problems
+from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.secret_files import read_token
-from relevo.host.processes.run_command import output_of
+from relevo.host.processes.run_command import run_for_output
 from relevo.host.processes.scripts import prepare
 from relevo.model import Configuration
-from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind, partly
-from relevo.model.problems import Kind, Level, Mishap
+from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind, with_problem
+from relevo.model.problems import IncidentKind, Kind, Level
 from relevo.node.balancer.inputs import UseConfiguration
-from relevo.node.discovery.discovered import Discovered
+from relevo.node.discovery.discovered import DiscoveredServers
 from relevo.observe.snapshot import SourceSnapshot
 
-PAUSE_S: Final = 1.0
+MIN_UPDATE_INTERVAL_S: Final = 1.0
 """Minimum seconds between two configuration updates. With ten thousand servers, each update takes 0.1 s."""
-COMMAND_LIMIT_S: Final = 30.0
-FIRST_S: Final = 5.0
+COMMAND_TIMEOUT_S: Final = 30.0
+STARTUP_WAIT_S: Final = 5.0
 """Seconds that startup waits for a service's first servers, without which the service would refuse its clients."""
-WRITE_AGAIN_S: Final = 5.0
+WRITE_RETRY_S: Final = 5.0
 """Seconds before a failed write of the servers is retried."""
-TOKENS_S: Final = 30.0
+TOKEN_REFRESH_S: Final = 30.0
 """Seconds between two reads of the token files."""
 
-Known = dict[str, dict[str, tuple[FoundServer, ...]]]
+StoredServers = dict[str, dict[str, tuple[FoundServer, ...]]]
 """The content of ``discovered.json``: the servers by virtual server and source."""
 
 
-class DiscoveryPart(WorkerPart[ToWorker]):
-    """Passes source results to ``Discovered``, and broadcasts the resulting servers at most once per ``PAUSE_S``."""
+class DiscoveryComponent(WorkerComponent[ToWorker]):
+    """Passes source results to ``DiscoveredServers``, and broadcasts the resulting servers at most once per
+    ``MIN_UPDATE_INTERVAL_S``.
+    """
 
-    missed = Level.WARNING
+    failure_level = Level.WARNING
     entry = ENTRY
-    says = FromWorker
-    hears = ToWorker
+    from_worker = FromWorker
+    to_worker = ToWorker
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -71,87 +82,87 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         self._written = self._servers
         self._lock = threading.Lock()  # guards the file, which a thread may be writing when the daemon stops
         self._writing: asyncio.Task[None] | None = None
-        self._discovered = Discovered(self._servers)
+        self._discovered = DiscoveredServers(self._servers)
         self._running: dict[Source, asyncio.Task[None]] = {}  # the loop of each command
-        self._named: set[Source] = set()  # the commands whose output has ever had a host name
-        self._replaced_folders = 0
-        self._heard = asyncio.Event()  # set whenever a source responds
+        self._with_host_names: set[Source] = set()  # the commands whose output has ever had a host name
+        self._replaced_directories = 0
+        self._result_received = asyncio.Event()  # set whenever a source responds
         self._tokens: dict[str, str] = {}  # by file
         self._token_timer: asyncio.TimerHandle | None = None
         self._publish_timer: asyncio.TimerHandle | None = None
         self._published_at = 0.0
 
-    def complete(self, configuration: Configuration, *, rehearsed: bool = False) -> Configuration:
+    def augment(self, configuration: Configuration, *, dry_run: bool = False) -> Configuration:
         """Return a configuration with the discovered servers added; start and stop commands to match it."""
-        if rehearsed:
-            return self._discovered.rehearsed(configuration, time.monotonic(), self.daemon.configuration)
+        if dry_run:
+            return self._discovered.dry_run(configuration, time.monotonic(), self.daemon.configuration)
         self._declared = configuration
         self._log_all(self._discovered.configure(configuration, time.monotonic(), self.daemon.configuration))
         commands = {source for source in self._sources() if source.kind is SourceKind.COMMAND}
         for source in self._running.keys() - commands:
             self._running.pop(source).cancel()
-            self.send(Forget(source))
+            self.send(ForgetSource(source))
         for source in commands - self._running.keys():
             self._running[source] = asyncio.create_task(self._poll_command(source), name=str(source))
         self._arm()
         return self._discovered.applied(configuration)
 
-    def match(self, configuration: Configuration) -> None:
+    def configure(self, configuration: Configuration) -> None:
         """At startup, delay the balancer if a service has no servers until its sources respond."""
-        if self.daemon.starting and self._discovered.lacks():
-            balancer = self.daemon.find(BalancerPart)
+        if self.daemon.starting and self._discovered.is_waiting_for_servers():
+            balancer = self.daemon.find(BalancerComponent)
             balancer.awaits_servers = True
-            self.daemon.begin(self._await_first_answers(balancer), "first answers")
+            self.daemon.start_task(self._await_first_results(balancer), "first answers")
 
-    def depends_on(self) -> object:
+    def fixed_settings(self) -> object:
         """Return the worker's sources. It is replaced when a reload changes them, or when one of their directories is
         replaced.
         """
-        return self._worker_sources(), self._replaced_folders
+        return self._worker_sources(), self._replaced_directories
 
-    async def _await_first_answers(self, balancer: BalancerPart) -> None:
-        """Wait up to ``FIRST_S`` for the missing results, then start the balancer."""
+    async def _await_first_results(self, balancer: BalancerComponent) -> None:
+        """Wait up to ``STARTUP_WAIT_S`` for the missing results, then start the balancer."""
         self.daemon.log("waiting for the first real server discovery results")
         try:
-            async with asyncio.timeout(FIRST_S):
-                while self._discovered.lacks():
-                    self._heard.clear()
-                    await self._heard.wait()
+            async with asyncio.timeout(STARTUP_WAIT_S):
+                while self._discovered.is_waiting_for_servers():
+                    self._result_received.clear()
+                    await self._result_received.wait()
         except TimeoutError:
-            self.say(
+            self.report(
                 Incident(
-                    f"real server discovery returned no result within {FIRST_S:g} s: starting without those servers",
-                    kind=Mishap.GONE_ON,
+                    f"real server discovery returned no result within {STARTUP_WAIT_S:g} s: starting without those servers",
+                    kind=IncidentKind.CONTINUED,
                 )
             )
         self._publish()
         balancer.awaits_servers = False
         balancer.start()
 
-    def take(self, message: SourceAnswer | FolderReplaced) -> None:
+    def handle_message(self, message: SourceResult | DirectoryReplaced) -> None:
         """Process a source's result. The configuration update is deferred, so that several results share one."""
-        if isinstance(message, FolderReplaced):
-            self._replaced_folders += 1
+        if isinstance(message, DirectoryReplaced):
+            self._replaced_directories += 1
             self.reloaded()
             return
         now, before = time.monotonic(), self._discovered.changes
-        self._log_all(self._discovered.take(message.source, message.answer, now))
-        self._heard.set()
+        self._log_all(self._discovered.receive(message.source, message.answer, now))
+        self._result_received.set()
         if self._discovered.changes != before:
-            self._wake(max(0.0, self._published_at + PAUSE_S - now))
+            self._wake(max(0.0, self._published_at + MIN_UPDATE_INTERVAL_S - now))
         self._arm()
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop the worker and the commands, and write the servers to disk."""
         try:
-            await super().end()
+            await super().shutdown()
         finally:
             for pending in (*self._running.values(), self._publish_timer, self._token_timer):
                 if pending is not None:
                     pending.cancel()
             self._write()
 
-    def body(self) -> Callable[[socket.socket], None]:
+    def entry_point(self) -> Callable[[socket.socket], None]:
         self._read_tokens()
         return partial(worker.serve, Start(tuple(self._worker_sources()), self._tokens))
 
@@ -179,14 +190,14 @@ class DiscoveryPart(WorkerPart[ToWorker]):
 
     def _log_all(self, lines: list[Log]) -> None:
         for line in lines:
-            self.say(line)
+            self.report(line)
 
     # -- changes -----------------------------------------------------------------------------------------------
 
     def _arm(self) -> None:
         due = self._discovered.deadline()
         if due is not None and self._publish_timer is None:
-            self._wake(max(PAUSE_S, due - time.monotonic()))
+            self._wake(max(MIN_UPDATE_INTERVAL_S, due - time.monotonic()))
 
     def _wake(self, after_s: float) -> None:
         if self._publish_timer is not None:
@@ -197,28 +208,28 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         """Give the daemon a configuration with the current servers, and store them for the next start."""
         self._publish_timer, self._published_at = None, time.monotonic()
         self._log_all(self._discovered.expire(self._published_at))
-        if (servers := self._discovered.remembered()) != self._servers:
+        if (servers := self._discovered.saved_state()) != self._servers:
             self._servers = servers
             if self._writing is None or self._writing.done():
                 self._writing = asyncio.create_task(self._save(), name="save the discovered servers")
         self.daemon.configuration = self._discovered.applied(self._declared)
-        self.daemon.tell(UseConfiguration(self.daemon.configuration))
+        self.daemon.broadcast(UseConfiguration(self.daemon.configuration))
         self._arm()
 
     async def _save(self) -> None:
         """Write the servers in a thread, as a disk may take seconds; repeat until the latest ones are written."""
         while self._servers is not self._written:
             problem = await asyncio.to_thread(self._write)
-            self.say(hold_if(Kind.STATE_NOT_KEPT, "state folder", problem))
+            self.report(raise_or_clear(Kind.STATE_NOT_SAVED, "state folder", problem))
             if problem:
-                await asyncio.sleep(WRITE_AGAIN_S)
+                await asyncio.sleep(WRITE_RETRY_S)
 
     def _write(self) -> str:
         """Write the servers; return the error, or an empty string."""
         with self._lock:
             if (servers := self._servers) is not self._written:
                 try:
-                    write_at_once(self._file, msgspec.json.encode(servers), 0o600)
+                    write_atomically(self._file, msgspec.json.encode(servers), 0o600)
                 except OSError as error:
                     return f"{self._file}: {error.strerror}"
                 self._written = servers
@@ -227,7 +238,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
     # -- tokens ------------------------------------------------------------------------------------------------
 
     def _read_tokens(self) -> None:
-        """Read the token files, now and every ``TOKENS_S``, and send the worker any change."""
+        """Read the token files, now and every ``TOKEN_REFRESH_S``, and send the worker any change."""
         tokens: dict[str, str] = {}
         unreadable: dict[str, str] = {}
         for file in sorted({source.token_file for source in self._sources() if source.token_file}):
@@ -235,8 +246,8 @@ class DiscoveryPart(WorkerPart[ToWorker]):
                 tokens[file] = read_token(file)
             except HostError as error:
                 unreadable[f"token {file}"] = str(error)
-        for message in hold_these(Kind.NOT_IN_FORCE, unreadable):
-            self.say(message)
+        for message in set_problems(Kind.NOT_IN_EFFECT, unreadable):
+            self.report(message)
         if tokens != self._tokens:
             self._tokens = tokens
             self.send(Tokens(tokens))
@@ -244,7 +255,7 @@ class DiscoveryPart(WorkerPart[ToWorker]):
             self._token_timer.cancel()
         self._token_timer = None
         if tokens or unreadable:
-            self._token_timer = asyncio.get_running_loop().call_later(TOKENS_S, self._read_tokens)
+            self._token_timer = asyncio.get_running_loop().call_later(TOKEN_REFRESH_S, self._read_tokens)
 
     # -- commands ----------------------------------------------------------------------------------------------
 
@@ -254,32 +265,34 @@ class DiscoveryPart(WorkerPart[ToWorker]):
         while True:
             try:
                 command = prepare(source.command, self._declared.global_defs)
-                output = await output_of(command, COMMAND_LIMIT_S)
-                answer, named = await asyncio.to_thread(_servers_in, output)
+                output = await run_for_output(command, COMMAND_TIMEOUT_S)
+                answer, has_host_names = await asyncio.to_thread(_servers_in, output)
             except Exception as error:  # no error may end the loop
-                answer, named = checked(str(error) or type(error).__name__), False
-            if named or source in self._named:
-                self._named.add(source)  # permanently, or the worker would keep resolving the last names that it received
-                self.send(Names(SourceAnswer.of(source, answer)))
+                answer, has_host_names = sanitise_result(str(error) or type(error).__name__), False
+            if has_host_names or source in self._with_host_names:
+                self._with_host_names.add(
+                    source
+                )  # permanently, or the worker would keep resolving the last names that it received
+                self.send(ResolveNames(SourceResult.of(source, answer)))
             else:
-                self.take(SourceAnswer.of(source, answer))
-            await asyncio.sleep(pause_of(source))
+                self.handle_message(SourceResult.of(source, answer))
+            await asyncio.sleep(poll_interval(source))
 
 
 def _servers_in(output: bytes) -> tuple[Answer, bool]:
     """Parse a command's output, which may take a second. Return the result and whether it has host names; ``ValueError``."""
-    answer = read_listing(output)
-    usable = checked(answer)
-    if isinstance(usable, str) or not names_in(answer):
+    answer = parse_server_list(output)
+    usable = sanitise_result(answer)
+    if isinstance(usable, str) or not host_names_in(answer):
         return usable, False
     if isinstance(answer, PartialAnswer):  # not ``usable``, which treats host names as invalid
-        answer = partly(answer.servers, readable(answer.problem))
+        answer = with_problem(answer.servers, printable(answer.problem))
     return answer, True
 
 
-def _read(file: Path) -> Known:
+def _read(file: Path) -> StoredServers:
     """Return the servers that a previous daemon has stored; none if the file cannot be read."""
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Known)
+        return msgspec.json.decode(file.read_bytes(), type=StoredServers)
     except (OSError, msgspec.MsgspecError):
         return {}

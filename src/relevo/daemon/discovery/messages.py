@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.daemon.messages import Ready, Stop
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 
 
@@ -16,30 +16,30 @@ class Start(msgspec.Struct, frozen=True):
     tokens: dict[str, str] = {}
 
 
-class SourceAnswer(msgspec.Struct, frozen=True, tag=True):
-    """A source's result: its servers, a problem, or both if ``partly`` is set."""
+class SourceResult(msgspec.Struct, frozen=True, tag=True):
+    """A source's result: its servers, a problem, or both if ``partial`` is set."""
 
     source: Source
     servers: tuple[FoundServer, ...]
     problem: str = ""
-    partly: bool = False
+    partial: bool = False
     remark: str = ""
 
     @classmethod
-    def of(cls, source: Source, answer: Answer) -> SourceAnswer:
+    def of(cls, source: Source, answer: Answer) -> SourceResult:
         """Wrap a source's result in a message."""
         match answer:
             case str():
                 return cls(source, (), answer)
             case PartialAnswer(servers=servers, problem=problem, remark=remark):
-                return cls(source, servers, problem, partly=True, remark=remark)
+                return cls(source, servers, problem, partial=True, remark=remark)
             case _:
                 return cls(source, answer)
 
     @property
     def answer(self) -> Answer:
         """The result that the message carries."""
-        return PartialAnswer(self.servers, self.problem, self.remark) if self.partly else self.problem or self.servers
+        return PartialAnswer(self.servers, self.problem, self.remark) if self.partial else self.problem or self.servers
 
 
 class Tokens(msgspec.Struct, frozen=True, tag=True):
@@ -48,21 +48,21 @@ class Tokens(msgspec.Struct, frozen=True, tag=True):
     tokens: dict[str, str]
 
 
-class Names(msgspec.Struct, frozen=True, tag=True):
+class ResolveNames(msgspec.Struct, frozen=True, tag=True):
     """A command's result that contains host names, for the worker to resolve."""
 
-    answer: SourceAnswer
+    answer: SourceResult
 
 
-class Forget(msgspec.Struct, frozen=True, tag=True):
-    """A source of ``Names`` was removed from the configuration. If it is added again, its first result is treated as new."""
+class ForgetSource(msgspec.Struct, frozen=True, tag=True):
+    """A source of ``ResolveNames`` was removed from the configuration. If it returns, its first result is treated as new."""
 
     source: Source
 
 
-class FolderReplaced(msgspec.Struct, frozen=True, tag=True):
+class DirectoryReplaced(msgspec.Struct, frozen=True, tag=True):
     """A file's directory was replaced, so this worker's sandbox no longer covers it. Only a new worker can read the file."""
 
 
-FromWorker = Ready | Said | SourceAnswer | FolderReplaced
-ToWorker = Tokens | Names | Forget | Stop
+FromWorker = Ready | Reportable | SourceResult | DirectoryReplaced
+ToWorker = Tokens | ResolveNames | ForgetSource | Stop

@@ -5,16 +5,16 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.sandbox import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, RESOLVER_FILES, TLS, Role
 
 ROLE: Final = Role(
     name="mail",
     user="relevo-mail",
-    number=64844,
-    why="keeps the email queue, resolves the mail server's name, and sends to it, optionally over TLS",
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE,
+    fallback_uid=64844,
+    purpose="keeps the email queue, resolves the mail server's name, and sends to it, optionally over TLS",
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS | MODIFY_CALLS,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
-    files=NAMES,
+    files=RESOLVER_FILES,
     threads=True,
     modules=(*TLS, "relevo.alerts.legacy_queue", "relevo.alerts.mail", "relevo.alerts.webhook"),
 )

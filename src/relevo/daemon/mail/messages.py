@@ -6,11 +6,11 @@ from typing import Literal
 
 import msgspec
 
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.model import Mail
 from relevo.observe.snapshot import MailSnapshot
 
-Secrets = Literal["password", "webhook"]
+SecretKind = Literal["password", "webhook"]
 """Secrets that are kept in files: the SMTP password and the webhook URL."""
 
 
@@ -24,7 +24,7 @@ class Settings(msgspec.Struct, frozen=True, tag=True):
     router_id: str
 
 
-class Post(msgspec.Struct, frozen=True, tag=True):
+class QueueAlert(msgspec.Struct, frozen=True, tag=True):
     """An alert raised at Unix time ``at``. ``Stored`` acknowledges its ``number``.
 
     If ``mail`` is false, the alert goes only to the webhook.
@@ -37,10 +37,10 @@ class Post(msgspec.Struct, frozen=True, tag=True):
     mail: bool = True
 
 
-class Secret(msgspec.Struct, frozen=True, tag=True):
-    """Response to ``WantSecret``: the file's contents, or the read error."""
+class SecretResponse(msgspec.Struct, frozen=True, tag=True):
+    """Response to ``SecretRequest``: the file's contents, or the read error."""
 
-    what: Secrets
+    kind: SecretKind
     text: str = ""
     error: str = ""
 
@@ -51,7 +51,7 @@ class Finish(msgspec.Struct, frozen=True, tag=True):
     limit_s: float
 
 
-ToWorker = Settings | Post | Secret | Finish
+ToWorker = Settings | QueueAlert | SecretResponse | Finish
 
 
 # -- from the process -------------------------------------------------------------------------------------------------
@@ -63,17 +63,17 @@ class Stored(msgspec.Struct, frozen=True, tag=True):
     number: int
 
 
-class Count(msgspec.Struct, frozen=True, tag=True):
+class QueueCounters(msgspec.Struct, frozen=True, tag=True):
     """Queue lengths and delivery counters since this process started."""
 
     mail: MailSnapshot = MailSnapshot()
     webhook: MailSnapshot = MailSnapshot()
 
 
-class WantSecret(msgspec.Struct, frozen=True, tag=True):
+class SecretRequest(msgspec.Struct, frozen=True, tag=True):
     """Requests a secret, whose file only the supervisor can read."""
 
-    what: Secrets
+    kind: SecretKind
 
 
-FromWorker = Stored | Count | WantSecret | Said
+FromWorker = Stored | QueueCounters | SecretRequest | Reportable

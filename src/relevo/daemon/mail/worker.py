@@ -19,72 +19,82 @@ from relevo.alerts.message import Alert
 from relevo.daemon import sandbox
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.mail import ROLE
-from relevo.daemon.mail.messages import Count, Finish, Post, Secret, Secrets, Settings, Stored, ToWorker, WantSecret
+from relevo.daemon.mail.messages import (
+    Finish,
+    QueueAlert,
+    QueueCounters,
+    SecretKind,
+    SecretRequest,
+    SecretResponse,
+    Settings,
+    Stored,
+    ToWorker,
+)
 from relevo.errors import ConfigurationError
-from relevo.fsm.reporting import Incident, limited
+from relevo.fsm.reporting import Incident, process_limits_report
 from relevo.host.processes.landlock import OWN
-from relevo.model.problems import Mishap
+from relevo.model.problems import IncidentKind
 from relevo.observe.snapshot import MailSnapshot
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
-    from relevo.alerts.mail import Origin
+    from relevo.alerts.mail import DefaultSender
     from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
 """Seconds after which an idle process exits."""
 
 
-def serve(folder: Path, sock: socket.socket) -> None:
-    """Run the process. ``folder`` is the queue directory."""
-    from relevo.alerts.mail import Origin
+def serve(directory: Path, sock: socket.socket) -> None:
+    """Run the process. ``directory`` is the queue directory."""
+    from relevo.alerts.mail import DefaultSender
 
-    origin = Origin()  # while this process has the daemon's user
-    lacking = _enter(folder)
-    refused = sandbox.confine(ROLE, ((folder, OWN), *sandbox.names_elsewhere()))
+    origin = DefaultSender()  # while this process has the daemon's user
+    queue_errors = _enter_queue_directory(directory)
+    errors = sandbox.confine(ROLE, ((directory, OWN), *sandbox.extra_resolver_paths()))
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
-    channel.send(limited("mail", refused))
-    for problem in lacking:
-        channel.send(Incident(problem, kind=Mishap.NOT_WRITTEN))
+    channel.send(process_limits_report("mail", errors))
+    for problem in queue_errors:
+        channel.send(Incident(problem, kind=IncidentKind.NOT_WRITTEN))
     asyncio.run(Mailer(channel, origin).run())
 
 
-def _enter(folder: Path) -> list[str]:
+def _enter_queue_directory(directory: Path) -> list[str]:
     """Change into the queue directory, so that no access to its parents is needed. Return any errors.
 
     If the disk is full or read-only, alerts are still sent, and those that must wait are queued in memory.
     """
-    refused = []
+    errors = []
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        sandbox.give(ROLE, folder, *folder.iterdir())
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        sandbox.chown_to_role(ROLE, directory, *directory.iterdir())
     except OSError as error:
-        refused.append(f"cannot prepare the mail queue directory {folder}: {error.strerror}")
+        errors.append(f"cannot prepare the mail queue directory {directory}: {error.strerror}")
     try:
-        os.chdir(folder)
+        os.chdir(directory)
     except OSError:
         os.chdir("/")  # where the process may not write
-    return refused
+    return errors
 
 
 class Mailer:
     """Connects the channel and the queue."""
 
-    def __init__(self, channel: AsyncChannel[ToWorker], origin: Origin) -> None:
+    def __init__(self, channel: AsyncChannel[ToWorker], origin: DefaultSender) -> None:
         from relevo.alerts import legacy_queue
         from relevo.alerts.mail import MailOutbox
         from relevo.alerts.spool import Spool
         from relevo.alerts.webhook import WebhookOutbox
 
         self.channel = channel
-        spool = Spool(Path(), former=(legacy_queue.SUFFIX, legacy_queue.as_stored))
+        spool = Spool(Path(), legacy_format=(legacy_queue.SUFFIX, legacy_queue.convert_eml))
         self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, origin)
         self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), channel.send, partial(self._secret, "webhook"), self._report)
         self._outboxes = (self.mail, self.webhook)
-        self._secrets: dict[Secrets, asyncio.Queue[Secret]] = {"password": asyncio.Queue(), "webhook": asyncio.Queue()}
+        self._secrets: dict[SecretKind, asyncio.Queue[SecretResponse]] = {"password": asyncio.Queue(), "webhook": asyncio.Queue()}
         self._used_at = 0.0
         self._finishing: asyncio.Task[None] | None = None
         self._reporting: asyncio.Handle | None = None
-        self._posts: list[Post] = []  # alerts that are not on disk yet
+        self._posts: list[QueueAlert] = []  # alerts that are not on disk yet
 
     async def run(self) -> None:
         """Run until the supervisor exits, or the queues have been empty for ``IDLE_S``."""
@@ -93,11 +103,11 @@ class Mailer:
         self._used_at = clock()
         listening = asyncio.create_task(self._listen(), name="messages")
         while not listening.done():
-            unused_s = clock() - self._used_at
-            if not any(outbox.waiting for outbox in self._outboxes) and unused_s >= IDLE_S:
+            idle_s = clock() - self._used_at
+            if not any(outbox.waiting for outbox in self._outboxes) and idle_s >= IDLE_S:
                 listening.cancel()
                 break
-            await asyncio.wait({listening}, timeout=max(1.0, IDLE_S - unused_s))
+            await asyncio.wait({listening}, timeout=max(1.0, IDLE_S - idle_s))
         if self._reporting is not None:
             self._report_now()
         await self.channel.drain()
@@ -106,7 +116,7 @@ class Mailer:
         recovered = False
         async for message in self.channel.messages():
             self._used_at = asyncio.get_running_loop().time()
-            if isinstance(message, Post):
+            if isinstance(message, QueueAlert):
                 self._posts.append(message)
                 self._report()  # deferred until all pending messages have been read
                 continue
@@ -119,8 +129,8 @@ class Mailer:
                         for outbox in self._outboxes:
                             outbox.recover()
                     recovered = True
-                case Secret(what=what):
-                    self._secrets[what].put_nowait(message)
+                case SecretResponse(kind=kind):
+                    self._secrets[kind].put_nowait(message)
                 case Finish(limit_s=limit_s):
                     # Delivery may need a secret, so keep receiving messages meanwhile.
                     self._finishing = asyncio.create_task(self._finish(limit_s), name="finish")
@@ -151,7 +161,7 @@ class Mailer:
             self._reporting = None
         self._store()
         webhook = msgspec.structs.replace(self._state(self.webhook), last_status=self.webhook.last_status)
-        self.channel.send(Count(self._state(self.mail), webhook))
+        self.channel.send(QueueCounters(self._state(self.mail), webhook))
 
     @staticmethod
     def _state(outbox: Outbox) -> MailSnapshot:
@@ -159,9 +169,9 @@ class Mailer:
             waiting=outbox.waiting, delivered=outbox.delivered, dropped=outbox.dropped, last_error=outbox.last_error
         )
 
-    async def _secret(self, what: Secrets) -> str:
-        self.channel.send(WantSecret(what))
-        answer = await self._secrets[what].get()
-        if answer.error:
-            raise ConfigurationError(answer.error)
-        return answer.text
+    async def _secret(self, kind: SecretKind) -> str:
+        self.channel.send(SecretRequest(kind))
+        response = await self._secrets[kind].get()
+        if response.error:
+            raise ConfigurationError(response.error)
+        return response.text

@@ -6,8 +6,8 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from relevo.daemon.component import Entry, later
-from relevo.daemon.sandbox import CONNECT, DESCRIPTORS, INET, LOOK, RUN, SERVE, Role
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, OPEN_CALLS, SERVER_CALLS, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import READ
 from relevo.planes import registry
@@ -15,17 +15,17 @@ from relevo.planes import registry
 ROLE: Final = Role(
     name="proxy",
     user="relevo-proxy",
-    number=64843,
-    why="listens on the VIPs, also on ports below 1024, and relays connections",
+    fallback_uid=64843,
+    purpose="listens on the VIPs, also on ports below 1024, and relays connections",
     capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
-    calls=RUN | DESCRIPTORS | CONNECT | SERVE | LOOK,
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | SERVER_CALLS | OPEN_CALLS,
     families=(*INET, socket.AF_UNIX),
     files=((Path("/proc/sys/net/ipv4/ip_local_port_range"), READ),),
 )
 
-ENTRY: Final = Entry(
+ENTRY: Final = ComponentSpec(
     "proxy",
-    later("relevo.daemon.proxy.component:ProxyPart"),
+    lazy_factory("relevo.daemon.proxy.component:ProxyComponent"),
     needed=lambda configuration, plane: bool(configuration.virtual_servers) and registry.needs_process(plane),
     roles=(ROLE,),
 )

@@ -16,10 +16,10 @@ from relevo.daemon.balancer import ROLES
 from relevo.daemon.channel import pack
 from relevo.daemon.component import Daemon
 from relevo.daemon.proxy import ENTRY, ROLE
-from relevo.daemon.worker_component import WorkerPart
-from relevo.fsm.reporting import Said, limited
-from relevo.host.network.sysctl import KernelSetting
-from relevo.host.sockets.send_port_unreachable import refuse_datagram
+from relevo.daemon.worker_component import WorkerComponent
+from relevo.fsm.reporting import Reportable, process_limits_report
+from relevo.host.network.sysctl import Sysctl
+from relevo.host.sockets.send_port_unreachable import send_port_unreachable
 from relevo.host.sockets.unix_socket import private_listener
 from relevo.model import Configuration
 from relevo.planes import registry
@@ -31,25 +31,25 @@ PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")
 """With 1, a closed connection's port is reusable after 1 s instead of 60 s, also for IPv6. The default, 2, is loopback only."""
 
 
-class ProxyPart(WorkerPart[object]):
+class ProxyComponent(WorkerComponent[object]):
     """Owns the proxy's control socket. The proxy receives no messages on its channel, and exits with the supervisor."""
 
     entry = ENTRY
-    says = Said | Unserved
+    from_worker = Reportable | Unserved
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self._path = registry.proxy_socket(daemon.options.runtime)
         self._listener: socket.socket | None = None
         self._library: CDLL | None = None
-        self._port_reuse = KernelSetting(PORT_REUSE)
+        self._port_reuse = Sysctl(PORT_REUSE)
 
-    def match(self, configuration: Configuration) -> None:
+    def configure(self, configuration: Configuration) -> None:
         """Open the socket, to which only the balancer can connect, and load the compiled relay, which the process inherits."""
         if self._listener is None:
             self._path.parent.mkdir(mode=0o700, exist_ok=True)  # the parent directory is private
             self._listener = private_listener(self._path)
-            sandbox.give(ROLES["proxy"], self._path, self._path.parent)  # the balancer's role with this data plane
+            sandbox.chown_to_role(ROLES["proxy"], self._path, self._path.parent)  # the balancer's role with this data plane
             try:
                 self._library = native_relay.load()
             except OSError as error:
@@ -72,27 +72,27 @@ class ProxyPart(WorkerPart[object]):
             text = f"cannot be set to 1 ({error.strerror}): a closed connection may keep its port for a minute"
         self.daemon.log(f"data plane proxy: {PORT_REUSE} {text}", Severity.NOTICE)
 
-    def take(self, message: Unserved) -> None:
+    def handle_message(self, message: Unserved) -> None:
         """Reject a datagram with ICMP. If the daemon is not permitted to do so, the client times out instead."""
         with contextlib.suppress(OSError):
-            refuse_datagram(message.client, message.virtual)
+            send_port_unreachable(message.client, message.virtual)
 
-    def inherits(self) -> list[int]:
+    def inherited_fds(self) -> list[int]:
         return [] if self._listener is None else [self._listener.fileno()]
 
-    def body(self) -> Callable[[socket.socket], None]:
+    def entry_point(self) -> Callable[[socket.socket], None]:
         assert self._listener is not None
         return partial(_serve, self._listener, self._library)
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop the process, remove the socket, and restore the sysctl."""
         try:
-            await super().end()
+            await super().shutdown()
         finally:
             self._path.unlink(missing_ok=True)
             self._port_reuse.restore()
 
 
 def _serve(listener: socket.socket, library: CDLL | None, alive: socket.socket) -> None:
-    alive.sendall(pack(limited("proxy", sandbox.confine(ROLE))))
+    alive.sendall(pack(process_limits_report("proxy", sandbox.confine(ROLE))))
     worker.serve(listener, alive, library=library)

@@ -12,18 +12,18 @@ import asyncio
 import time
 from typing import Final
 
-from relevo.daemon.component import Daemon, Part
+from relevo.daemon.component import Component, Daemon
 from relevo.errors import HostError
 from relevo.fsm.events import Log, QuorumChanged
-from relevo.fsm.reporting import Hold, Incident, Release
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.files import track_files
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
-from relevo.host.processes.scripts import Command, prepare, problem_of
+from relevo.host.processes.scripts import Command, prepare, start_error
 from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.model import Configuration, TrackerKind, TrackFile
-from relevo.model.problems import Mishap
+from relevo.model.problems import IncidentKind
 from relevo.node.balancer.effects import ServiceFound
 from relevo.node.trackers import Effect, RunScript, StopScript, Trackers, WatchFiles, WatchProcesses
 from relevo.node.vrrp.effects import SessionChanged
@@ -37,7 +37,7 @@ COALESCE_S: Final = 0.01
 """Seconds for which changes to a file are coalesced, since only the last value matters."""
 
 
-class TrackersPart(Part):
+class TrackersComponent(Component):
     """Executes the effects of ``Trackers``."""
 
     def __init__(self, daemon: Daemon) -> None:
@@ -67,14 +67,14 @@ class TrackersPart(Part):
         unusable = self._prepare(configuration)
         for file in configuration.trackers.files:
             try:
-                track_files.write_first_number(file, starting=self.daemon.starting)
+                track_files.write_initial_value(file, starting=self.daemon.starting)
             except HostError as error:
-                self.say(Incident(f"track_file {file.name}: {error}", kind=Mishap.NOT_WRITTEN))
+                self.report(Incident(f"track_file {file.name}: {error}", kind=IncidentKind.NOT_WRITTEN))
         self._execute(self.trackers.configure(configuration, unusable, time.monotonic()))
 
-    def hear(self, news: object) -> None:
+    def receive(self, event: object) -> None:
         """Track virtual servers and BFD sessions."""
-        match news:
+        match event:
             case QuorumChanged(service=service, up=up) | ServiceFound(service=service, up=up):
                 self._execute(self.trackers.service_changed(service, up))
             case SessionChanged(name=name, up=up):  # BFD runs in the VRRP process; kept only for its replacement
@@ -89,14 +89,14 @@ class TrackersPart(Part):
             except HostError as error:
                 unusable[script.name] = str(error)
                 continue
-            problem = problem_of(command)
+            problem = start_error(command)
             if problem:
                 unusable[script.name] = problem
             else:
                 self._commands[script.name] = command
         return unusable
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop all timers, watchers and scripts."""
         self._stopped = True
         for timer in (self._timer, self._sweeping):
@@ -118,10 +118,10 @@ class TrackersPart(Part):
     def _execute(self, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Log() | Hold() | Release():
-                    self.say(effect)
+                case Log() | RaiseProblem() | ClearProblem():
+                    self.report(effect)
                 case Observation():
-                    self.daemon.tell(effect)
+                    self.daemon.broadcast(effect)
                 case RunScript():
                     self._running[effect.run] = asyncio.create_task(self._run(effect), name=f"vrrp_script {effect.name}")
                 case StopScript(run=run):
@@ -146,7 +146,9 @@ class TrackersPart(Part):
     async def _run(self, script: RunScript) -> None:
         command = self._commands[script.name]
         try:
-            result = await run_command(command.argv, limit_s=script.timeout_s, identity=command.identity, starting=self._starting)
+            result = await run_command(
+                command.argv, timeout_s=script.timeout_s, identity=command.identity, starting=self._starting
+            )
         finally:  # also when it is cancelled; such a run has no result
             del self._running[script.run]
         self._execute(self.trackers.script_ended(script.run, _reason(result), time.monotonic()))
@@ -163,11 +165,11 @@ class TrackersPart(Part):
             return
         self._watched = files
         self._files.watch(file.path for file in files)
-        loop.add_reader(self._files.fileno(), self._note_changed_files)
+        loop.add_reader(self._files.fileno(), self._on_files_changed)
         self._read({file.path for file in files})  # after the watch has begun, so that no change falls between the two
         self._begin_sweeping()
 
-    def _note_changed_files(self) -> None:
+    def _on_files_changed(self) -> None:
         assert self._files is not None
         is_planned = bool(self._dirty)
         self._dirty.update(self._files.changed())
@@ -227,7 +229,7 @@ class TrackersPart(Part):
         self._sweeping = None
         if self._files is not None:
             self._read(set(self._files.sweep()))
-        if self._processes is not None and not self._processes.by_events:
+        if self._processes is not None and not self._processes.uses_events:
             self._processes.sweep()
             self._count()
         if self._files is not None or self._processes is not None:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from relevo.fsm.reporting import Say, hold_these
+from relevo.fsm.reporting import Reporter, set_problems
 from relevo.host.files.key_files import Key
 from relevo.model import Configuration
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
@@ -21,28 +21,30 @@ def key_files(configuration: Configuration) -> tuple[str, ...]:
     return (*configuration.advert_key_files(), *filter(None, (configuration.directors.key_file,)))
 
 
-def advert_keys(configuration: Configuration, keys: Mapping[str, Key], former: Mapping[str, bytes], say: Say) -> dict[str, bytes]:
-    """Return the keys to use, by file. An unusable file raises a problem, and its ``former`` key stays in use if it had one.
+def advert_keys(
+    configuration: Configuration, keys: Mapping[str, Key], previous: Mapping[str, bytes], report: Reporter
+) -> dict[str, bytes]:
+    """Return the keys to use, by file. An unusable file raises a problem, and its ``previous`` key stays in use if it had one.
 
     An instance without any usable key is in FAULT.
     """
-    for_beats_alone = {configuration.directors.key_file} - set(configuration.advert_key_files())
+    heartbeat_only = {configuration.directors.key_file} - set(configuration.advert_key_files())
     usable: dict[str, bytes] = {}
     problems: dict[str, str] = {}
     for file, as_read in keys.items():
-        if file in for_beats_alone:
+        if file in heartbeat_only:
             continue
         key = _checked(file, as_read)
         if not key.error:
             usable[file] = key.key
             continue
         problem = key.error
-        if file in former:
-            usable[file] = former[file]
+        if file in previous:
+            usable[file] = previous[file]
             problem += "; the previous key stays in use"
         problems[f"key {file}"] = f"{problem} ({key.hint})" if key.hint else problem
-    for report in hold_these(Kind.NOT_IN_FORCE, problems):
-        say(report)
+    for message in set_problems(Kind.NOT_IN_EFFECT, problems):
+        report(message)
     return usable
 
 

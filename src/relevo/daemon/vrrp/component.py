@@ -15,20 +15,20 @@ from mmap import mmap
 from pathlib import Path
 from typing import Any, Final
 
-from relevo.daemon.component import Daemon, Steps
+from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.control.event_persistence import Recovered
-from relevo.daemon.messages import Rehearse, Reload
-from relevo.daemon.trackers.component import TrackersPart
+from relevo.daemon.messages import DryRun, Reload
+from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
-from relevo.daemon.vrrp.failover_reasons import Causes
-from relevo.daemon.vrrp.messages import FromWorker, HelloHeard, LinkMade, Start, ToWorker
-from relevo.daemon.worker_component import WorkerPart
+from relevo.daemon.vrrp.failover_reasons import FailoverReasons
+from relevo.daemon.vrrp.messages import FromWorker, LinkCreated, PeerHelloReceived, Start, ToWorker
+from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import ControlError, HostError
-from relevo.fsm.reporting import Symptom
-from relevo.host.files.key_files import keys_in
+from relevo.fsm.reporting import ProblemLog
+from relevo.host.files.key_files import read_keys
 from relevo.host.network.addresses import AddressTable
-from relevo.host.network.sysctl import KernelSetting
+from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import systemd
 from relevo.host.processes.run_command import run_command
 from relevo.host.processes.scripts import prepare
@@ -36,85 +36,85 @@ from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.node.balancer.hello_exchange import HelloTaken
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.vrrp.effects import DirectorChanged, Fence, InstanceChanged, LocalAddresses, SessionChanged
-from relevo.node.vrrp.inputs import Fenced, HandOverRequested, Observation, PlaneReady, Synced
+from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
+from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
 from relevo.observe.event_history import EventKind
 from relevo.severity import Severity
 
-HAND_OVER_S: Final = 3.0
+FAILOVER_TIMEOUT_S: Final = 3.0
 """Timeout of a planned failover, or two advert intervals if that is longer: the master waits for the longest skew time."""
 
 
-class DirectorPart(WorkerPart[ToWorker]):
+class VrrpComponent(WorkerComponent[ToWorker]):
     """Supervises the VRRP process. A crash moves no VIP: the addresses stay, and the replacement worker resumes as master.
 
     ``handed_over`` holds the instances that do not preempt after a planned failover, until it is undone.
     """
 
     entry = ENTRY
-    says = FromWorker
-    hears = ToWorker
+    from_worker = FromWorker
+    to_worker = ToWorker
     section = "director"
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.recording = memoryview(mmap(-1, SIZE))  # shared by successive workers
-        self.causes = Causes(daemon)
+        self.failover_reasons = FailoverReasons(daemon)
         self.masters: set[str] = set()
         self.handed_over: set[str] = set()
-        self._mastery_changed = asyncio.Event()
+        self._state_changed = asyncio.Event()
         self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker last reported as set
         self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
         self._synced = False
 
-    def title(self) -> str:
-        return self.daemon.configuration.global_defs.processes.director.name or super().title()
+    def process_name(self) -> str:
+        return self.daemon.configuration.global_defs.processes.director.name or super().process_name()
 
-    def body(self) -> Callable[[socket.socket], None]:
+    def entry_point(self) -> Callable[[socket.socket], None]:
         start = Start(
             self.daemon.configuration,
             masters=frozenset(self.masters),
             placed=self._placed,
             plane_ready=self._plane_ready,
             synced=self._synced,
-            observed=self.daemon.find(TrackersPart).observed(),
+            observed=self.daemon.find(TrackersComponent).observed(),
             first=self.daemon.starting,
             handed_over=frozenset(self.handed_over),
         )
         return partial(worker.serve, start, self.recording)
 
-    def match(self, configuration: Configuration) -> Steps:
+    def configure(self, configuration: Configuration) -> StepsFuture:
         """Send a configuration to the worker, with the keys that it references."""
-        self._tell_systemd()
-        self.causes.configure(configuration)
-        keys = keys_in(key_files(configuration))
-        return self.ask(lambda number: Reload(number, configuration, keys))
+        self._notify_systemd()
+        self.failover_reasons.configure(configuration)
+        keys = read_keys(key_files(configuration))
+        return self.request(lambda number: Reload(number, configuration, keys))
 
-    def rehearse(self, configuration: Configuration) -> Steps:
-        keys = keys_in(configuration.advert_key_files())
-        return self.ask(lambda number: Rehearse(number, configuration, keys))
+    def dry_run(self, configuration: Configuration) -> StepsFuture:
+        keys = read_keys(configuration.advert_key_files())
+        return self.request(lambda number: DryRun(number, configuration, keys))
 
-    def hear(self, news: object) -> None:
+    def receive(self, event: object) -> None:
         """Forward the events that instances depend on."""
-        match news:
+        match event:
             case Observation():
-                self.send(news)
+                self.send(event)
             case PlaneReady():
                 self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
-                self.send(news)
+                self.send(event)
             case Synced(synced=synced):
                 self._synced = synced
-                self.send(news)
-            case Recovered(transitions=transitions, death=death):
-                self.causes.recover(transitions, death)
+                self.send(event)
+            case Recovered(transitions=transitions, crash_reason=crash_reason):
+                self.failover_reasons.recover(transitions, crash_reason)
 
-    def take_hello(self, taken: HelloTaken) -> None:
+    def receive_hello(self, taken: HelloTaken) -> None:
         """Process a peer's hello. Only hellos let the worker distinguish a dead peer from one whose heartbeats are blocked."""
-        self.causes.hear(taken)
-        if taken.hello.beats and taken.hello.ending is None:  # a stopping peer sends no heartbeats, so they are not blocked
-            self.send(HelloHeard(taken.address))
+        self.failover_reasons.receive(taken)
+        if taken.hello.heartbeats and taken.hello.ending is None:  # a stopping peer sends no heartbeats, so they are not blocked
+            self.send(PeerHelloReceived(taken.address))
 
-    def take(self, message: Any) -> None:
+    def handle_message(self, message: Any) -> None:
         """Record the state that a replacement worker needs, and broadcast the message."""
         match message:
             case InstanceChanged(name=name, state=state):
@@ -123,24 +123,28 @@ class DirectorPart(WorkerPart[ToWorker]):
                     self.handed_over.discard(name)  # the instance had to take over again
                 else:
                     self.masters.discard(name)
-                self._mastery_changed.set()
-                self._tell_systemd()
-                message = self.causes.of_instance(message)
-            case DirectorChanged():
-                message = self.causes.of_director(message)
+                self._state_changed.set()
+                self._notify_systemd()
+                message = self.failover_reasons.annotate_transition(message)
+            case PeerChanged():
+                message = self.failover_reasons.annotate_peer_change(message)
             case LocalAddresses(placed=placed):
                 self._placed = placed
             case Fence(address=address):
-                self.daemon.begin(self._fence(address), "fence_script")
-            case LinkMade(name=name):
+                self.daemon.start_task(self._fence(address), "fence_script")
+            case LinkCreated(name=name):
                 self._allow_ipv6(name)
             case SessionChanged(name=name, up=up):
-                self.daemon.record.add(EventKind.BFD, name, "UP" if up else "DOWN")
-        self.daemon.tell(message)
+                self.daemon.history_store.add(EventKind.BFD, name, "UP" if up else "DOWN")
+        self.daemon.broadcast(message)
 
     async def snapshot(self) -> Mapping[str, Any]:
         fields = await super().snapshot()
-        return {**fields, "director": self.causes.of_snapshot(fields["director"])} if "director" in fields else fields
+        return (
+            {**fields, "director": self.failover_reasons.annotate_snapshot(fields["director"])}
+            if "director" in fields
+            else fields
+        )
 
     async def _fence(self, address: str) -> None:
         self.daemon.log(f"lost contact with peer {address}: running fence_script", Severity.NOTICE)
@@ -152,58 +156,58 @@ class DirectorPart(WorkerPart[ToWorker]):
         addresses = (address for instance in instances for address in (*instance.addresses, *instance.excluded_addresses))
         if any(address.device == link and ":" in address.address for address in addresses):
             try:
-                KernelSetting(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6")).change("0")
+                Sysctl(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6")).change("0")
             except OSError as error:
                 # If IPv6 really is disabled, the kernel rejects the addresses, which raises a problem.
                 text = f"cannot enable IPv6 on {link}: {error.filename}: {error.strerror}"
-                self.say(Symptom(text, kind=Kind.KERNEL_REFUSES))
+                self.report(ProblemLog(text, kind=Kind.KERNEL_REJECTED))
 
-    def _tell_systemd(self) -> None:
+    def _notify_systemd(self) -> None:
         systemd.notify(f"STATUS=master of: {', '.join(sorted(self.masters)) or 'none'}")
 
-    def given_up(self) -> None:
+    def on_give_up(self) -> None:
         """Remove the VIPs of a dead VRRP process: a peer takes over, and two nodes must not hold them."""
-        super().given_up()
+        super().on_give_up()
         self.masters.clear()
         try:
             with contextlib.closing(AddressTable()) as table:
                 table.remove_all(self._placed)
         except HostError as error:
-            self.say(Symptom(str(error), severity=Severity.ERROR, kind=Kind.PROCESS_SILENT))
+            self.report(ProblemLog(str(error), severity=Severity.ERROR, kind=Kind.PROCESS_UNRESPONSIVE))
         self._placed = frozenset()
-        self.daemon.tell(LocalAddresses(frozenset(), frozenset()))
+        self.daemon.broadcast(LocalAddresses(frozenset(), frozenset()))
 
-    async def end(self) -> None:
+    async def shutdown(self) -> None:
         """Stop the worker, and ensure that no VIP remains."""
         try:
-            await super().end()
+            await super().shutdown()
         finally:
             if self._placed:  # it was killed
-                self.given_up()
+                self.on_give_up()
 
     # -- planned failover --------------------------------------------------------------------------------------
 
-    async def hand_over(self, instance: str, who: str) -> None:
-        """Fail an instance over at the request of ``who``. Raise ``ControlError`` if no peer takes over."""
-        self.causes.hand_over(instance, who)
-        self.send(HandOverRequested(instance))
+    async def fail_over(self, instance: str, requester: str) -> None:
+        """Fail an instance over at the request of ``requester``. Raise ``ControlError`` if no peer takes over."""
+        self.failover_reasons.begin_failover(instance, requester)
+        self.send(FailoverRequested(instance))
         intervals = (router.advert_interval_s for router in self.daemon.configuration.vrrp_instances if router.name == instance)
-        limit_s = max(HAND_OVER_S, 2 * max(intervals, default=0.0))
+        limit_s = max(FAILOVER_TIMEOUT_S, 2 * max(intervals, default=0.0))
         try:
             async with asyncio.timeout(limit_s):
                 while instance in self.masters:
-                    self._mastery_changed.clear()
-                    await self._mastery_changed.wait()
+                    self._state_changed.clear()
+                    await self._state_changed.wait()
         except TimeoutError:
-            self.causes.stay()
+            self.failover_reasons.cancel_failover()
             text = f"no peer took over {instance} within {limit_s:g} s: this node is still master"
             raise ControlError(text) from None
         self.handed_over.add(instance)
 
-    def take_back(self, instance: str) -> None:
+    def undo_failover(self, instance: str) -> None:
         """Allow an instance to take over by its priority again."""
         self.handed_over.discard(instance)
-        self.send(HandOverRequested(instance, back=True))
+        self.send(FailoverRequested(instance, back=True))
 
 
 # ``fence_script`` runs in the supervisor, because the VRRP process cannot start programs.
@@ -218,5 +222,5 @@ async def fence(configuration: Configuration, address: str) -> Fenced:
         command = prepare(script, settings)
     except HostError as error:
         return Fenced(address, str(error))
-    result = await run_command((*command.argv, address), limit_s=settings.script_timeout_s, identity=command.identity)
+    result = await run_command((*command.argv, address), timeout_s=settings.script_timeout_s, identity=command.identity)
     return Fenced(address, "" if result.succeeded else f"{command.argv[0]}: {result.reason}")

@@ -1,6 +1,6 @@
-"""Connects a ``Heartbeat`` to its socket. Heartbeats are UDP datagrams between nodes, sent in addition to VRRP adverts.
+"""Connects a ``HeartbeatMachine`` to its socket. Heartbeats are UDP datagrams between nodes, sent in addition to VRRP adverts.
 
-``Beating`` is in one of three states:
+``HeartbeatIo`` is in one of three states:
 
     off       no ``directors``, no instances, or a key that cannot be read
     waiting   this host has none of the ``directors`` addresses yet, or the port is in use; retried every second
@@ -18,14 +18,14 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from relevo.errors import HostError
-from relevo.fsm.heartbeat import QUESTION_S, Heard, Heartbeat, SendBeat
-from relevo.fsm.reporting import Hold, Said
+from relevo.fsm.heartbeat import POLL_INTERVAL_S, HeartbeatMachine, PeerLiveness, SendHeartbeat
+from relevo.fsm.reporting import RaiseProblem, Reportable
 from relevo.host.files.key_files import Key
-from relevo.host.sockets.heartbeat_socket import MAX_READ, BeatPort
-from relevo.host.sockets.hello_socket import own_and_others
+from relevo.host.sockets.heartbeat_socket import MAX_BATCH, HeartbeatSocket
+from relevo.host.sockets.hello_socket import local_address_and_peers
 from relevo.model import Configuration
 from relevo.model.problems import Kind
-from relevo.node.vrrp.effects import SayStances
+from relevo.node.vrrp.effects import PublishInstanceStatus
 
 RETRY_S: Final = 1.0
 """Interval for retrying the socket: this node's address may be configured after the daemon has started."""
@@ -37,21 +37,25 @@ class _Settings(NamedTuple):
 
 
 class _Running(NamedTuple):
-    heartbeat: Heartbeat
-    port: BeatPort
+    heartbeat: HeartbeatMachine
+    sock: HeartbeatSocket
 
 
-class Beating:
-    """Runs while a configuration has virtual routers and ``directors``. It passes inputs to ``give`` and problems to ``say``."""
+class HeartbeatIo:
+    """Runs while VRRP instances and ``directors`` are configured. It passes inputs to ``on_input`` and problems to ``report``."""
 
-    def __init__(self, epoll: select.epoll, give: Callable[[Heard], None], say: Callable[[Said], None]) -> None:
+    def __init__(
+        self, epoll: select.epoll, on_input: Callable[[PeerLiveness], None], report: Callable[[Reportable], None]
+    ) -> None:
         self.descriptor = -1
         self._epoll = epoll
-        self._give = give
-        self._say = say
+        self._on_input = on_input
+        self._report = report
         self._settings: _Settings | None = None  # ``None`` while off
         self._running: _Running | None = None
-        self._said = SayStances(())  # kept for the next ``Heartbeat``: the engine sends it only when it changes
+        self._statuses = PublishInstanceStatus(
+            ()
+        )  # kept for the next ``HeartbeatMachine``: the engine sends it only when it changes
         self._retry_at: float | None = None  # set while waiting
         self._listen_at: float | None = None  # set while the socket is paused after a flood
 
@@ -62,52 +66,52 @@ class Beating:
         settings = _Settings(addresses, key.key) if addresses and configuration.vrrp_instances and not key.error else None
         if settings == self._settings:
             return
-        former, self._running, self._settings = self._running, None, settings
+        previous, self._running, self._settings = self._running, None, settings
         self._retry_at = None if settings is None else now
         self._listen_at, self.descriptor = None, -1
-        if former is not None:  # last: the engine reacts to the inputs below immediately, and must see the new state
-            heartbeat, port = former
-            self._epoll.unregister(port.fileno())
-            port.close()
+        if previous is not None:  # last: the engine reacts to the inputs below immediately, and must see the new state
+            heartbeat, sock = previous
+            self._epoll.unregister(sock.fileno())
+            sock.close()
             self._execute(heartbeat.end())
 
     def _open(self, addresses: tuple[str, ...], key: bytes, now: float) -> None:
         self._retry_at = now + RETRY_S
         try:
-            own, others = own_and_others(addresses)
+            own, others = local_address_and_peers(addresses)
         except HostError:  # the balancer reports that
             return
         try:
-            port = BeatPort(own, others)
+            sock = HeartbeatSocket(own, others)
         except HostError as error:
-            self._say(Hold(Kind.NOT_IN_FORCE, "the second way", str(error), lasts_s=3 * RETRY_S))
+            self._report(RaiseProblem(Kind.NOT_IN_EFFECT, "the second way", str(error), expires_after_s=3 * RETRY_S))
             return
-        self._running = _Running(Heartbeat(own, others, key, random.SystemRandom().random(), now), port)
-        self._retry_at, self.descriptor = None, port.fileno()
+        self._running = _Running(HeartbeatMachine(own, others, key, random.SystemRandom().random(), now), sock)
+        self._retry_at, self.descriptor = None, sock.fileno()
         self._epoll.register(self.descriptor, select.EPOLLIN)
-        self.tell(self._said, now)
+        self.set_statuses(self._statuses, now)
 
-    def tell(self, said: SayStances, now: float) -> None:
+    def set_statuses(self, statuses: PublishInstanceStatus, now: float) -> None:
         """Include the states of these virtual routers in all further heartbeats."""
-        self._said = said
+        self._statuses = statuses
         if self._running is not None:
-            self._running.heartbeat.say(said.stances, now)
+            self._running.heartbeat.set_statuses(statuses.stances, now)
 
-    def hear_hello(self, address: str, now: float) -> None:
+    def receive_hello(self, address: str, now: float) -> None:
         """Record that a peer which sends heartbeats is alive."""
         if self._running is not None:
-            for condition in self._running.heartbeat.hear_hello(address, now):
-                self._say(condition)
+            for condition in self._running.heartbeat.receive_hello(address, now):
+                self._report(condition)
 
     def read(self, now: float) -> None:
         """Read queued datagrams. In a flood the socket is paused after each read, because this process has real-time priority."""
         if self._running is None:
             return
-        heartbeat, port = self._running
-        datagrams = port.receive()
-        if len(datagrams) == MAX_READ:
+        heartbeat, sock = self._running
+        datagrams = sock.receive()
+        if len(datagrams) == MAX_BATCH:
             self._epoll.modify(self.descriptor, 0)
-            self._listen_at = now + QUESTION_S
+            self._listen_at = now + POLL_INTERVAL_S
         for source, payload in datagrams:
             self._execute(heartbeat.receive(source, payload, now))
 
@@ -128,16 +132,16 @@ class Beating:
         if self._running is not None:
             self._execute(self._running.heartbeat.expire(now))
 
-    def _execute(self, effects: Iterable[SendBeat | Heard]) -> None:
+    def _execute(self, effects: Iterable[SendHeartbeat | PeerLiveness]) -> None:
         for effect in effects:
-            if isinstance(effect, Heard):
-                self._give(effect)
+            if isinstance(effect, PeerLiveness):
+                self._on_input(effect)
             elif self._running is not None:
                 self._send(effect, *self._running)
 
-    def _send(self, beat: SendBeat, heartbeat: Heartbeat, port: BeatPort) -> None:
+    def _send(self, message: SendHeartbeat, heartbeat: HeartbeatMachine, sock: HeartbeatSocket) -> None:
         """Send a heartbeat. If the peer's host rejects it, probe whether the peer's daemon is gone."""
-        is_refused = port.send(beat.address, beat.payload)
+        is_refused = sock.send(message.address, message.payload)
         # Older releases reject all heartbeats and would log each probe, so only peers that have sent heartbeats are probed.
-        if is_refused and heartbeat.is_awaited(beat.address) and port.knock(beat.address):
-            self._execute(heartbeat.refuse(beat.address))
+        if is_refused and heartbeat.is_expected(message.address) and sock.probe_hello_port(message.address):
+            self._execute(heartbeat.record_port_closed(message.address))

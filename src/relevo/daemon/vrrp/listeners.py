@@ -16,33 +16,37 @@ from collections.abc import Callable
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.fsm.reporting import Hold, Release, Say, hold_if
+from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter, raise_or_clear
 from relevo.host.sockets.address_conflict_listener import PAUSE_S, ClaimListener, OwnerListener
-from relevo.host.sockets.icmp_errors import UndeliveredListener
-from relevo.host.sockets.vrrp_socket import Arrived
+from relevo.host.sockets.icmp_errors import IcmpErrorListener
+from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model.problems import Kind
-from relevo.node.vrrp.effects import HearClaims
-from relevo.node.vrrp.inputs import AddressClaimed, Input, PeersMissed
+from relevo.node.vrrp.effects import WatchAddresses
+from relevo.node.vrrp.inputs import AddressClaimed, Input, PeersUnreachable
 
 _ONCE: Final = select.EPOLLIN | select.EPOLLONESHOT
 
 
 class Listeners:
-    """Passes observations to ``give``, and the adverts of address owners to ``give_advert`` with their interface."""
+    """Passes observations to ``on_input``, and the adverts of address owners to ``on_advert`` with their interface."""
 
     def __init__(
-        self, epoll: select.epoll, give: Callable[[Input], None], give_advert: Callable[[str, Arrived], None], say: Say
+        self,
+        epoll: select.epoll,
+        on_input: Callable[[Input], None],
+        on_advert: Callable[[str, ReceivedPacket], None],
+        report: Reporter,
     ) -> None:
         self.resume_at: float | None = None  # when ``resume`` is due; ``None`` while no socket is paused
         self._epoll = epoll
-        self._give = give
-        self._give_advert = give_advert
-        self._say = say
+        self._on_input = on_input
+        self._on_advert = on_advert
+        self._report = report
         self._claims: dict[bool, ClaimListener] = {}  # by ``ipv6``
         self._owners: OwnerListener | None = None
-        self._undelivered: dict[tuple[bool, bool], UndeliveredListener] = {}  # by ``ipv6`` and ``with_ah``
+        self._undelivered: dict[tuple[bool, bool], IcmpErrorListener] = {}  # by ``ipv6`` and ``with_ah``
 
-    def hear_claims(self, effect: HearClaims) -> None:
+    def listen_for_claims(self, effect: WatchAddresses) -> None:
         """Listen for the claims and owners of these addresses, and of no others."""
         problem = ""
         for ipv6 in (False, True):
@@ -54,43 +58,45 @@ class Listeners:
                 if ipv6 in self._claims:
                     self._claims[ipv6].listen_for(addresses)
                 if not ipv6:
-                    self._hear_owners(effect.borrowed)
+                    self._listen_for_owners(effect.borrowed)
             except HostError as error:
                 problem = str(error)
-        self._say(hold_if(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
+        self._report(raise_or_clear(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
 
-    def _hear_owners(self, addresses: frozenset[str]) -> None:
+    def _listen_for_owners(self, addresses: frozenset[str]) -> None:
         if self._owners is None and addresses:
             self._owners = OwnerListener()
             self._epoll.register(self._owners.fileno(), _ONCE)
         if self._owners is not None:
             self._owners.listen_for(addresses)
 
-    def hear_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
+    def listen_for_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
         """Listen for errors about unicast adverts of this kind."""
         if (ipv6, with_ah) in self._undelivered:
             return
         try:
-            listener = self._undelivered[ipv6, with_ah] = UndeliveredListener(ipv6=ipv6, with_ah=with_ah)
+            listener = self._undelivered[ipv6, with_ah] = IcmpErrorListener(ipv6=ipv6, with_ah=with_ah)
             self._epoll.register(listener.fileno(), _ONCE)
-            self._say(Release(Kind.PROCESS_LIMITED, "the watch for peers"))
+            self._report(ClearProblem(Kind.PROCESS_LIMITED, "the watch for peers"))
         except HostError as error:
-            self._say(Hold(Kind.PROCESS_LIMITED, "the watch for peers", str(error)))
+            self._report(RaiseProblem(Kind.PROCESS_LIMITED, "the watch for peers", str(error)))
 
     def read(self, ready: list[int]) -> None:
         """Read the sockets whose descriptors are ``ready``, and pause them."""
         if self._owners is not None and self._owners.fileno() in ready:
             for interface, advert in self._owners.receive():
-                self._give_advert(interface, advert)
+                self._on_advert(interface, advert)
             self.resume_at = time.monotonic() + PAUSE_S
         for claims in self._claims.values():
             if claims.fileno() in ready:
                 for interface, claim in claims.receive():
-                    self._give(AddressClaimed(claim.address, interface, claim.hardware_address, claim.gratuitous, claim.asks))
+                    self._on_input(
+                        AddressClaimed(claim.address, interface, claim.hardware_address, claim.gratuitous, claim.is_request)
+                    )
                 self.resume_at = time.monotonic() + PAUSE_S
         for undelivered in self._undelivered.values():
             if undelivered.fileno() in ready:
-                self._give(PeersMissed(undelivered.receive()))
+                self._on_input(PeersUnreachable(undelivered.receive()))
                 self.resume_at = time.monotonic() + PAUSE_S
 
     def resume(self) -> None:

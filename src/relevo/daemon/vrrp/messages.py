@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.daemon.messages import Answer, Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
-from relevo.fsm.reporting import Said
+from relevo.daemon.messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
+from relevo.fsm.reporting import Reportable
 from relevo.model import Configuration
 from relevo.node.vrrp.effects import (
-    DirectorChanged,
     Fence,
     GroupChanged,
     InstanceChanged,
     InstanceContested,
     InstanceNoticed,
     LocalAddresses,
+    PeerChanged,
     SessionChanged,
 )
-from relevo.node.vrrp.inputs import Fenced, HandOverRequested, Observation, PlaneReady, Synced
-from relevo.observe.snapshot import DirectorSnapshot
+from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
+from relevo.observe.snapshot import VrrpSnapshot
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -39,19 +39,19 @@ class Start(msgspec.Struct, frozen=True):
     handed_over: frozenset[str] = frozenset()
 
 
-class Report(Answer, frozen=True, tag=True):
+class SnapshotResponse(Response, frozen=True, tag=True):
     """Response to ``TakeSnapshot``."""
 
-    snapshot: DirectorSnapshot
+    snapshot: VrrpSnapshot
 
 
-class LinkMade(msgspec.Struct, frozen=True, tag=True):
+class LinkCreated(msgspec.Struct, frozen=True, tag=True):
     """The worker has created a virtual link, and cannot write that link's settings under /proc/sys."""
 
     name: str
 
 
-class HelloHeard(msgspec.Struct, frozen=True, tag=True):
+class PeerHelloReceived(msgspec.Struct, frozen=True, tag=True):
     """The balancer has received a hello from the peer at ``address``, which states that the peer sends heartbeats."""
 
     address: str
@@ -59,17 +59,19 @@ class HelloHeard(msgspec.Struct, frozen=True, tag=True):
 
 FromWorker = (
     Ready
-    | LinkMade
+    | LinkCreated
     | Fence
-    | Said
+    | Reportable
     | InstanceChanged
     | InstanceNoticed
     | InstanceContested
-    | DirectorChanged
+    | PeerChanged
     | SessionChanged
     | GroupChanged
     | LocalAddresses
-    | Report
-    | StepsTaken
+    | SnapshotResponse
+    | ReloadSteps
 )
-ToWorker = HandOverRequested | HelloHeard | Fenced | Synced | PlaneReady | Observation | TakeSnapshot | Reload | Rehearse | Stop
+ToWorker = (
+    FailoverRequested | PeerHelloReceived | Fenced | Synced | PlaneReady | Observation | TakeSnapshot | Reload | DryRun | Stop
+)

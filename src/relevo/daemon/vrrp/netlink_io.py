@@ -1,42 +1,42 @@
 """The VRRP process's netlink access to the links, addresses and routes of this host.
 
-``look`` reads them as a ``World`` whenever ``monitor`` reports a change. Each ``change_`` method executes an effect of the
-engine. It returns a kernel error as an input for the engine, and ``None`` on success.
+``observe`` reads them as a ``NetworkState`` whenever ``monitor`` reports a change. Each ``change_`` method executes an effect of
+the engine. It returns a kernel error as an input for the engine, and ``None`` on success.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from relevo.daemon.vrrp.messages import LinkMade
+from relevo.daemon.vrrp.messages import LinkCreated
 from relevo.errors import HostError
-from relevo.fsm.reporting import Hold, Incident, Release, Said
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reportable
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.interfaces import Interfaces, change_monitor, watch_routes
 from relevo.host.network.routes import RouteTable
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.model import Configuration
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 from relevo.node.vrrp import effects as do
-from relevo.node.vrrp.engine import Director
-from relevo.node.vrrp.inputs import LinkFailed, OperationFailed, RouteFailed, World
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.inputs import AddressOperationFailed, LinkFailed, NetworkState, RouteFailed
 from relevo.node.vrrp.links import links_to_observe
 from relevo.node.vrrp.routes import has_routes
 
 
-class Network:
+class NetlinkIo:
     """Holds the netlink sockets. ``send`` passes a message to the supervisor."""
 
-    def __init__(self, send: Callable[[Said | LinkMade], None]) -> None:
+    def __init__(self, send: Callable[[Reportable | LinkCreated], None]) -> None:
         self._send = send
         self._interfaces = Interfaces()
         self.addresses = AddressTable()
         self._links = VirtualLinks()
         self._routes: RouteTable | None = None  # see ``_route_table``
         self.monitor = change_monitor()
-        self._promotion_fails = False
+        self._promotion_failed = False
 
-    def look(self, configuration: Configuration, known: World) -> World:
+    def observe(self, configuration: Configuration, known: NetworkState) -> NetworkState:
         """Return the network state that a configuration refers to. Anything that cannot be listed is taken from ``known``."""
         names = links_to_observe(configuration, known)
         looked_up = (self._interfaces.find(name, virtual=virtual) for name, virtual in names.items())
@@ -45,27 +45,27 @@ class Network:
         try:
             addresses = self.addresses.addresses({link.index: link.name for link in links.values()})
         except HostError as error:
-            self._send(Incident(str(error), kind=Mishap.GONE_ON))
+            self._send(Incident(str(error), kind=IncidentKind.CONTINUED))
         if self._routes is None and not has_routes(configuration):
-            return World(links, addresses)
+            return NetworkState(links, addresses)
         try:
             routes, rules = self._route_table().listed()
         except HostError as error:
-            self._send(Incident(str(error), kind=Mishap.GONE_ON))
-        return World(links, addresses, routes, rules)
+            self._send(Incident(str(error), kind=IncidentKind.CONTINUED))
+        return NetworkState(links, addresses, routes, rules)
 
-    def change_link(self, effect: do.AddLink | do.RaiseLink | do.LowerLink | do.RemoveLink) -> LinkFailed | None:
+    def change_link(self, effect: do.AddLink | do.SetLinkUp | do.SetLinkDown | do.RemoveLink) -> LinkFailed | None:
         """Change a virtual link, and notify the supervisor of a new one."""
         try:
             self._links.execute(effect)
         except HostError as error:
             name = effect.link.name if isinstance(effect, do.AddLink) else effect.name
-            return LinkFailed(name, str(error), raising=isinstance(effect, do.RaiseLink))
+            return LinkFailed(name, str(error), raising=isinstance(effect, do.SetLinkUp))
         if isinstance(effect, do.AddLink):
-            self._send(LinkMade(effect.link.name))
+            self._send(LinkCreated(effect.link.name))
         return None
 
-    def change_address(self, effect: do.AddAddress | do.TryAddress | do.RemoveAddress) -> OperationFailed | None:
+    def change_address(self, effect: do.AddAddress | do.TryAddress | do.RemoveAddress) -> AddressOperationFailed | None:
         """Add or remove an address; ``TryAddress`` adds it and removes it again."""
         try:
             match effect:
@@ -78,7 +78,7 @@ class Network:
                     self.addresses.remove(effect.address, effect.survivors)
         except HostError as error:
             adding = not isinstance(effect, do.RemoveAddress)
-            return OperationFailed(effect.address, adding, f"{error} ({error.hint})" if error.hint else str(error))
+            return AddressOperationFailed(effect.address, adding, f"{error} ({error.hint})" if error.hint else str(error))
         return None
 
     def change_route(self, effect: do.AddRoute | do.RemoveRoute) -> RouteFailed | None:
@@ -89,17 +89,17 @@ class Network:
             return RouteFailed(effect.entry, isinstance(effect, do.AddRoute), str(error))
         return None
 
-    def keep_promoting(self, director: Director) -> None:
+    def keep_promoting(self, engine: VrrpEngine) -> None:
         """Keep ``promote_secondaries`` enabled on exactly the links that the engine lists."""
         try:
-            self.addresses.keep_promoting(director.promoting_links)
+            self.addresses.keep_promoting(engine.promoting_links)
         except HostError as error:
-            self._promotion_fails = True
-            self._send(Hold(Kind.KERNEL_REFUSES, "promote_secondaries", str(error)))
+            self._promotion_failed = True
+            self._send(RaiseProblem(Kind.KERNEL_REJECTED, "promote_secondaries", str(error)))
         else:
-            if self._promotion_fails:
-                self._send(Release(Kind.KERNEL_REFUSES, "promote_secondaries"))
-            self._promotion_fails = False
+            if self._promotion_failed:
+                self._send(ClearProblem(Kind.KERNEL_REJECTED, "promote_secondaries"))
+            self._promotion_failed = False
 
     def _route_table(self) -> RouteTable:
         """Return the table of routes. From its first use on, ``monitor`` reports changes of routes too."""

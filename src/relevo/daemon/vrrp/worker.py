@@ -2,7 +2,7 @@
 
     adverts, netlink, the supervisor ─▶ input ─▶ recorder ─▶ engine ─▶ effects ─▶ _execute ─▶ sockets, netlink, the supervisor
 
-The ``Director`` makes the decisions, and this process does the I/O. Every input goes through the recorder, so that a recording
+The ``VrrpEngine`` makes the decisions, and this process does the I/O. Every input goes through the recorder, so that a recording
 can be replayed. To add an effect, add a row to ``_executors``.
 
 The loop does not use asyncio, because late adverts make peers take over. The timeout of ``select`` is accurate to tens of
@@ -20,39 +20,39 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from relevo.daemon import sandbox
-from relevo.daemon.channel import DirectorChannel
+from relevo.daemon.channel import VrrpChannel
 from relevo.daemon.clock import Clock
-from relevo.daemon.messages import Ready, Rehearse, Reload, StepsTaken, Stop, TakeSnapshot
+from relevo.daemon.messages import DryRun, Ready, Reload, ReloadSteps, Stop, TakeSnapshot
 from relevo.daemon.vrrp import ROLE
-from relevo.daemon.vrrp.advert_sockets import Ports
+from relevo.daemon.vrrp.advert_sockets import AdvertSockets
 from relevo.daemon.vrrp.auth_hmac_keys import advert_keys, key_files
-from relevo.daemon.vrrp.heartbeat_io import Beating
+from relevo.daemon.vrrp.heartbeat_io import HeartbeatIo
 from relevo.daemon.vrrp.listeners import Listeners
-from relevo.daemon.vrrp.messages import HelloHeard, Report, Start, ToWorker
-from relevo.daemon.vrrp.netlink_io import Network
+from relevo.daemon.vrrp.messages import PeerHelloReceived, SnapshotResponse, Start, ToWorker
+from relevo.daemon.vrrp.netlink_io import NetlinkIo
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
-from relevo.fsm.reporting import Hold, Said, limited
+from relevo.fsm.reporting import RaiseProblem, Reportable, process_limits_report
 from relevo.host import libc
-from relevo.host.files.key_files import Key, keys_in
+from relevo.host.files.key_files import Key, read_keys
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.interfaces import drain
-from relevo.host.network.neighbours import Neighbours
+from relevo.host.network.neighbours import NeighbourTable
 from relevo.host.processes import privileges
-from relevo.host.sockets.bfd_socket import BfdPort
-from relevo.host.sockets.garp_sender import NeighbourSender
-from relevo.host.sockets.vrrp_socket import Arrived
+from relevo.host.sockets.bfd_socket import BfdSockets
+from relevo.host.sockets.garp_sender import GarpSender
+from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
 from relevo.model.problems import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
-from relevo.node.plan.vrrp import DirectorBefore, director_steps, rehearse_director
+from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.recorder.ring_buffer import Memory
-from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
+from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
-from relevo.node.vrrp.engine import Director, startup_hold_s
-from relevo.node.vrrp.inputs import SetAddress, World
-from relevo.observe.vrrp_snapshot import director_snapshot
+from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
+from relevo.observe.vrrp_snapshot import vrrp_snapshot
 
 STALL_S: Final = 0.1
 """A loop iteration that ends this late is a stall. The value exceeds the scheduling delay on a busy host."""
@@ -61,17 +61,17 @@ _RANDOM: Final = random.SystemRandom()
 
 def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
     """Run the VRRP process. The supervisor reads its ``recording``."""
-    channel: DirectorChannel[ToWorker] = DirectorChannel(sock, ToWorker)
+    channel: VrrpChannel[ToWorker] = VrrpChannel(sock, ToWorker)
     settings = start.configuration.global_defs.processes.director
     priority = settings.realtime_priority
-    lacking = privileges.apply_settings(settings)
-    keys = keys_in(key_files(start.configuration))
+    limitations = privileges.apply_settings(settings)
+    keys = read_keys(key_files(start.configuration))
     refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if priority is None else priority)
-    lacking += sandbox.confine(ROLE)
-    worker = DirectorWorker(start, channel, keys, recording)
+    limitations += sandbox.confine(ROLE)
+    worker = VrrpWorker(start, channel, keys, recording)
     worker.scheduling = refused or "real-time scheduling"
-    libc.settle_memory()
-    channel.send(limited("director", lacking))
+    libc.freeze_and_trim_memory()
+    channel.send(process_limits_report("director", limitations))
     channel.send(Ready())
     worker.run()
     sock.setblocking(True)  # no advert is due any more, and the last messages must arrive
@@ -83,34 +83,34 @@ def wake_time(now: float, due: float) -> float:
     return due if due - now < 4 * STALL_S else (now + due) / 2
 
 
-def _draw() -> float:
+def _random() -> float:
     """Return a random number. A dry run copies the engine, and a function can be copied while a ``SystemRandom`` cannot."""
     return _RANDOM.random()
 
 
-class DirectorWorker:
-    """Executes the effects of a ``Director`` in order, and passes it packets, messages and observations."""
+class VrrpWorker:
+    """Executes the effects of a ``VrrpEngine`` in order, and passes it packets, messages and observations."""
 
-    def __init__(self, start: Start, channel: DirectorChannel[ToWorker], keys: Mapping[str, Key], recording: Memory) -> None:
+    def __init__(self, start: Start, channel: VrrpChannel[ToWorker], keys: Mapping[str, Key], recording: Memory) -> None:
         self.channel = channel
         self.scheduling = ""  # for the snapshot: "real-time scheduling", or why it could not be enabled
-        self._keys = advert_keys(start.configuration, keys, former={}, say=channel.send)
+        self._keys = advert_keys(start.configuration, keys, previous={}, report=channel.send)
         self._clock = Clock()
 
-        self._network = Network(channel.send)
-        self._leasing = Leasing(self._network.addresses, channel.send)
-        self._announcer = NeighbourSender()
-        self._neighbours = Neighbours()
+        self._network = NetlinkIo(channel.send)
+        self._lifetimes = AddressLifetimes(self._network.addresses, channel.send)
+        self._announcer = GarpSender()
+        self._neighbours = NeighbourTable()
 
         # Every descriptor that the loop reads is registered in this epoll object.
         self._epoll = select.epoll()
         self._epoll.register(self._network.monitor.fileno(), select.EPOLLIN)
         self._epoll.register(channel.socket.fileno(), select.EPOLLIN)
-        self._ports = Ports(self._epoll, channel.send)
-        self._listeners = Listeners(self._epoll, self._give, self._give_owners_advert, channel.send)
-        self._bfd: BfdPort | None = None  # opened by the first BFD effect
-        self._beating = Beating(self._epoll, self._give, channel.send)
-        self._beating.configure(start.configuration, keys, time.monotonic())
+        self._advert_sockets = AdvertSockets(self._epoll, channel.send)
+        self._listeners = Listeners(self._epoll, self._feed, self._feed_owner_advert, channel.send)
+        self._bfd: BfdSockets | None = None  # opened by the first BFD effect
+        self._heartbeat_io = HeartbeatIo(self._epoll, self._feed, channel.send)
+        self._heartbeat_io.configure(start.configuration, keys, time.monotonic())
 
         self._executor_of = self._executors()
         self._effects_of_reload: list[do.Effect] | None = None  # collected during a reload, for its report
@@ -118,9 +118,9 @@ class DirectorWorker:
         self._deadline_is_stale = True
 
         configuration = start.configuration.with_advert_keys(self._keys)
-        state = DirectorStart(
+        state = VrrpStart(
             configuration=configuration,
-            world=self._network.look(configuration, World()),
+            world=self._network.observe(configuration, NetworkState()),
             masters=start.masters,
             handed_over=start.handed_over,
             placed=start.placed,
@@ -129,37 +129,39 @@ class DirectorWorker:
             observed=start.observed,
             hold_s=startup_hold_s(configuration, time.monotonic()) if start.first else 0.0,
         )
-        self._recorder = DirectorRecorder(state, recording, draw=_draw, utc=time.time)
-        self.director = self._recorder.director  # read-only: all changes go through the recorder
+        self._recorder = VrrpRecorder(state, recording, draw=_random, utc=time.time)
+        self.engine = self._recorder.engine  # read-only: all changes go through the recorder
 
     # -- life cycle --------------------------------------------------------------------------------------------
 
     def run(self) -> None:
         """Run until a stop is complete. The supervisor's exit also causes a stop."""
         self._execute(self._recorder.start(time.monotonic()))
-        self._tend_addresses()
+        self._maintain_addresses()
         now = time.monotonic()
-        while not self.director.finished:
+        while not self.engine.finished:
             due = self._due()
-            wake_at = earliest((None if due is None else wake_time(now, due), self._beating.deadline(), self._leasing.deadline))
+            wake_at = earliest(
+                (None if due is None else wake_time(now, due), self._heartbeat_io.deadline(), self._lifetimes.deadline)
+            )
             self._wait(wake_at)
             before, now = now, time.monotonic()
             if wake_at is not None and now - max(before, wake_at) > STALL_S:
-                self._execute(self._recorder.receive(inputs.StoodStill(now - before), now))
-            self._beating.expire(now)
+                self._execute(self._recorder.receive(inputs.Stalled(now - before), now))
+            self._heartbeat_io.expire(now)
             if (due := self._due()) is not None and due <= now:
                 self._execute(self._recorder.expire(now))
-            if self._leasing.deadline is not None and self._leasing.deadline <= now:
+            if self._lifetimes.deadline is not None and self._lifetimes.deadline <= now:
                 # Observe first: after a stall the VIPs have expired, and the engine decides whether to restore them.
                 self._observe()
             if self.channel.unsent:
                 self.channel.flush()
-        self._tend_addresses()
+        self._maintain_addresses()
 
     def _due(self) -> float | None:
         """Return the engine's deadline. It is cached because most iterations handle heartbeats and do not involve the engine."""
         if self._deadline_is_stale:
-            self._deadline_is_stale, self._deadline = False, self.director.deadline()
+            self._deadline_is_stale, self._deadline = False, self.engine.deadline()
         return self._deadline
 
     def _wait(self, due: float | None) -> None:
@@ -180,34 +182,34 @@ class DirectorWorker:
             elif descriptor == self._network.monitor.fileno():
                 drain(self._network.monitor)
                 self._observe()
-            elif descriptor == self._beating.descriptor:
-                self._beating.read(time.monotonic())
+            elif descriptor == self._heartbeat_io.descriptor:
+                self._heartbeat_io.read(time.monotonic())
             elif self._bfd is not None and descriptor == self._bfd.fileno():
                 self._execute(self._recorder.receive_all([*self._bfd.receive()], time.monotonic()))
-            elif packets := self._ports.read(descriptor):
+            elif packets := self._advert_sockets.read(descriptor):
                 self._execute(self._recorder.receive_all(packets, time.monotonic()))
         self._listeners.read(ready)  # after the adverts: a claim may follow the advert of a new master
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
-    def _give(self, observed: inputs.Input) -> None:
+    def _feed(self, observed: inputs.Input) -> None:
         """Pass an input to the engine, and execute its effects."""
         self._execute(self._recorder.receive(observed, time.monotonic()))
 
-    def _give_owners_advert(self, interface: str, advert: Arrived) -> None:
+    def _feed_owner_advert(self, interface: str, advert: ReceivedPacket) -> None:
         """Process a captured advert if its source is a local address. All others have already reached the advert sockets."""
-        if advert.envelope is not None and advert.envelope.source in self.director.world.usable():
-            for packet in self._ports.as_received(interface, advert):
-                self._give(packet)
+        if advert.envelope is not None and advert.envelope.source in self.engine.network.source_addresses():
+            for packet in self._advert_sockets.as_received(interface, advert):
+                self._feed(packet)
 
     def _observe(self) -> None:
-        world = self._network.look(self.director.configuration, self.director.world)
-        self._give(inputs.NetworkObserved(world))
-        self._tend_addresses()
+        network = self._network.observe(self.engine.configuration, self.engine.network)
+        self._feed(inputs.NetworkObserved(network))
+        self._maintain_addresses()
 
-    def _tend_addresses(self) -> None:
-        self._leasing.follow(self.director, time.monotonic())
-        self._network.keep_promoting(self.director)
+    def _maintain_addresses(self) -> None:
+        self._lifetimes.renew(self.engine, time.monotonic())
+        self._network.keep_promoting(self.engine)
 
     # -- messages from the supervisor --------------------------------------------------------------------------
 
@@ -215,67 +217,67 @@ class DirectorWorker:
         messages = self.channel.receive()
         if messages is None:  # the supervisor died and cannot restart this worker, so a peer must take over
             self._epoll.unregister(self.channel.socket.fileno())
-            self._give(inputs.StopRequested())
+            self._feed(inputs.StopRequested())
             return
         for message in messages:
-            self._take(message)
+            self._handle_message(message)
 
-    def _take(self, message: ToWorker) -> None:
+    def _handle_message(self, message: ToWorker) -> None:
         match message:
             case TakeSnapshot(number=number):
-                self.channel.send(Report(number, director_snapshot(self.director, self._clock.offset, self.scheduling)))
+                self.channel.send(SnapshotResponse(number, vrrp_snapshot(self.engine, self._clock.offset, self.scheduling)))
             case Reload():
                 self._reload(message)
-            case HelloHeard(address=address):
-                self._beating.hear_hello(address, time.monotonic())
-            case Rehearse():
-                self.channel.send(self._rehearse(message))
+            case PeerHelloReceived(address=address):
+                self._heartbeat_io.receive_hello(address, time.monotonic())
+            case DryRun():
+                self.channel.send(self._dry_run(message))
             case Stop():
-                self._give(inputs.StopRequested())
+                self._feed(inputs.StopRequested())
             case _:
-                self._give(message)
+                self._feed(message)
 
     def _reload(self, request: Reload) -> None:
-        self._keys = advert_keys(request.configuration, request.keys, former=self._keys, say=self.channel.send)
-        self._beating.configure(request.configuration, request.keys, time.monotonic())
-        before = DirectorBefore(self.director)
+        self._keys = advert_keys(request.configuration, request.keys, previous=self._keys, report=self.channel.send)
+        self._heartbeat_io.configure(request.configuration, request.keys, time.monotonic())
+        before = EngineBefore(self.engine)
         self._effects_of_reload = []
-        self._give(self._as_input(request.configuration, self._keys))
-        steps = director_steps(before, self._effects_of_reload, self.director)
+        self._feed(self._as_input(request.configuration, self._keys))
+        steps = vrrp_steps(before, self._effects_of_reload, self.engine)
         self._effects_of_reload = None
-        self._tend_addresses()
-        self.channel.send(StepsTaken(request.number, tuple(steps)))
+        self._maintain_addresses()
+        self.channel.send(ReloadSteps(request.number, tuple(steps)))
 
-    def _rehearse(self, request: Rehearse) -> StepsTaken:
+    def _dry_run(self, request: DryRun) -> ReloadSteps:
         keys = self._keys | {file: key.key for file, key in request.keys.items() if not key.error}
         try:
-            steps = rehearse_director(self.director, self._as_input(request.configuration, keys), time.monotonic())
+            steps = dry_run_vrrp(self.engine, self._as_input(request.configuration, keys), time.monotonic())
         except Exception as error:  # a failed dry run must not end a master
-            return StepsTaken(request.number, error=f"the dry run failed in the VRRP process: {error!r}")
-        return StepsTaken(request.number, tuple(steps))
+            return ReloadSteps(request.number, error=f"the dry run failed in the VRRP process: {error!r}")
+        return ReloadSteps(request.number, tuple(steps))
 
     def _as_input(self, configuration: Configuration, keys: Mapping[str, bytes]) -> inputs.Configure:
         configuration = configuration.with_advert_keys(keys)
-        return inputs.Configure(configuration, self._network.look(configuration, self.director.world))
+        return inputs.Configure(configuration, self._network.observe(configuration, self.engine.network))
 
     # -- effects -----------------------------------------------------------------------------------------------
 
     def _executors(self) -> dict[type, Callable[[Any], inputs.Input | None]]:
         """Return the function for each type of effect, which may return an input. Other effects go to the supervisor."""
         return {
-            do.SendPacket: self._ports.send,
+            do.SendPacket: self._advert_sockets.send,
             do.Confirm: lambda _: inputs.Confirmed(),
-            do.OpenPort: self._open_port,
-            do.ClosePort: self._ports.close,
-            do.LimitSenders: self._ports.limit,
-            do.HearClaims: self._listeners.hear_claims,
-            do.Announce: self._announce,
-            do.AskWhoHas: lambda effect: self._announcer.ask(effect.link, effect.address, effect.source),
+            do.OpenSocket: self._open_socket,
+            do.CloseSocket: self._advert_sockets.close,
+            do.LimitSenders: self._advert_sockets.limit,
+            do.WatchAddresses: self._listeners.listen_for_claims,
+            do.SendGarp: self._announce,
+            do.ProbeAddress: lambda effect: self._announcer.probe(effect.link, effect.address, effect.source),
             do.ListNeighbours: self._list_neighbours,
-            do.SayStances: lambda effect: self._beating.tell(effect, time.monotonic()),
+            do.PublishInstanceStatus: lambda effect: self._heartbeat_io.set_statuses(effect, time.monotonic()),
             do.ProbePeer: lambda effect: self._neighbours.probe(effect.link, effect.address),
-            **dict.fromkeys((do.SendBfd, do.UseBfd), self._speak_bfd),
-            **dict.fromkeys((do.AddLink, do.RaiseLink, do.LowerLink, do.RemoveLink), self._network.change_link),
+            **dict.fromkeys((do.SendBfd, do.ConfigureBfd), self._execute_bfd),
+            **dict.fromkeys((do.AddLink, do.SetLinkUp, do.SetLinkDown, do.RemoveLink), self._network.change_link),
             **dict.fromkeys((do.AddAddress, do.TryAddress, do.RemoveAddress), self._network.change_address),
             **dict.fromkeys((do.AddRoute, do.RemoveRoute), self._network.change_route),
         }
@@ -285,40 +287,40 @@ class DirectorWorker:
         self._deadline_is_stale = True
         if self._effects_of_reload is not None:
             self._effects_of_reload += effects
-        answers = []
+        results = []
         for effect in effects:
             execute = self._executor_of.get(type(effect), self.channel.send)
-            if (answer := execute(effect)) is not None:
-                answers.append(answer)
-        if answers:
-            self._execute(self._recorder.receive_all(answers, time.monotonic()))
+            if (result := execute(effect)) is not None:
+                results.append(result)
+        if results:
+            self._execute(self._recorder.receive_all(results, time.monotonic()))
 
-    def _open_port(self, effect: do.OpenPort) -> inputs.Input:
+    def _open_socket(self, effect: do.OpenSocket) -> inputs.Input:
         spec = effect.spec
-        is_new_unicast = not spec.group and not spec.udp_port and self._ports.find(spec) is None
-        answer = self._ports.open(effect)
-        if is_new_unicast and isinstance(answer, inputs.PortOpened):
-            self._listeners.hear_undelivered(ipv6=":" in spec.source, with_ah=spec.ah)
-        return answer
+        is_new_unicast = not spec.group and not spec.udp_port and self._advert_sockets.find(spec) is None
+        result = self._advert_sockets.open(effect)
+        if is_new_unicast and isinstance(result, inputs.SocketOpened):
+            self._listeners.listen_for_undelivered(ipv6=":" in spec.source, with_ah=spec.ah)
+        return result
 
-    def _announce(self, effect: do.Announce) -> inputs.Input | None:
+    def _announce(self, effect: do.SendGarp) -> inputs.Input | None:
         link, address = effect.link, effect.address
         forwards = ":" in address and self._network.addresses.forwards_ipv6(link.index)
         reason = self._announcer.send(link, address, router=forwards)
         return inputs.AnnouncementFailed(address, link.name, reason) if reason else None
 
     def _list_neighbours(self, effect: do.ListNeighbours) -> inputs.Input:
-        return inputs.NeighboursListed(effect.link.name, *self._neighbours.listed(effect.link.index, ipv6=effect.ipv6))
+        return inputs.NeighboursListed(effect.link.name, *self._neighbours.probe_candidates(effect.link.index, ipv6=effect.ipv6))
 
-    def _speak_bfd(self, effect: do.SendBfd | do.UseBfd) -> inputs.Input | None:
+    def _execute_bfd(self, effect: do.SendBfd | do.ConfigureBfd) -> inputs.Input | None:
         if self._bfd is None:
-            self._bfd = BfdPort()
+            self._bfd = BfdSockets()
             self._epoll.register(self._bfd.fileno(), select.EPOLLIN)
         if isinstance(effect, do.SendBfd):
             self._bfd.send(effect.session, effect.payload)
             return None
         try:
-            self._bfd.use(effect.ends)
+            self._bfd.configure(effect.ends)
         except HostError as error:
             return inputs.BfdFailed(str(error))
         return None
@@ -327,28 +329,35 @@ class DirectorWorker:
 # Renewal of VIP lifetimes (``valid_lft``). ``relevo.node.vrrp.engine`` explains which addresses have one, and why.
 
 
-class Leasing:
-    """Keeps the kernel's address lifetimes as the engine specifies. Failures are reported through ``say``."""
+class AddressLifetimes:
+    """Keeps the kernel's address lifetimes as the engine specifies. Failures are reported through ``report``."""
 
-    def __init__(self, table: AddressTable, say: Callable[[Said], None]) -> None:
+    def __init__(self, table: AddressTable, report: Callable[[Reportable], None]) -> None:
         self.deadline: float | None = None
-        """The latest time at which ``follow`` must be called."""
+        """The latest time at which ``renew`` must be called."""
         self._table = table
-        self._say = say
-        self._given: dict[SetAddress, int] = {}
+        self._report = report
+        self._applied: dict[InterfaceAddress, int] = {}
 
-    def follow(self, director: Director, now: float) -> None:
+    def renew(self, engine: VrrpEngine, now: float) -> None:
         """Renew the lifetimes that are due. The kernel reports each renewal as a change, which must not trigger another."""
-        lifetimes = director.lifetimes
-        if lifetimes == self._given and (self.deadline is None or now < self.deadline):
+        lifetimes = engine.lifetimes
+        if lifetimes == self._applied and (self.deadline is None or now < self.deadline):
             return
         # Only addresses that still exist: renewing a missing address would add it.
-        lasting = (self._given.keys() - lifetimes.keys()) & {observed.set for observed in director.world.addresses}
-        for address in (*lifetimes, *lasting):
+        permanent = (self._applied.keys() - lifetimes.keys()) & {observed.set for observed in engine.network.addresses}
+        for address in (*lifetimes, *permanent):
             try:
                 self._table.renew(address, lifetimes.get(address))
             except HostError as error:
                 subject = f"lifetime of {address.address}"
-                self._say(Hold(Kind.KERNEL_REFUSES, subject, str(error), lasts_s=lifetimes.get(address) or self._given[address]))
-        self._given = lifetimes
+                self._report(
+                    RaiseProblem(
+                        Kind.KERNEL_REJECTED,
+                        subject,
+                        str(error),
+                        expires_after_s=lifetimes.get(address) or self._applied[address],
+                    )
+                )
+        self._applied = lifetimes
         self.deadline = now + min(lifetimes.values()) / 2 if lifetimes else None

@@ -5,22 +5,22 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from relevo.daemon.component import Entry, later
-from relevo.daemon.sandbox import DESCRIPTORS, RUN, SERVE, Role
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, IO_CALLS, SERVER_CALLS, Role
 
 ROLE: Final = Role(
     name="web",
     user="relevo-web",
-    number=64846,
-    why="serves browsers, API clients and Prometheus on sockets that are opened before it starts",
-    calls=RUN | DESCRIPTORS | SERVE,
+    fallback_uid=64846,
+    purpose="serves browsers, API clients and Prometheus on sockets that are opened before it starts",
+    calls=BASE_CALLS | IO_CALLS | SERVER_CALLS,
     families=(socket.AF_UNIX,),
     modules=("anyio._backends._asyncio",),
 )
 
-ENTRY: Final = Entry(
+ENTRY: Final = ComponentSpec(
     "web",
-    later("relevo.daemon.web.component:WebPart"),
+    lazy_factory("relevo.daemon.web.component:WebComponent"),
     needed=lambda configuration, _: configuration.web is not None,
     roles=(ROLE,),
 )

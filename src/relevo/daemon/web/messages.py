@@ -6,30 +6,30 @@ import msgspec
 
 from relevo.api.schema import Request, RequestRefusal
 from relevo.daemon.messages import Ready, Stop
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.model.certificate import Certificate
 
 
 class ApiCall(msgspec.Struct, frozen=True, tag=True):
-    """A request from a client of the web process. The response is an ``ApiAnswer`` with the same number."""
+    """A request from a client of the web process. The response is an ``ApiResponse`` with the same number."""
 
     number: int
     request: Request
 
 
-class ApiAnswer(msgspec.Struct, frozen=True, tag=True):
+class ApiResponse(msgspec.Struct, frozen=True, tag=True):
     """The response to an ``ApiCall`` as JSON, or why the call was rejected."""
 
     number: int
-    answer: bytes = b""
+    body: bytes = b""
     refused: RequestRefusal | None = None
 
 
-class Shown(msgspec.Struct, frozen=True, tag=True):
+class CertificateInUse(msgspec.Struct, frozen=True, tag=True):
     """The certificate that the worker serves, or ``None``. The file on disk may have changed since."""
 
     certificate: Certificate | None
 
 
-FromWorker = Ready | Said | ApiCall | Shown
-ToWorker = ApiAnswer | Stop
+FromWorker = Ready | Reportable | ApiCall | CertificateInUse
+ToWorker = ApiResponse | Stop

@@ -18,54 +18,56 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.api.schema import Request, limit_s
+from relevo.api.schema import Request, response_timeout_s
 from relevo.daemon import sandbox
-from relevo.daemon.channel import AsyncChannel, Questions
+from relevo.daemon.channel import AsyncChannel, PendingRequests
 from relevo.daemon.messages import Ready, Stop
 from relevo.daemon.web import ROLE
-from relevo.daemon.web.messages import ApiAnswer, ApiCall, Shown, ToWorker
-from relevo.errors import HostError, NoAnswer
-from relevo.fsm.reporting import Incident, hold_if, limited
+from relevo.daemon.web.messages import ApiCall, ApiResponse, CertificateInUse, ToWorker
+from relevo.errors import HostError, NoResponse
+from relevo.fsm.reporting import Incident, process_limits_report, raise_or_clear
 from relevo.host import libc
 from relevo.host.files.secret_files import read_password
-from relevo.host.files.text_encoding import has_mark
+from relevo.host.files.text_encoding import starts_with_bom
 from relevo.host.files.tls_files import MAX_FILE, first_certificate
-from relevo.host.files.watched_files import read_beginning
+from relevo.host.files.watched_files import read_head
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problems import IncidentKind, Kind
 from relevo.model.web import Web
 
 if TYPE_CHECKING:
-    from relevo.web.server import Serving
+    from relevo.web.server import HttpServer
 
 NICENESS: Final = 10
 
 
-def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int, sock: socket.socket) -> None:
-    """Run the worker on the listening ``sockets``. For ``former``, see ``with_former_certificate``."""
+def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], previous: int, sock: socket.socket) -> None:
+    """Run the worker on the listening ``sockets``. For ``previous``, see ``with_previous_certificate``."""
     os.nice(NICENESS)  # first, because the imports take half a second
-    from relevo.web.access_control import Access
+    from relevo.web.access_control import AccessPolicy
     from relevo.web.app import Application
-    from relevo.web.server import Serving
+    from relevo.web.server import HttpServer
 
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     logging.getLogger().addHandler(_LogHandler(channel))
-    files, link = with_former_certificate(read_files(web), web, former), Link(channel)
-    application = Application(link, keepalived_metrics=web.keepalived_metrics)
-    by_token, trusted = Access(files.read_token, files.write_token, web.host_names), Access(trusted=True)
+    files, client = with_previous_certificate(read_files(web), web, previous), SupervisorClient(channel)
+    application = Application(client, keepalived_metrics=web.keepalived_metrics)
+    by_token, trusted = AccessPolicy(files.read_token, files.write_token, web.host_names), AccessPolicy(trusted=True)
     tcp = [listener for place, listener in sockets.items() if isinstance(place, Endpoint)]
     unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # file permissions control access
-    serving = Serving([(tcp, application.guarded(by_token), files.context), (unix, application.guarded(trusted), None)])
-    channel.send(hold_if(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
-    channel.send(limited("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
-    libc.settle_memory()
+    serving = HttpServer(
+        [(tcp, application.with_access(by_token), files.context), (unix, application.with_access(trusted), None)]
+    )
+    channel.send(raise_or_clear(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
+    channel.send(process_limits_report("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
+    libc.freeze_and_trim_memory()
     gc.set_threshold(50_000)  # a snapshot of ten thousand servers is that many objects, and none of them is garbage yet
-    channel.send(Shown(files.certificate))
-    asyncio.run(_run(serving, channel, link))
+    channel.send(CertificateInUse(files.certificate))
+    asyncio.run(_run(serving, channel, client))
 
 
-async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) -> None:
+async def _run(serving: HttpServer, channel: AsyncChannel[ToWorker], client: SupervisorClient) -> None:
     """Serve until ``Stop`` arrives or the supervisor exits."""
     await channel.open()
 
@@ -73,8 +75,8 @@ async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) ->
         try:
             async for message in channel.messages():
                 match message:
-                    case ApiAnswer(number=number):
-                        link.calls.answer(number, message)
+                    case ApiResponse(number=number):
+                        client.calls.resolve(number, message)
                     case Stop():
                         serving.stop()  # waiting clients still get their responses
         finally:
@@ -86,25 +88,25 @@ async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) ->
     listening.cancel()
 
 
-class Link:
+class SupervisorClient:
     """The supervisor's interface for ``relevo.web``: sends requests through the channel, and matches responses by number."""
 
     def __init__(self, channel: AsyncChannel[ToWorker]) -> None:
         self._channel = channel
-        self.calls: Questions[ApiAnswer] = Questions()
+        self.calls: PendingRequests[ApiResponse] = PendingRequests()
 
-    async def ask(self, request: Request) -> bytes:
+    async def request(self, request: Request) -> bytes:
         """Return the response as JSON. Raise ``ControlError`` if the daemon rejects the request or does not respond."""
-        number, answered = self.calls.ask()
+        number, pending = self.calls.create()
         self._channel.send(ApiCall(number, request))
         try:
-            async with asyncio.timeout(limit_s(request)):
-                answer = await answered
+            async with asyncio.timeout(response_timeout_s(request)):
+                response = await pending
         except TimeoutError:
-            raise NoAnswer("the daemon is not responding") from None
-        if answer.refused is not None:
-            raise answer.refused.as_error()
-        return answer.answer
+            raise NoResponse("the daemon is not responding") from None
+        if response.refused is not None:
+            raise response.refused.as_error()
+        return response.body
 
 
 class _LogHandler(logging.Handler):
@@ -118,10 +120,10 @@ class _LogHandler(logging.Handler):
         """Send a line."""
         error = record.exc_info[1] if record.exc_info else None
         text = f"{record.getMessage().strip()}: {type(error).__name__}: {error}" if error else record.getMessage()
-        self._channel.send(Incident(text, kind=Mishap.LEFT_OUT))
+        self._channel.send(Incident(text, kind=IncidentKind.IGNORED))
 
 
-class Files(msgspec.Struct, frozen=True):
+class WebFiles(msgspec.Struct, frozen=True):
     """The contents of a ``web`` block's files, and their errors."""
 
     read_token: str = ""
@@ -131,7 +133,7 @@ class Files(msgspec.Struct, frozen=True):
     problems: tuple[str, ...] = ()
 
 
-def read_files(web: Web) -> Files:
+def read_files(web: Web) -> WebFiles:
     """Read the tokens and certificate. An unreadable token is replaced by a random one: an empty one would allow all clients."""
     problems: list[str] = []
 
@@ -149,26 +151,27 @@ def read_files(web: Web) -> Files:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         try:
             context.load_cert_chain(web.certificate, web.key or None, password="")  # otherwise OpenSSL prompts for a passphrase
-            certificate = first_certificate(web.certificate, read_beginning(web.certificate, MAX_FILE) or b"")
+            certificate = first_certificate(web.certificate, read_head(web.certificate, MAX_FILE) or b"")
         except OSError as error:  # an SSLError is an OSError; without a certificate every handshake fails
-            cause = _fault_of(web.certificate, web.key) or error.strerror or error
+            cause = _diagnose_certificate(web.certificate, web.key) or error.strerror or error
             problems.append(f"web: certificate {web.certificate}: {cause}")
-    return Files(token(web.read_token), token(web.write_token), context, certificate, tuple(problems))
+    return WebFiles(token(web.read_token), token(web.write_token), context, certificate, tuple(problems))
 
 
-def with_former_certificate(files: Files, web: Web, former: int) -> Files:
-    """Save a working certificate in the descriptor ``former``, which survives this process, and use it if the new one is broken.
+def with_previous_certificate(files: WebFiles, web: Web, previous: int) -> WebFiles:
+    """Save a working certificate in the descriptor ``previous``, which survives this process, and use it if the new one is
+    broken.
 
     A failed renewal must not take down the metrics, which are how the administrator would find out about it.
     """
     try:
         if not web.certificate or files.certificate is not None:
-            content = b"\n".join(read_beginning(file, MAX_FILE) or b"" for file in (web.certificate, web.key) if file)
-            os.ftruncate(former, os.pwrite(former, content, 0))
+            content = b"\n".join(read_head(file, MAX_FILE) or b"" for file in (web.certificate, web.key) if file)
+            os.ftruncate(previous, os.pwrite(previous, content, 0))
             return files
-        kept = read_files(Web(certificate=f"/proc/self/fd/{former}"))
+        kept = read_files(Web(certificate=f"/proc/self/fd/{previous}"))
     finally:
-        os.close(former)
+        os.close(previous)
     if kept.certificate is None:
         return files
     certificate = replace(kept.certificate, name=web.certificate)
@@ -176,16 +179,16 @@ def with_former_certificate(files: Files, web: Web, former: int) -> Files:
     return replace(files, context=kept.context, certificate=certificate, problems=problems)
 
 
-def _fault_of(certificate: str, key: str) -> str:
+def _diagnose_certificate(certificate: str, key: str) -> str:
     """Return why OpenSSL cannot use these files, which its own errors do not explain."""
     for file in filter(None, (certificate, key)):
-        content = read_beginning(file, MAX_FILE) or b""
-        if has_mark(content):
+        content = read_head(file, MAX_FILE) or b""
+        if starts_with_bom(content):
             return f"{file} has a byte-order mark: save it without one"
         if re.search(rb"^(-----BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED)", content, re.MULTILINE):
             return f"the key in {file} is protected by a passphrase: save it without one"
     key = key or certificate  # one file may have both
     for file, marker, name in ((certificate, b"CERTIFICATE-----", "certificate"), (key, b"PRIVATE KEY-----", "key")):
-        if (text := read_beginning(file, MAX_FILE)) is not None and marker not in text:
+        if (text := read_head(file, MAX_FILE)) is not None and marker not in text:
             return f"{file} does not contain a {name} in PEM format"
     return ""

@@ -23,39 +23,39 @@ from typing import Final
 from relevo.fsm.base import Timers
 from relevo.fsm.events import Log
 from relevo.fsm.faults import Fault
-from relevo.fsm.preemption import Preemption, Waiting
-from relevo.fsm.reporting import Incident, Symptom
+from relevo.fsm.preemption import Preemption, PreemptionWait
+from relevo.fsm.reporting import Incident, ProblemLog
 from relevo.fsm.vrrp import timers
-from relevo.fsm.vrrp.address_defence import Defence
+from relevo.fsm.vrrp.address_defence import AddressDefence
 from relevo.fsm.vrrp.states import (
     AdvertReceived,
     Announce,
-    AskGroup,
-    Away,
-    Claimed,
-    Contested,
+    ConfirmedMaster,
     Counters,
-    Deferral,
+    EarlyTakeover,
     Effect,
+    GroupRequest,
+    HeartbeatStatusChanged,
     LowerPriority,
-    Outranked,
-    Released,
+    PreferredMaster,
     Restart,
     SendAdvert,
+    StallDetected,
     Start,
     State,
     Symbol,
     Transition,
-    Vouched,
+    VipClaimed,
+    VipConflict,
 )
 from relevo.fsm.vrrp.throttle import Throttle
 from relevo.model import VrrpInstance
-from relevo.model.problems import Kind, Mishap
-from relevo.model.reason import Reason, Why, several
+from relevo.model.problems import IncidentKind, Kind
+from relevo.model.reason import Reason, Why, join_reasons
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
-SHORTEST_INTERVAL_S: Final = 0.01
+MIN_INTERVAL_S: Final = 0.01
 """The unit of intervals in VRRPv3. An advertised interval of 0 is raised to this, or the timer would fire continuously."""
 LISTEN_INTERVALS: Final = 1.25
 """Advert intervals for which a router waits after a stall: one, plus a margin for a late advert."""
@@ -63,11 +63,11 @@ MAX_STALLS: Final = 3
 """How many stalls may extend one wait. A node that stalls constantly must still take over from a dead master."""
 GRACE_S: Final = 1.0
 """Seconds after a takeover in which the previous master may still use the VIPs: it keeps them until our advert arrives."""
-MAIL_EVERY_S: Final = 3600.0
+CONFLICT_ALERT_INTERVAL_S: Final = 3600.0
 """The minimum interval between alerts about a VIP conflict."""
 ROUND_TRIP_S: Final = 0.2
 """Seconds allowed for a priority 0 advert and the new master's first advert to cross a slow network."""
-LONGEST_LEAVING_S: Final = 1.0
+MAX_LEAVING_S: Final = 1.0
 """The maximum time for which a stopping master waits for the new master."""
 
 
@@ -95,35 +95,35 @@ class Actions:
         # The master, which may be this router.
         self.master_address = ""
         self.master_priority = 0
-        self.master_hardware_address = ""
+        self.master_mac = ""
         self.master_interval_s = instance.advert_interval_s
 
         # As backup.
         self.preemption = Preemption(instance)
-        self._lateness = timers.Lateness()
+        self._adaptive_timeout = timers.AdaptiveTimeout()
         self._silent_since = 0.0  # the time of the master's last advert, or when this router began to wait
         self._stalls = 0  # how many stalls have extended the current wait
-        self._asked_group = False  # the master-down timer has fired, and the sync group's decision is pending
+        self._group_request_pending = False  # the master-down timer has fired, and the sync group's decision is pending
 
         # Why a backup is about to take over. The first that is set becomes the reason; if none is, the master timed out.
         self._resigned_master = ""  # its address, if its last advert had priority 0
-        self._early_reason: Reason | None = None  # the node has shortened the wait (``Released``)
+        self._early_reason: Reason | None = None  # the node has shortened the wait (``EarlyTakeover``)
         self._preempt_reason: Reason | None = None  # the master is alive, but has a lower priority
 
         # From heartbeats.
-        self.vouched: Vouched | None = None  # a master whose heartbeats arrive
-        self.defers = False  # no adverts arrive, and only ``vouched`` keeps this backup from taking over
-        self.missed_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
+        self.confirmed_master: ConfirmedMaster | None = None  # a master whose heartbeats arrive
+        self.defers = False  # no adverts arrive, and only ``confirmed_master`` keeps this backup from taking over
+        self.stall_detected_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
 
         # As master.
         self._advert_due = 0.0
         self._garp_count = 0  # how many times each VIP is announced when the GARP timer fires
-        self._defence = Defence()
+        self._defence = AddressDefence()
         self._unreported_claim = ""  # the conflicting host and VIP; reported when the defend timer fires
         self._grace_until = 0.0  # see ``GRACE_S``
 
         # While stopping, or during a planned failover.
-        self._earliest_successor_at = 0.0  # an earlier advert cannot be from the new master
+        self._earliest_takeover_at = 0.0  # an earlier advert cannot be from the new master
         self._suspended_garp_at: float | None = None  # the GARP timer, which is restored if the planned failover fails
 
     @property
@@ -139,9 +139,9 @@ class Actions:
 
     def master_down_s(self) -> float:
         """Return the seconds without adverts after which the master is considered down; longer if its adverts have been late."""
-        return max(self._declared_down_s(), self._lateness.wait_s + self.skew_s())
+        return max(self._configured_down_s(), self._adaptive_timeout.wait_s + self.skew_s())
 
-    def _declared_down_s(self) -> float:
+    def _configured_down_s(self) -> float:
         instance = self.instance
         return timers.master_down_s(instance.version, self.priority, self.master_interval_s, instance.down_timer_adverts)
 
@@ -163,10 +163,10 @@ class Actions:
 
     # -- starting and stopping ---------------------------------------------------------------------------------
 
-    def start(self, order: Start, now: float) -> list[Effect]:
+    def start(self, event: Start, now: float) -> list[Effect]:
         if self.faults:
             return self._enter(State.FAULT, now, self._fault_reason())
-        if order.resume:
+        if event.resume:
             return self._become_master(now, Reason(Why.RESUMED))
         plane_ready = self.preemption.plane_ready
         # RFC 9568 §6.4.1: the address owner becomes master immediately. With ``state BACKUP`` it waits, as in keepalived.
@@ -182,7 +182,7 @@ class Actions:
             self._await_master(now)
         return effects
 
-    def start_with_plane(self, _: object, now: float) -> list[Effect]:
+    def on_plane_ready(self, _: object, now: float) -> list[Effect]:
         """Give a router with ``state MASTER`` its short first wait, which was withheld while the data plane was not ready."""
         if self.preemption.plane_ready and self._starts_quickly and self.master_priority < self.priority:
             self._shorten_wait(self._first_wait_s(), now)
@@ -202,11 +202,11 @@ class Actions:
 
     def leave(self, _: object, now: float) -> list[Effect]:
         """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
-        self._wait_for_successor(State.LEAVING, now)
+        self._wait_for_new_master(State.LEAVING, now)
         return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority")]
 
-    def release_to_successor(self, received: AdvertReceived, now: float) -> list[Effect]:
-        return self.release(received, now) if now >= self._earliest_successor_at else []
+    def release_to_new_master(self, received: AdvertReceived, now: float) -> list[Effect]:
+        return self.release(received, now) if now >= self._earliest_takeover_at else []
 
     def release(self, _: object, now: float) -> list[Effect]:
         return self._enter(State.INIT, now, Reason(Why.STOPPED), before=State.MASTER)
@@ -221,11 +221,11 @@ class Actions:
         self._await_master(now)
         return effects
 
-    def start_over(self, order: Restart, now: float) -> list[Effect]:
+    def restart_as_backup(self, event: Restart, now: float) -> list[Effect]:
         """Restart as a backup without a known master, because the router's identity has changed."""
         effects = self._resign() if self.state is State.MASTER else []
         if self.state is not State.BACKUP:
-            effects += self._enter(State.BACKUP, now, order.reason, before=State.MASTER)
+            effects += self._enter(State.BACKUP, now, event.reason, before=State.MASTER)
         else:
             self._forget_master(now)
         self._await_master(now)
@@ -239,7 +239,7 @@ class Actions:
         if self._preempt_reason or self.master_address in ("", received.source):
             self._resigned_master = received.source
         # A final advert now would be mistaken for the new master's, and the stopping master would release the VIPs too early.
-        self._timers.cancel(Symbol.LAST_WORD_TIMER)
+        self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
         self._early_reason = None
         self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
         return self._log_throttled("priority 0", "Backup received priority 0 advertisement", now)
@@ -248,40 +248,40 @@ class Actions:
         """On an advert of equal or higher priority: accept its sender as master."""
         self.preemption.reset()
         self._preempt_reason = None
-        self._schedule_last_word(now)
-        learnt = self._learn_lateness(received, now)
-        return [*learnt, *self._stay_behind(received, now), *self._warn_of_tie(received)]
+        self._schedule_final_advert(now)
+        adapted = self._adapt_timeout(received, now)
+        return [*adapted, *self._stay_backup(received, now), *self._warn_of_tie(received)]
 
-    def _stay_behind(self, received: AdvertReceived, now: float) -> list[Effect]:
+    def _stay_backup(self, received: AdvertReceived, now: float) -> list[Effect]:
         self._adopt_master(received, now)
-        return [*self._set_defers(False), *self._wait_anew(now)]
+        return [*self._set_defers(False), *self._restart_wait(now)]
 
-    def _wait_anew(self, now: float) -> list[Effect]:
+    def _restart_wait(self, now: float) -> list[Effect]:
         """Restart the master-down timer, and withdraw a request to the sync group."""
         self._await_master(now)
-        withdrawn: list[Effect] = [AskGroup(wish=False)] if self._asked_group else []
-        self._asked_group, self._early_reason = False, None
+        withdrawn: list[Effect] = [GroupRequest(requested=False)] if self._group_request_pending else []
+        self._group_request_pending, self._early_reason = False, None
         return withdrawn
 
-    def _learn_lateness(self, received: AdvertReceived, now: float) -> list[Effect]:
+    def _adapt_timeout(self, received: AdvertReceived, now: float) -> list[Effect]:
         """Extend the master-down timeout if this master's adverts were delayed almost long enough for a takeover."""
         # Half an interval less than the timeout, but at least 1.5 intervals, so that a punctual advert is never considered late.
         usual_s = (max(self.instance.down_timer_adverts, 2) - 0.5) * self.master_interval_s
-        silence_s = self._lateness.hear(received.source, usual_s, now)
+        silence_s = self._adaptive_timeout.record_advert(received.source, usual_s, now)
         if not silence_s:
             return []
-        what = f"Advert from {received.source} arrived after a gap of {silence_s * 1000:.0f} ms"
-        waits = f"master-down timeout raised to {self.master_down_s() * 1000:.0f} ms"
-        return [Incident(f"({self.instance.name}) {what}: {waits}", kind=Mishap.GONE_ON)]
+        detail = f"Advert from {received.source} arrived after a gap of {silence_s * 1000:.0f} ms"
+        consequence = f"master-down timeout raised to {self.master_down_s() * 1000:.0f} ms"
+        return [Incident(f"({self.instance.name}) {detail}: {consequence}", kind=IncidentKind.CONTINUED)]
 
     def _adopt_master(self, received: AdvertReceived, now: float) -> None:
         self._silent_since, self._resigned_master = now, ""
         same_master = self.master_address == received.source
         if not same_master:
-            self.master_hardware_address = ""
+            self.master_mac = ""
         self.master_address, self.master_priority = received.source, received.advert.priority
         if self.instance.version == 3:
-            self.master_interval_s = max(received.advert.interval_s, SHORTEST_INTERVAL_S)
+            self.master_interval_s = max(received.advert.interval_s, MIN_INTERVAL_S)
         if same_master and self.instance.skip_check_adv_addr:  # checked with the first advert of this master
             return
         if set(received.advert.addresses) != {virtual.address for virtual in self.instance.addresses}:
@@ -291,43 +291,43 @@ class Actions:
         both_fail = self.instance.preempt_failing_master and self.priority == PRIORITY_LAST_RESORT
         if received.advert.priority != self.priority or both_fail or not self._throttle.is_new_source(received.source):
             return []
-        what = f"equal priority {self.priority} advert received from {received.source}: the higher address wins"
-        return [Incident(f"({self.instance.name}) WARNING - {what}", kind=Mishap.ADVICE)]
+        detail = f"equal priority {self.priority} advert received from {received.source}: the higher address wins"
+        return [Incident(f"({self.instance.name}) WARNING - {detail}", kind=IncidentKind.ADVICE)]
 
     def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
         """On an advert of lower priority: preempt its sender, unless heartbeats or ``Preemption`` give a reason to wait."""
-        if self.vouched is not None and self.vouched.firm:
+        if self.confirmed_master is not None and self.confirmed_master.firm:
             self._preempt_reason = None
-            self.preemption.end_delay()
-            return self._stay_behind(received, now)
-        verdict = self.preemption.consider(received.source, received.advert.priority, now)
-        if verdict.waiting is not None:
+            self.preemption.cancel_delay()
+            return self._stay_backup(received, now)
+        decision = self.preemption.evaluate(received.source, received.advert.priority, now)
+        if decision.waiting is not None:
             self._preempt_reason = None
-            logged: list[Effect] = [Log(verdict.message)] if verdict.message else []
-            return [*logged, *self._stay_behind(received, now)]
+            logged: list[Effect] = [Log(decision.message)] if decision.message else []
+            return [*logged, *self._stay_backup(received, now)]
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
         self._resigned_master = ""
         self._preempt_reason = Reason(Why.MASTER_LOWER, (received.source, str(received.advert.priority)))
         effects = self._set_defers(False)
         if self._throttle.is_new_source(received.source):
-            what = f"received lower priority ({received.advert.priority}) advert from {received.source} - discarding"
-            effects.append(Log(f"({self.instance.name}) {what}"))
+            detail = f"received lower priority ({received.advert.priority}) advert from {received.source} - discarding"
+            effects.append(Log(f"({self.instance.name}) {detail}"))
         return effects
 
     def wait_again(self, _: object, now: float) -> list[Effect]:
         self._await_master(now)
         return []
 
-    def listen_after_stall(self, away: Away, now: float) -> list[Effect]:
+    def listen_after_stall(self, stall: StallDetected, now: float) -> list[Effect]:
         """Give the master time for one more advert: its adverts may have been lost while this node was stalled."""
         due = self._master_down_at
-        later = min(due + away.seconds, now + LISTEN_INTERVALS * self.master_interval_s)
+        later = min(due + stall.seconds, now + LISTEN_INTERVALS * self.master_interval_s)
         # A master that has resigned waits only one second for the new master.
         if later <= due or self._stalls >= MAX_STALLS or self._resigned_master:
             return []
         self._stalls += 1
         self._timers.set(Symbol.MASTER_DOWN_TIMER, later)
-        text = f"This node stalled for up to {away.seconds:.3g} s: waiting for an advert before taking over"
+        text = f"This node stalled for up to {stall.seconds:.3g} s: waiting for an advert before taking over"
         return self._log_throttled("away", text, now)
 
     def retime_backup(self, _: object, now: float) -> list[Effect]:
@@ -335,83 +335,83 @@ class Actions:
         if self.instance.version == 2 or not self.master_address:  # in VRRPv3 the master's own interval applies
             self.master_interval_s = self.instance.advert_interval_s
         self._shorten_wait(self.master_down_s(), now)
-        self._asked_group = self._asked_group and self.grouped
+        self._group_request_pending = self._group_request_pending and self.grouped
         return []
 
     # -- heartbeat decisions while adverts are missing ---------------------------------------------------------
 
     def _set_defers(self, defers: bool) -> list[Effect]:
         changed, self.defers = defers != self.defers, defers
-        return [Deferral()] if changed else []
+        return [HeartbeatStatusChanged()] if changed else []
 
-    def _is_held_by(self, master: Vouched, now: float) -> bool:
+    def _must_defer_to(self, master: ConfirmedMaster, now: float) -> bool:
         """Decide whether a master confirmed by heartbeats keeps this backup from taking over, using the rules for adverts."""
         if self._resigned_master == master.source:  # its priority 0 advert is newer than its heartbeat
             return False
         if master.firm or master.priority >= self.priority:
-            self.preemption.end_delay()
+            self.preemption.cancel_delay()
             return True
         if self._preempt_reason:
             return False
         if not self.defers:  # wait once more: only a deferral makes the nodes probe which of them reaches the clients
             return True
-        if self.preemption.consider(master.source, master.priority, now).waiting is not None:
+        if self.preemption.evaluate(master.source, master.priority, now).waiting is not None:
             return True
         self._preempt_reason = Reason(Why.MASTER_LOWER, (master.source, str(master.priority)))
         return False
 
     def _defer(self, source: str, priority: int, now: float) -> list[Effect]:
         """Stay backup to a master that is known from its heartbeats; ``priority`` is 0 if it is unknown."""
-        hears_adverts = self._preempt_reason is not None
+        receives_adverts = self._preempt_reason is not None
         self._preempt_reason = None
         self.master_address, self.master_priority = source, priority or self.master_priority
-        return [*self._set_defers(not hears_adverts), *self._wait_anew(now)]
+        return [*self._set_defers(not receives_adverts), *self._restart_wait(now)]
 
     def cancel_early_takeover(self, _: object, now: float) -> list[Effect]:
         """Undo ``take_over_early`` if heartbeats show that a master is alive after all."""
-        return self._wait_anew(now) if self.vouched is not None and self._early_reason else []
+        return self._restart_wait(now) if self.confirmed_master is not None and self._early_reason else []
 
-    def take_over_early(self, released: Released, now: float) -> list[Effect]:
+    def take_over_early(self, event: EarlyTakeover, now: float) -> list[Effect]:
         """Shorten the wait. After priority 0 the skew time is kept, because it also ranks backups without heartbeats."""
         if not self._resigned_master:
-            self._early_reason = released.reason
-            self._shorten_wait(released.after_s, now)
+            self._early_reason = event.reason
+            self._shorten_wait(event.after_s, now)
         return []
 
-    def give_way_by_beats(self, rival: Outranked, now: float) -> list[Effect]:
+    def step_down_by_heartbeat(self, master: PreferredMaster, now: float) -> list[Effect]:
         """Step down for a master that has precedence according to heartbeats. This also completes a planned failover."""
         self.preemption.suppressed = self.state is State.HANDING_OVER
         effects: list[Effect] = [
-            Log(f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {rival.reason}")
+            Log(f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {master.reason}")
         ]
-        effects += self._become_backup(now, rival.reason)
-        return effects + self._defer(rival.source, rival.priority, now)
+        effects += self._become_backup(now, master.reason)
+        return effects + self._defer(master.source, master.priority, now)
 
     # -- taking over -------------------------------------------------------------------------------------------
 
     def take_over(self, _: object, now: float) -> list[Effect]:
-        if self.vouched is not None and self._is_held_by(self.vouched, now):
-            return self._defer(self.vouched.source, self.vouched.priority, now)
+        if self.confirmed_master is not None and self._must_defer_to(self.confirmed_master, now):
+            return self._defer(self.confirmed_master.source, self.confirmed_master.priority, now)
         if self.grouped:  # the group decides: its other members may still be receiving adverts
             self._await_master(now)
-            self._asked_group = True
-            return [AskGroup()]
+            self._group_request_pending = True
+            return [GroupRequest()]
         timeout = Log(f"({self.instance.name}) Receive advertisement timeout")
-        return self._become_master(now, self._why_master(now), timeout)
+        return self._become_master(now, self._takeover_reason(now), timeout)
 
-    def _why_master(self, now: float) -> Reason:
+    def _takeover_reason(self, now: float) -> Reason:
         """Return the reason for a takeover. Adverts do not carry the cause of a master's failure, so that part is unknown."""
         if self._resigned_master:
-            return Reason(Why.MASTER_GAVE_UP, (self._resigned_master, Reason(Why.GAVE_UP_UNTOLD)))
+            return Reason(Why.MASTER_STEPPED_DOWN, (self._resigned_master, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
         if reason := self._early_reason or self._preempt_reason:
             return reason
         silence = f"{now - self._silent_since:.3g} s"
         if not self.master_address:
             return Reason(Why.NO_ADVERT, (silence,))
-        return Reason(Why.MASTER_SILENT, (self.master_address, silence, Reason(Why.SILENT_UNTOLD)))
+        return Reason(Why.MASTER_TIMED_OUT, (self.master_address, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
 
     def take_over_with_group(self, _: object, now: float) -> list[Effect]:
-        return self._become_master(now, self._why_master(now) if self._asked_group else Reason(Why.WITH_GROUP))
+        return self._become_master(now, self._takeover_reason(now) if self._group_request_pending else Reason(Why.WITH_GROUP))
 
     def _become_master(self, now: float, reason: Reason, *lines: Log) -> list[Effect]:
         """Advertise, announce, and enter MASTER. ``lines`` are logged before the change of state."""
@@ -422,7 +422,7 @@ class Actions:
         self.preemption.suppressed = False  # a planned failover ends when its new master is gone
         had_master = bool(self.master_address or self._preempt_reason)
         self._grace_until = now + GRACE_S if had_master else now
-        self._defence.note_takeover(now, from_silent=had_master and not (self._resigned_master or self._preempt_reason))
+        self._defence.record_takeover(now, after_timeout=had_master and not (self._resigned_master or self._preempt_reason))
         effects: list[Effect] = [*self._send_advert(self.priority), Announce(garp.repeat), *lines]
         effects += self._enter(State.MASTER, now, reason)
         self.master_address, self.master_priority = self.own_address, self.priority
@@ -438,7 +438,7 @@ class Actions:
         if self.instance.garp.refresh_s:
             self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)
         if self.instance.garp.elsewhere_s:
-            self._timers.set(Symbol.ELSEWHERE_TIMER, now + self.instance.garp.elsewhere_s)
+            self._timers.set(Symbol.EXTRA_GARP_TIMER, now + self.instance.garp.elsewhere_s)
 
     def _schedule_advert(self, now: float) -> None:
         """Schedule the next advert relative to now, so that a stalled process does not send a burst afterwards."""
@@ -451,15 +451,15 @@ class Actions:
         """Send the periodic advert; or step down, if it is so late that a backup must have taken over."""
         late_s = now - self._advert_due
         self.counters.latest_advert_s = max(self.counters.latest_advert_s, late_s)
-        longest_wait_s = max(self._declared_down_s(), timers.MAX_WAIT_S + self.skew_s())  # a backup may have extended its wait
+        longest_wait_s = max(self._configured_down_s(), timers.MAX_WAIT_S + self.skew_s())  # a backup may have extended its wait
         if self.instance.backup_after_stall and late_s + self.instance.advert_interval_s > longest_wait_s:
             return self._become_backup(now, Reason(Why.STALLED, (f"{late_s:.3g} s",)))
         self._schedule_advert(now)
         return self._send_advert(self.priority)
 
-    def answer_zero(self, _: object, now: float) -> list[Effect]:
+    def reply_to_priority_zero(self, _: object, now: float) -> list[Effect]:
         """Reply to another master's priority 0 with an advert (RFC 9568 §6.4.3), so that it can release the VIPs."""
-        if self._throttle.may_answer(now, self.instance.advert_interval_s):
+        if self._throttle.may_reply(now, self.instance.advert_interval_s):
             self._schedule_advert(now)
             return self._send_advert(self.priority)
         self.counters.unanswered += 1
@@ -468,14 +468,16 @@ class Actions:
     def announce_again(self, _: object, now: float) -> list[Effect]:
         return self._unless_yielding(Announce(self._garp_count), now)
 
-    def announce_after_stall(self, away: Away, now: float) -> list[Effect]:
+    def announce_after_stall(self, stall: StallDetected, now: float) -> list[Effect]:
         """Announce the VIPs after a stall: a backup may have taken over meanwhile, and died without a final advert.
 
         The announcement is delayed by an advert interval, so that a higher-priority master is detected first and keeps its
         clients.
         """
         instance = self.instance
-        was_missed = away.seconds > min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.missed_after_s)
+        was_missed = stall.seconds > min(
+            (instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s
+        )
         if was_missed and self._timers.get(Symbol.GARP_TIMER) is None:
             self._garp_count = instance.garp.repeat
             self._timers.set(Symbol.GARP_TIMER, now + LISTEN_INTERVALS * instance.advert_interval_s)
@@ -485,16 +487,16 @@ class Actions:
         self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)
         return self._unless_yielding(Announce(self.instance.garp.refresh_repeat), now)
 
-    def announce_elsewhere(self, _: object, now: float) -> list[Effect]:
-        self._timers.set(Symbol.ELSEWHERE_TIMER, now + self.instance.garp.elsewhere_s)
-        return self._unless_yielding(Announce(1, elsewhere=True), now)
+    def announce_on_other_interfaces(self, _: object, now: float) -> list[Effect]:
+        self._timers.set(Symbol.EXTRA_GARP_TIMER, now + self.instance.garp.elsewhere_s)
+        return self._unless_yielding(Announce(1, other_interfaces=True), now)
 
     def _unless_yielding(self, announce: Announce, now: float) -> list[Effect]:
         return [] if now < self._defence.yields_until else [announce]
 
     def retime_master(self, _: object, now: float) -> list[Effect]:
         """Send an advert with the new configuration immediately, and restart the intervals."""
-        self._timers.cancel(Symbol.REFRESH_TIMER, Symbol.ELSEWHERE_TIMER)
+        self._timers.cancel(Symbol.REFRESH_TIMER, Symbol.EXTRA_GARP_TIMER)
         self._start_master_timers(now)
         self.master_interval_s = self.instance.advert_interval_s
         self.master_address, self.master_priority = self.own_address, self.priority
@@ -505,12 +507,12 @@ class Actions:
 
     # -- as master: adverts from another master -----------------------------------------------------------------
 
-    def outrank(self, received: AdvertReceived, now: float) -> list[Effect]:
+    def force_election(self, received: AdvertReceived, now: float) -> list[Effect]:
         """Send an advert so that a lower-priority master steps down, and announce the VIPs to correct the ARP caches."""
         garp = self.instance.garp
-        what = f"with lower priority {received.advert.priority}, ours {self.priority}, forcing new election"
-        effects = self._log_throttled("lower priority", f"Received advert from {received.source} {what}", now)
-        if not self._throttle.may_answer(now, self.instance.advert_interval_s):
+        detail = f"with lower priority {received.advert.priority}, ours {self.priority}, forcing new election"
+        effects = self._log_throttled("lower priority", f"Received advert from {received.source} {detail}", now)
+        if not self._throttle.may_reply(now, self.instance.advert_interval_s):
             self.counters.unanswered += 1
             return effects
         effects.append(LowerPriority(received.source))
@@ -524,22 +526,22 @@ class Actions:
             self._timers.set(Symbol.GARP_TIMER, now + garp.lower_prio_delay_s)
         return effects
 
-    def give_way(self, received: AdvertReceived, now: float) -> list[Effect]:
+    def step_down(self, received: AdvertReceived, now: float) -> list[Effect]:
         """Step down for a master of higher priority, or of equal priority and a higher address."""
         priority, source = received.advert.priority, received.source
-        how = f"higher priority {priority}, ours {self.priority}"
+        comparison = f"higher priority {priority}, ours {self.priority}"
         if priority == self.priority:
-            how = f"same priority {priority} but higher IP address than ours"
-        text = f"({self.instance.name}) Master received advert from {source} with {how}"
+            comparison = f"same priority {priority} but higher IP address than ours"
+        text = f"({self.instance.name}) Master received advert from {source} with {comparison}"
         effects: list[Effect] = [Log(text)]
         if self.instance.higher_prio_send_advert:  # so that the winner detects the split brain
             effects += self._send_advert(self.priority)
-        effects += self._learn_lateness(received, now)
+        effects += self._adapt_timeout(received, now)
         effects += self._become_backup(now, Reason(Why.MASTER_HIGHER, (source, str(priority))), received)
-        self._schedule_last_word(now)
+        self._schedule_final_advert(now)
         return effects
 
-    def give_way_with_group(self, _: object, now: float) -> list[Effect]:
+    def step_down_with_group(self, _: object, now: float) -> list[Effect]:
         return self._become_backup(now, Reason(Why.WITH_GROUP))
 
     def _become_backup(self, now: float, reason: Reason, received: AdvertReceived | None = None) -> list[Effect]:
@@ -550,51 +552,51 @@ class Actions:
         self._await_master(now)
         return effects
 
-    # -- as master: another host uses the VIPs ----- -------------------------------------------------------------
+    # -- as master: another host uses the VIPs -------------------------------------------------------------------
 
-    def hear_claim(self, claimed: Claimed, now: float) -> list[Effect]:
+    def on_address_claim(self, claimed: VipClaimed, now: float) -> list[Effect]:
         """Schedule ``defend``, because another host has announced or used a VIP."""
-        due = self._defence.note_claim(now, self.instance.advert_interval_s, announced=claimed.announced)
+        due = self._defence.record_claim(now, self.instance.advert_interval_s, announced=claimed.announced)
         if self._timers.get(Symbol.DEFEND_TIMER) is None:
             self._timers.set(Symbol.DEFEND_TIMER, due)
         if now < self._grace_until:  # not a conflict: the previous master's kernel still sends ARP requests from the VIP
             return []
-        self._unreported_claim = f"host {claimed.hardware_address.hex(':')} also uses VIP {claimed.address}"
+        self._unreported_claim = f"host {claimed.mac.hex(':')} also uses VIP {claimed.address}"
         line = self._throttle.line("claim", f"({self.instance.name}) {self._unreported_claim}", now)
-        return [Symptom(line, kind=Kind.TWO_MASTERS)] if line else []
+        return [ProblemLog(line, kind=Kind.TWO_MASTERS)] if line else []
 
     def defend(self, _: object, now: float) -> list[Effect]:
-        """Report the conflict, and announce the VIPs again as soon as ``Defence`` allows it."""
+        """Report the conflict, and announce the VIPs again as soon as ``AddressDefence`` allows it."""
         claim, self._unreported_claim = self._unreported_claim, ""
-        contested = self._report_contest(f"this node is master, but {claim}", now) if claim else []
+        conflicts = self._report_conflict(f"this node is master, but {claim}", now) if claim else []
         if now < self._defence.yields_until:
             self._timers.set(Symbol.DEFEND_TIMER, self._defence.yields_until)
-            return contested
-        self._defence.note_answer(now)
-        return [Announce(1), *contested]
+            return conflicts
+        self._defence.record_announcement(now)
+        return [Announce(1), *conflicts]
 
     # -- as backup again: ARP caches must point to the new master -----------------------------------------------
 
-    def _schedule_last_word(self, now: float) -> None:
+    def _schedule_final_advert(self, now: float) -> None:
         """If ARP caches may still point to this node, give the new master one advert interval to announce the VIPs."""
         instance = self.instance
         if not self.was_announced or instance.lower_prio_no_advert or instance.transport.udp_port:
             return  # adverts over UDP are for addresses that are not on a LAN
-        if self._timers.get(Symbol.LAST_WORD_TIMER) is None:
-            self._timers.set(Symbol.LAST_WORD_TIMER, now + self.instance.advert_interval_s)
+        if self._timers.get(Symbol.FINAL_ADVERT_TIMER) is None:
+            self._timers.set(Symbol.FINAL_ADVERT_TIMER, now + self.instance.advert_interval_s)
 
-    def hear_announcement(self, claimed: Claimed, now: float) -> list[Effect]:
+    def on_master_announcement(self, claimed: VipClaimed, now: float) -> list[Effect]:
         """Record the MAC address in the master's announcement of the VIPs, which makes a final advert unnecessary."""
         if not claimed.announced:
             return []
         self.was_announced = False
-        self._timers.cancel(Symbol.LAST_WORD_TIMER)
-        hardware = claimed.hardware_address.hex(":")
-        if not self.master_address or self.master_hardware_address == hardware:
+        self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
+        mac = claimed.mac.hex(":")
+        if not self.master_address or self.master_mac == mac:
             return []
-        former = f", previously {self.master_hardware_address}" if self.master_hardware_address else ""
-        self.master_hardware_address = hardware
-        text = f"Master {self.master_address} has MAC address {hardware}{former}"
+        previous = f", previously {self.master_mac}" if self.master_mac else ""
+        self.master_mac = mac
+        text = f"Master {self.master_address} has MAC address {mac}{previous}"
         return [*self._log_throttled("master", text, now), *self._report_false_owner(now)]
 
     def _report_false_owner(self, now: float) -> list[Effect]:
@@ -602,10 +604,10 @@ class Actions:
         is_owner = any(virtual.address == self.master_address for virtual in self.instance.addresses)
         if self.master_priority != PRIORITY_OWNER or is_owner:
             return []
-        who = f"{self.master_address} ({self.master_hardware_address})"
-        return self._report_contest(f"{who} is master with priority {PRIORITY_OWNER}, but is not the address owner", now)
+        host = f"{self.master_address} ({self.master_mac})"
+        return self._report_conflict(f"{host} is master with priority {PRIORITY_OWNER}, but is not the address owner", now)
 
-    def say_last_word(self, _: object, now: float) -> list[Effect]:
+    def send_final_advert(self, _: object, now: float) -> list[Effect]:
         """Send one lower-priority advert, to which the master (including keepalived) responds by announcing the VIPs.
 
         Otherwise the neighbours would keep sending to this node, which no longer has the VIPs, until their caches expire.
@@ -616,19 +618,19 @@ class Actions:
         self.was_announced = False
         return self._send_advert(self.priority)
 
-    # -- planned failover - -------------------------------------------------------------------------------------
+    # -- planned failover ---------------------------------------------------------------------------------------
 
-    def begin_hand_over(self, _: object, now: float) -> list[Effect]:
-        self._wait_for_successor(State.HANDING_OVER, now)
+    def begin_failover(self, _: object, now: float) -> list[Effect]:
+        self._wait_for_new_master(State.HANDING_OVER, now)
         return [*self._send_advert(PRIORITY_STOP), Log(f"({self.instance.name}) sent 0 priority for a planned failover")]
 
-    def finish_hand_over(self, received: AdvertReceived, now: float) -> list[Effect]:
-        if now < self._earliest_successor_at:
+    def finish_failover(self, received: AdvertReceived, now: float) -> list[Effect]:
+        if now < self._earliest_takeover_at:
             return []
         self.preemption.suppressed = True
         return self._become_backup(now, Reason(Why.HANDED_OVER, (received.source,)), received)
 
-    def abort_hand_over(self, _: object, now: float) -> list[Effect]:
+    def abort_failover(self, _: object, now: float) -> list[Effect]:
         """Stay master. No transition is reported, because none was reported when the planned failover began."""
         self.state = State.MASTER
         self._timers.clear()
@@ -636,7 +638,7 @@ class Actions:
         if self._suspended_garp_at is not None:
             self._timers.set(Symbol.GARP_TIMER, max(self._suspended_garp_at, now + self.instance.advert_interval_s))
         text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
-        return [*self._send_advert(self.priority), Incident(text, kind=Mishap.GONE_ON), Deferral()]
+        return [*self._send_advert(self.priority), Incident(text, kind=IncidentKind.CONTINUED), HeartbeatStatusChanged()]
 
     def suppress_preemption(self, _: object, now: float) -> list[Effect]:
         self.preemption.suppressed = True
@@ -644,22 +646,22 @@ class Actions:
 
     def allow_preemption(self, _: object, now: float) -> list[Effect]:
         self.preemption.suppressed = False
-        if self.preemption.waiting is Waiting.HANDED_OVER:  # the next advert would correct it, but there may be none
+        if self.preemption.waiting is PreemptionWait.HANDED_OVER:  # the next advert would correct it, but there may be none
             self.preemption.waiting = None
         return []
 
     # -- shared ------------------------------------------------------------------------------------------------
 
-    def _wait_for_successor(self, state: State, now: float) -> None:
+    def _wait_for_new_master(self, state: State, now: float) -> None:
         """Enter LEAVING or HANDING_OVER, which keep the VIPs until the new master advertises or the leave timer fires."""
         version, interval_s = self.instance.version, self.instance.advert_interval_s
         # An advert that arrives within the shortest skew time was sent before our priority 0 was received.
-        self._earliest_successor_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
+        self._earliest_takeover_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
         self._suspended_garp_at = self._timers.get(Symbol.GARP_TIMER)
         self._timers.clear()
         # A stop must finish quickly. A planned failover waits for the slowest backup, or it would fail needlessly.
         slowest_s = timers.skew_s(version, PRIORITY_STOP, interval_s) + ROUND_TRIP_S
-        wait_s = min(interval_s, LONGEST_LEAVING_S) if state is State.LEAVING else slowest_s
+        wait_s = min(interval_s, MAX_LEAVING_S) if state is State.LEAVING else slowest_s
         self._timers.set(Symbol.LEAVE_TIMER, now + wait_s)
         self.state = state
 
@@ -667,9 +669,9 @@ class Actions:
         line = self._throttle.line(topic, f"({self.instance.name}) {text}", now)
         return [Log(line)] if line else []
 
-    def _report_contest(self, reason: str, now: float) -> list[Effect]:
-        line = self._throttle.line("contest", reason, now, MAIL_EVERY_S)
-        return [Contested(line)] if line else []
+    def _report_conflict(self, reason: str, now: float) -> list[Effect]:
+        line = self._throttle.line("contest", reason, now, CONFLICT_ALERT_INTERVAL_S)
+        return [VipConflict(line)] if line else []
 
     def _resign(self) -> list[Effect]:
         self.counters.released_master += 1
@@ -697,9 +699,9 @@ class Actions:
         self.preemption.reset()
         self._resigned_master = self._unreported_claim = ""
         self._early_reason = self._preempt_reason = None
-        self._asked_group = self.defers = False
-        self.master_address, self.master_priority, self.master_hardware_address = "", 0, ""
+        self._group_request_pending = self.defers = False
+        self.master_address, self.master_priority, self.master_mac = "", 0, ""
         self.master_interval_s = self.instance.advert_interval_s
 
     def _fault_reason(self) -> Reason:
-        return several(fault.reason for fault in self.faults)
+        return join_reasons(fault.reason for fault in self.faults)

@@ -12,53 +12,57 @@ import math
 from typing import Final
 
 
-class Defence:
+class AddressDefence:
     """The backoff of one virtual router's announcements during an address conflict."""
 
-    FIRST_S: Final = 1.0
-    LONGEST_S: Final = 600.0
+    MIN_DELAY_S: Final = 1.0
+    MAX_DELAY_S: Final = 600.0
     """The minimum and maximum delay between announcements."""
-    FORGET_S: Final = 60.0
+    RESET_AFTER_S: Final = 60.0
     """Seconds without a claim after which the next claim begins a new conflict."""
-    MAX_RETORTS: Final = 2
+    MAX_COUNTER_ANNOUNCEMENTS: Final = 2
     """Counter-announcements after which this master gives up. The first may just be part of the other host's takeover."""
-    GONE_S: Final = 3.5
+    CONFLICT_TIMEOUT_S: Final = 3.5
     """Seconds without a claim after which the other host is considered gone: the node probes the address every second."""
 
     def __init__(self) -> None:
-        self._contested_at = -math.inf  # the last claim or takeover
+        self._last_conflict_at = -math.inf  # the last claim or takeover
         self._pause_ends_at = -math.inf
-        self._pause_s = self.FIRST_S
-        self._retorts = 0
+        self._pause_s = self.MIN_DELAY_S
+        self._counter_announcements = 0
         self._announced_last = False  # the latest announcement was ours, so the other host's next one counters it
 
     @property
     def yields_until(self) -> float:
         """The time before which this master must announce nothing."""
-        return self._contested_at + self.GONE_S if self._retorts >= self.MAX_RETORTS else -math.inf
+        return (
+            self._last_conflict_at + self.CONFLICT_TIMEOUT_S
+            if self._counter_announcements >= self.MAX_COUNTER_ANNOUNCEMENTS
+            else -math.inf
+        )
 
-    def note_takeover(self, now: float, *, from_silent: bool) -> None:
+    def record_takeover(self, now: float, *, after_timeout: bool) -> None:
         """Record a takeover. A timed-out master that counters is alive and has the connections, so it wins immediately."""
         self._touch(now)
-        self._retorts = self.MAX_RETORTS - 1 if from_silent else 0
+        self._counter_announcements = self.MAX_COUNTER_ANNOUNCEMENTS - 1 if after_timeout else 0
         self._announced_last = True
 
-    def note_claim(self, now: float, interval_s: float, *, announced: bool) -> float:
+    def record_claim(self, now: float, interval_s: float, *, announced: bool) -> float:
         """Record a claim; return when to defend. That is at least an advert interval away: the other host may be a new master."""
         self._touch(now)
         if announced and self._announced_last:
-            self._retorts += 1
+            self._counter_announcements += 1
             self._announced_last = False
         return max(now + interval_s, self._pause_ends_at)
 
-    def note_answer(self, now: float) -> None:
+    def record_announcement(self, now: float) -> None:
         """Record that this master has announced the VIPs again."""
         self._announced_last = True
         self._pause_ends_at = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, self.LONGEST_S)
+        self._pause_s = min(2 * self._pause_s, self.MAX_DELAY_S)
 
     def _touch(self, now: float) -> None:
         """Continue the current conflict, or begin a new one if the last ended long ago."""
-        if now - self._contested_at > self.FORGET_S and now >= self._pause_ends_at:
-            self._pause_s, self._retorts, self._announced_last = self.FIRST_S, 0, False
-        self._contested_at = now
+        if now - self._last_conflict_at > self.RESET_AFTER_S and now >= self._pause_ends_at:
+            self._pause_s, self._counter_announcements, self._announced_last = self.MIN_DELAY_S, 0, False
+        self._last_conflict_at = now

@@ -30,48 +30,48 @@ from typing import Any, ClassVar, Final
 
 from relevo.fsm.base import Rule, Table, find_rule, ignored
 from relevo.fsm.faults import Fault
-from relevo.fsm.preemption import Waiting
+from relevo.fsm.preemption import PreemptionWait
 from relevo.fsm.vrrp.actions import Actions
 from relevo.fsm.vrrp.states import (
     AdvertReceived,
-    Away,
-    Claimed,
+    AllowPreemption,
+    BeginFailover,
+    EarlyTakeover,
     Effect,
-    HandOver,
+    GroupCommand,
     Input,
-    Order,
-    Outranked,
+    PreferredMaster,
     Reconfigure,
-    Released,
     Restart,
-    Restore,
+    SetConfirmedMaster,
     SetFaults,
     SetPlaneReady,
     SetPriority,
     SetSynced,
-    SetVouched,
+    StallDetected,
     Start,
     State,
     Stop,
     Symbol,
+    VipClaimed,
 )
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank
 
-_PLAIN: Final = {
+_SYMBOL_BY_TYPE: Final = {
     Start: Symbol.START,
     Stop: Symbol.STOP,
-    Claimed: Symbol.CLAIM,
-    Away: Symbol.AWAY,
-    Released: Symbol.RELEASED,
-    Outranked: Symbol.OUTRANKED,
-    HandOver: Symbol.HAND_OVER,
-    Restore: Symbol.RESTORE,
+    VipClaimed: Symbol.CLAIM,
+    StallDetected: Symbol.STALL,
+    EarlyTakeover: Symbol.EARLY_TAKEOVER,
+    PreferredMaster: Symbol.PREFERRED_MASTER,
+    BeginFailover: Symbol.PLANNED_FAILOVER,
+    AllowPreemption: Symbol.ALLOW_PREEMPTION,
     Restart: Symbol.RESTART,
 }
 """The inputs whose symbol depends only on their type."""
 _ADVERTS: Final = (Symbol.ADVERT_ZERO, Symbol.ADVERT_HIGHER, Symbol.ADVERT_LOWER)
 _GROUP: Final = (Symbol.GROUP_MASTER, Symbol.GROUP_BACKUP)
-_BEATS: Final = (Symbol.VOUCHED, Symbol.RELEASED, Symbol.OUTRANKED)
+_HEARTBEATS: Final = (Symbol.MASTER_CONFIRMED, Symbol.EARLY_TAKEOVER, Symbol.PREFERRED_MASTER)
 
 INIT, BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER = State
 
@@ -94,85 +94,109 @@ class VrrpMachine(Actions):
     TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Actions, Any, float], list[Effect]]]] = {
         # INIT: before the start, and after the stop.
         (INIT, Symbol.START): Rule(Actions.start, (BACKUP, MASTER, FAULT)),
-        **ignored(INIT, Symbol.STOP, Symbol.FAIL, Symbol.RECOVER, Symbol.CLAIM, Symbol.PLANE, *_ADVERTS, *_GROUP),
-        **ignored(INIT, Symbol.HAND_OVER, Symbol.RESTORE, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.AWAY, *_BEATS),
+        **ignored(INIT, Symbol.STOP, Symbol.FAIL, Symbol.RECOVER, Symbol.CLAIM, Symbol.PLANE_READY, *_ADVERTS, *_GROUP),
+        **ignored(
+            INIT, Symbol.PLANNED_FAILOVER, Symbol.ALLOW_PREEMPTION, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.STALL, *_HEARTBEATS
+        ),
         # BACKUP: receives adverts; takes over when the master-down timer fires (RFC 9568 §6.4.2).
         (BACKUP, Symbol.STOP): Rule(Actions.stop, (INIT,)),
         (BACKUP, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
         (BACKUP, Symbol.ADVERT_ZERO): Rule(Actions.wait_skew_time, (BACKUP,)),
         (BACKUP, Symbol.ADVERT_HIGHER): Rule(Actions.follow, (BACKUP,)),
         (BACKUP, Symbol.ADVERT_LOWER): Rule(Actions.consider_preemption, (BACKUP,)),
-        (BACKUP, Symbol.CLAIM): Rule(Actions.hear_announcement, (BACKUP,)),
+        (BACKUP, Symbol.CLAIM): Rule(Actions.on_master_announcement, (BACKUP,)),
         (BACKUP, Symbol.GROUP_MASTER): Rule(Actions.take_over_with_group, (MASTER,)),
         (BACKUP, Symbol.GROUP_BACKUP): Rule(Actions.wait_again, (BACKUP,)),
-        (BACKUP, Symbol.HAND_OVER): Rule(Actions.suppress_preemption, (BACKUP,)),  # do not preempt the target of a failover
-        (BACKUP, Symbol.RESTORE): Rule(Actions.allow_preemption, (BACKUP,)),
+        (BACKUP, Symbol.PLANNED_FAILOVER): Rule(
+            Actions.suppress_preemption, (BACKUP,)
+        ),  # do not preempt the target of a failover
+        (BACKUP, Symbol.ALLOW_PREEMPTION): Rule(Actions.allow_preemption, (BACKUP,)),
         (BACKUP, Symbol.RECONFIGURE): Rule(Actions.retime_backup, (BACKUP,)),
-        (BACKUP, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
-        (BACKUP, Symbol.PLANE): Rule(Actions.start_with_plane, (BACKUP,)),
-        (BACKUP, Symbol.AWAY): Rule(Actions.listen_after_stall, (BACKUP,)),
-        (BACKUP, Symbol.VOUCHED): Rule(Actions.cancel_early_takeover, (BACKUP,)),
-        (BACKUP, Symbol.RELEASED): Rule(Actions.take_over_early, (BACKUP,)),
-        **ignored(BACKUP, Symbol.OUTRANKED),
+        (BACKUP, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
+        (BACKUP, Symbol.PLANE_READY): Rule(Actions.on_plane_ready, (BACKUP,)),
+        (BACKUP, Symbol.STALL): Rule(Actions.listen_after_stall, (BACKUP,)),
+        (BACKUP, Symbol.MASTER_CONFIRMED): Rule(Actions.cancel_early_takeover, (BACKUP,)),
+        (BACKUP, Symbol.EARLY_TAKEOVER): Rule(Actions.take_over_early, (BACKUP,)),
+        **ignored(BACKUP, Symbol.PREFERRED_MASTER),
         (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: held by its group or heartbeats
-        (BACKUP, Symbol.LAST_WORD_TIMER): Rule(Actions.say_last_word, (BACKUP,)),
+        (BACKUP, Symbol.FINAL_ADVERT_TIMER): Rule(Actions.send_final_advert, (BACKUP,)),
         # MASTER: sends adverts; steps down only for a higher priority (RFC 9568 §6.4.3).
         (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING,)),
         (MASTER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
-        (MASTER, Symbol.ADVERT_ZERO): Rule(Actions.answer_zero, (MASTER,)),
-        (MASTER, Symbol.ADVERT_HIGHER): Rule(Actions.give_way, (BACKUP,)),
-        (MASTER, Symbol.ADVERT_LOWER): Rule(Actions.outrank, (MASTER,)),
-        (MASTER, Symbol.OUTRANKED): Rule(Actions.give_way_by_beats, (BACKUP,)),
-        (MASTER, Symbol.CLAIM): Rule(Actions.hear_claim, (MASTER,)),
-        (MASTER, Symbol.GROUP_BACKUP): Rule(Actions.give_way_with_group, (BACKUP,)),
-        (MASTER, Symbol.HAND_OVER): Rule(Actions.begin_hand_over, (HANDING_OVER,)),
+        (MASTER, Symbol.ADVERT_ZERO): Rule(Actions.reply_to_priority_zero, (MASTER,)),
+        (MASTER, Symbol.ADVERT_HIGHER): Rule(Actions.step_down, (BACKUP,)),
+        (MASTER, Symbol.ADVERT_LOWER): Rule(Actions.force_election, (MASTER,)),
+        (MASTER, Symbol.PREFERRED_MASTER): Rule(Actions.step_down_by_heartbeat, (BACKUP,)),
+        (MASTER, Symbol.CLAIM): Rule(Actions.on_address_claim, (MASTER,)),
+        (MASTER, Symbol.GROUP_BACKUP): Rule(Actions.step_down_with_group, (BACKUP,)),
+        (MASTER, Symbol.PLANNED_FAILOVER): Rule(Actions.begin_failover, (HANDING_OVER,)),
         (MASTER, Symbol.RECONFIGURE): Rule(Actions.retime_master, (MASTER,)),
-        (MASTER, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
+        (MASTER, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
         (MASTER, Symbol.ADVERT_TIMER): Rule(Actions.advertise, (MASTER, BACKUP)),  # BACKUP: after a long stall
         (MASTER, Symbol.GARP_TIMER): Rule(Actions.announce_again, (MASTER,)),
         (MASTER, Symbol.REFRESH_TIMER): Rule(Actions.refresh, (MASTER,)),
-        (MASTER, Symbol.ELSEWHERE_TIMER): Rule(Actions.announce_elsewhere, (MASTER,)),
+        (MASTER, Symbol.EXTRA_GARP_TIMER): Rule(Actions.announce_on_other_interfaces, (MASTER,)),
         (MASTER, Symbol.DEFEND_TIMER): Rule(Actions.defend, (MASTER,)),
-        (MASTER, Symbol.AWAY): Rule(Actions.announce_after_stall, (MASTER,)),
-        **ignored(MASTER, Symbol.GROUP_MASTER, Symbol.RESTORE, Symbol.PLANE, Symbol.VOUCHED, Symbol.RELEASED),
+        (MASTER, Symbol.STALL): Rule(Actions.announce_after_stall, (MASTER,)),
+        **ignored(
+            MASTER,
+            Symbol.GROUP_MASTER,
+            Symbol.ALLOW_PREEMPTION,
+            Symbol.PLANE_READY,
+            Symbol.MASTER_CONFIRMED,
+            Symbol.EARLY_TAKEOVER,
+        ),
         # FAULT: no adverts until it recovers.
         (FAULT, Symbol.STOP): Rule(Actions.stop, (INIT,)),
         (FAULT, Symbol.RECOVER): Rule(Actions.recover, (BACKUP,)),
-        (FAULT, Symbol.CLAIM): Rule(Actions.hear_announcement, (FAULT,)),  # then no final advert is needed on recovery
-        (FAULT, Symbol.RESTORE): Rule(Actions.allow_preemption, (FAULT,)),  # a failback while its link is down
-        **ignored(FAULT, Symbol.HAND_OVER, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.PLANE, Symbol.AWAY, *_ADVERTS, *_GROUP),
-        **ignored(FAULT, *_BEATS),
+        (FAULT, Symbol.CLAIM): Rule(Actions.on_master_announcement, (FAULT,)),  # then no final advert is needed on recovery
+        (FAULT, Symbol.ALLOW_PREEMPTION): Rule(Actions.allow_preemption, (FAULT,)),  # a failback while its link is down
+        **ignored(
+            FAULT,
+            Symbol.PLANNED_FAILOVER,
+            Symbol.RECONFIGURE,
+            Symbol.RESTART,
+            Symbol.PLANE_READY,
+            Symbol.STALL,
+            *_ADVERTS,
+            *_GROUP,
+        ),
+        **ignored(FAULT, *_HEARTBEATS),
         # LEAVING: keeps the VIPs until the new master's first advert of any priority, the leave timer, or a second stop.
         (LEAVING, Symbol.STOP): Rule(Actions.release, (INIT,)),
         (LEAVING, Symbol.FAIL): Rule(Actions.release, (INIT,)),
-        (LEAVING, Symbol.ADVERT_HIGHER): Rule(Actions.release_to_successor, (LEAVING, INIT)),
-        (LEAVING, Symbol.ADVERT_LOWER): Rule(Actions.release_to_successor, (LEAVING, INIT)),
+        (LEAVING, Symbol.ADVERT_HIGHER): Rule(Actions.release_to_new_master, (LEAVING, INIT)),
+        (LEAVING, Symbol.ADVERT_LOWER): Rule(Actions.release_to_new_master, (LEAVING, INIT)),
         (LEAVING, Symbol.LEAVE_TIMER): Rule(Actions.release, (INIT,)),
-        (LEAVING, Symbol.OUTRANKED): Rule(Actions.release, (INIT,)),
-        **ignored(LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE, Symbol.VOUCHED, Symbol.RELEASED, *_GROUP),
-        **ignored(LEAVING, Symbol.HAND_OVER, Symbol.RESTORE, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.AWAY),
+        (LEAVING, Symbol.PREFERRED_MASTER): Rule(Actions.release, (INIT,)),
+        **ignored(
+            LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE_READY, Symbol.MASTER_CONFIRMED, Symbol.EARLY_TAKEOVER, *_GROUP
+        ),
+        **ignored(LEAVING, Symbol.PLANNED_FAILOVER, Symbol.ALLOW_PREEMPTION, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.STALL),
         # HANDING_OVER: the same for a planned failover. If no router takes over before the timer fires, this one stays master.
         (HANDING_OVER, Symbol.STOP): Rule(Actions.release, (INIT,)),
         (HANDING_OVER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
-        (HANDING_OVER, Symbol.ADVERT_HIGHER): Rule(Actions.finish_hand_over, (HANDING_OVER, BACKUP)),
-        (HANDING_OVER, Symbol.ADVERT_LOWER): Rule(Actions.finish_hand_over, (HANDING_OVER, BACKUP)),
-        (HANDING_OVER, Symbol.GROUP_BACKUP): Rule(Actions.give_way_with_group, (BACKUP,)),
-        (HANDING_OVER, Symbol.RESTORE): Rule(Actions.abort_hand_over, (MASTER,)),
-        (HANDING_OVER, Symbol.RESTART): Rule(Actions.start_over, (BACKUP,)),
-        (HANDING_OVER, Symbol.LEAVE_TIMER): Rule(Actions.abort_hand_over, (MASTER,)),
-        (HANDING_OVER, Symbol.OUTRANKED): Rule(Actions.give_way_by_beats, (BACKUP,)),
-        **ignored(HANDING_OVER, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.GROUP_MASTER, Symbol.VOUCHED, Symbol.RELEASED),
-        **ignored(HANDING_OVER, Symbol.HAND_OVER, Symbol.RECONFIGURE, Symbol.PLANE, Symbol.AWAY),
+        (HANDING_OVER, Symbol.ADVERT_HIGHER): Rule(Actions.finish_failover, (HANDING_OVER, BACKUP)),
+        (HANDING_OVER, Symbol.ADVERT_LOWER): Rule(Actions.finish_failover, (HANDING_OVER, BACKUP)),
+        (HANDING_OVER, Symbol.GROUP_BACKUP): Rule(Actions.step_down_with_group, (BACKUP,)),
+        (HANDING_OVER, Symbol.ALLOW_PREEMPTION): Rule(Actions.abort_failover, (MASTER,)),
+        (HANDING_OVER, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
+        (HANDING_OVER, Symbol.LEAVE_TIMER): Rule(Actions.abort_failover, (MASTER,)),
+        (HANDING_OVER, Symbol.PREFERRED_MASTER): Rule(Actions.step_down_by_heartbeat, (BACKUP,)),
+        **ignored(
+            HANDING_OVER, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.GROUP_MASTER, Symbol.MASTER_CONFIRMED, Symbol.EARLY_TAKEOVER
+        ),
+        **ignored(HANDING_OVER, Symbol.PLANNED_FAILOVER, Symbol.RECONFIGURE, Symbol.PLANE_READY, Symbol.STALL),
     }
     """(state, symbol) → action and possible next states. Leaving a state cancels its timers."""
 
     @property
-    def waiting(self) -> Waiting | None:
+    def waiting(self) -> PreemptionWait | None:
         """Why this backup does not preempt a lower-priority master; ``None`` if it may."""
         if self.state is not BACKUP:
             return None
         # After a planned failover, this is known before the new master's first advert.
-        return Waiting.HANDED_OVER if self.preemption.suppressed else self.preemption.waiting
+        return PreemptionWait.HANDED_OVER if self.preemption.suppressed else self.preemption.waiting
 
     # -- common state machine interface ------------------------------------------------------------------------
 
@@ -202,21 +226,21 @@ class VrrpMachine(Actions):
         """Store the values of an input; return its symbol, or ``None`` if it has no effect until the next advert or timer."""
         match event:
             case SetFaults(faults=faults):
-                return self._take_faults(faults)
+                return self._set_faults(faults)
             case SetPriority(priority=priority):
                 self.priority = priority
                 return None
-            case Order(state=state):
+            case GroupCommand(state=state):
                 return Symbol.GROUP_MASTER if state is MASTER else Symbol.GROUP_BACKUP
             case SetSynced(synced=synced):
                 self.preemption.synced = synced
                 return None
-            case SetVouched(master=master):
-                self.vouched = master
-                return Symbol.VOUCHED
+            case SetConfirmedMaster(master=master):
+                self.confirmed_master = master
+                return Symbol.MASTER_CONFIRMED
             case SetPlaneReady(ready=ready):
                 self.preemption.plane_ready = ready
-                return Symbol.PLANE
+                return Symbol.PLANE_READY
             case Reconfigure(instance=instance, grouped=grouped):
                 self.instance = self.preemption.instance = instance
                 self.grouped = grouped
@@ -224,9 +248,9 @@ class VrrpMachine(Actions):
             case AdvertReceived():
                 return self._classify_advert(event)
             case _:
-                return _PLAIN.get(type(event))
+                return _SYMBOL_BY_TYPE.get(type(event))
 
-    def _take_faults(self, faults: tuple[Fault, ...]) -> Symbol | None:
+    def _set_faults(self, faults: tuple[Fault, ...]) -> Symbol | None:
         before, self.faults = self.faults, faults
         if self.state is FAULT and faults:
             self.reason = self._fault_reason()

@@ -39,22 +39,22 @@ class Symbol(enum.StrEnum):
     CLAIM = "claim"
     GROUP_MASTER = "group_master"
     GROUP_BACKUP = "group_backup"
-    HAND_OVER = "planned_failover"
-    RESTORE = "allow_preemption"
+    PLANNED_FAILOVER = "planned_failover"
+    ALLOW_PREEMPTION = "allow_preemption"
     RECONFIGURE = "reconfigure"
     RESTART = "restart"
-    PLANE = "plane_ready"
-    AWAY = "stall"
-    VOUCHED = "master_confirmed"
-    RELEASED = "early_takeover"
-    OUTRANKED = "preferred_master"
+    PLANE_READY = "plane_ready"
+    STALL = "stall"
+    MASTER_CONFIRMED = "master_confirmed"
+    EARLY_TAKEOVER = "early_takeover"
+    PREFERRED_MASTER = "preferred_master"
     MASTER_DOWN_TIMER = "master_down_timer"
     ADVERT_TIMER = "advert_timer"
     GARP_TIMER = "garp_timer"
     REFRESH_TIMER = "refresh_timer"
-    ELSEWHERE_TIMER = "extra_garp_timer"
+    EXTRA_GARP_TIMER = "extra_garp_timer"
     LEAVE_TIMER = "leave_timer"
-    LAST_WORD_TIMER = "final_advert_timer"
+    FINAL_ADVERT_TIMER = "final_advert_timer"
     DEFEND_TIMER = "defend_timer"
 
 
@@ -90,21 +90,21 @@ class AdvertReceived(msgspec.Struct, frozen=True):
     source: str
 
 
-class Claimed(msgspec.Struct, frozen=True):
+class VipClaimed(msgspec.Struct, frozen=True):
     """Another host, with MAC address ``hardware_address``, used or ``announced`` the VIP ``address``."""
 
     address: str
-    hardware_address: bytes
+    mac: bytes
     announced: bool = True
 
 
-class Away(msgspec.Struct, frozen=True):
+class StallDetected(msgspec.Struct, frozen=True):
     """This node was stalled for up to ``seconds``, like a paused virtual machine, so adverts may have been lost."""
 
     seconds: float
 
 
-class Vouched(msgspec.Struct, frozen=True):
+class ConfirmedMaster(msgspec.Struct, frozen=True):
     """A master that heartbeats confirm to be alive. A ``firm`` one is not preempted, regardless of its priority."""
 
     source: str
@@ -112,20 +112,20 @@ class Vouched(msgspec.Struct, frozen=True):
     firm: bool = False
 
 
-class SetVouched(msgspec.Struct, frozen=True):
+class SetConfirmedMaster(msgspec.Struct, frozen=True):
     """The master that is known to be alive, even if its adverts do not arrive; ``None`` if there is none."""
 
-    master: Vouched | None
+    master: ConfirmedMaster | None
 
 
-class Released(msgspec.Struct, frozen=True):
+class EarlyTakeover(msgspec.Struct, frozen=True):
     """A backup may take over after ``after_s``, without waiting for the full master-down timeout."""
 
     after_s: float
     reason: Reason
 
 
-class Outranked(msgspec.Struct, frozen=True):
+class PreferredMaster(msgspec.Struct, frozen=True):
     """Heartbeats report another master that has precedence, and adverts have not resolved the conflict."""
 
     source: str
@@ -133,17 +133,17 @@ class Outranked(msgspec.Struct, frozen=True):
     reason: Reason
 
 
-class Order(msgspec.Struct, frozen=True):
+class GroupCommand(msgspec.Struct, frozen=True):
     """The sync group commands a state: MASTER or BACKUP."""
 
     state: State
 
 
-class HandOver(msgspec.Struct, frozen=True):
-    """Fail over to a router of any priority. Preemption is suppressed until its adverts stop, or until ``Restore``."""
+class BeginFailover(msgspec.Struct, frozen=True):
+    """Fail over to a router of any priority. Preemption is suppressed until its adverts stop, or until ``AllowPreemption``."""
 
 
-class Restore(msgspec.Struct, frozen=True):
+class AllowPreemption(msgspec.Struct, frozen=True):
     """Allow preemption by priority again."""
 
 
@@ -178,14 +178,14 @@ Input = (
     | SetFaults
     | SetPriority
     | AdvertReceived
-    | Claimed
-    | Away
-    | SetVouched
-    | Released
-    | Outranked
-    | Order
-    | HandOver
-    | Restore
+    | VipClaimed
+    | StallDetected
+    | SetConfirmedMaster
+    | EarlyTakeover
+    | PreferredMaster
+    | GroupCommand
+    | BeginFailover
+    | AllowPreemption
     | SetSynced
     | SetPlaneReady
     | Reconfigure
@@ -204,11 +204,11 @@ class SendAdvert(msgspec.Struct, frozen=True):
 class Announce(msgspec.Struct, frozen=True):
     """Announce each VIP ``count`` times, by gratuitous ARP or unsolicited neighbour advertisement.
 
-    With ``elsewhere``, announce only the VIPs on interfaces that do not send adverts.
+    With ``other_interfaces``, announce only the VIPs on interfaces that do not send adverts.
     """
 
     count: int
-    elsewhere: bool = False
+    other_interfaces: bool = False
 
 
 class Transition(msgspec.Struct, frozen=True):
@@ -219,10 +219,10 @@ class Transition(msgspec.Struct, frozen=True):
     reason: Reason
 
 
-class AskGroup(msgspec.Struct, frozen=True):
-    """A group member's master-down timer fired: request MASTER from the group. A false ``wish`` withdraws the request."""
+class GroupRequest(msgspec.Struct, frozen=True):
+    """A group member's master-down timer fired: request MASTER from the group. A false ``requested`` withdraws the request."""
 
-    wish: bool = True
+    requested: bool = True
 
 
 class LowerPriority(msgspec.Struct, frozen=True):
@@ -231,17 +231,17 @@ class LowerPriority(msgspec.Struct, frozen=True):
     source: str
 
 
-class Contested(msgspec.Struct, frozen=True):
+class VipConflict(msgspec.Struct, frozen=True):
     """Another host uses the VIPs in a way that indicates a misconfiguration, so the administrator must be alerted."""
 
     reason: str
 
 
-class Deferral(msgspec.Struct, frozen=True):
+class HeartbeatStatusChanged(msgspec.Struct, frozen=True):
     """The status sent in heartbeats changed without a transition: ``defers`` changed, or a planned failover failed."""
 
 
-Effect = Deferral | SendAdvert | Announce | Transition | AskGroup | LowerPriority | Contested | Log
+Effect = HeartbeatStatusChanged | SendAdvert | Announce | Transition | GroupRequest | LowerPriority | VipConflict | Log
 
 
 # -- counters ---------------------------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-LOG_EVERY_S: Final = 10.0
+LOG_INTERVAL_S: Final = 10.0
 """The default minimum interval between log lines on one topic."""
 MAX_SOURCES: Final = 64
 """Maximum number of senders that are remembered: a LAN has few routers, but forged addresses are unlimited."""
@@ -14,25 +14,25 @@ class Throttle:
     """The rate limits of one virtual router."""
 
     def __init__(self) -> None:
-        self._next_answer_at = 0.0
+        self._next_reply_at = 0.0
         self._topics: dict[str, tuple[float, int]] = {}  # topic → (when its next line may be logged, suppressed lines)
         self._sources: set[str] = set()
 
-    def may_answer(self, now: float, interval_s: float) -> bool:
+    def may_reply(self, now: float, interval_s: float) -> bool:
         """Allow one reply per advert interval. More are unnecessary, as the master's periodic adverts carry the same data."""
-        if now < self._next_answer_at:
+        if now < self._next_reply_at:
             return False
-        self._next_answer_at = now + interval_s
+        self._next_reply_at = now + interval_s
         return True
 
-    def line(self, topic: str, text: str, now: float, every_s: float = LOG_EVERY_S) -> str:
+    def line(self, topic: str, text: str, now: float, interval_s: float = LOG_INTERVAL_S) -> str:
         """Return ``text`` with the number of lines suppressed before it, or an empty string if it is suppressed too."""
-        due, left_out = self._topics.get(topic, (0.0, 0))
+        due, suppressed = self._topics.get(topic, (0.0, 0))
         if now < due:
-            self._topics[topic] = (due, left_out + 1)
+            self._topics[topic] = (due, suppressed + 1)
             return ""
-        self._topics[topic] = (now + every_s, 0)
-        return f"{text} ({left_out} similar messages suppressed)" if left_out else text
+        self._topics[topic] = (now + interval_s, 0)
+        return f"{text} ({suppressed} similar messages suppressed)" if suppressed else text
 
     def is_new_source(self, source: str) -> bool:
         """Return true once for each sender, and for no more than ``MAX_SOURCES`` senders."""

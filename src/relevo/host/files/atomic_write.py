@@ -12,7 +12,7 @@ from relevo.errors import ConfigurationError, HostError
 PID_FILE_MODE: Final = 0o644
 
 
-def write_at_once(path: Path, content: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
+def write_atomically(path: Path, content: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
     """Replace ``path``, even if it is a symlink; ``owner`` is (UID, GID). Raises ``OSError`` on failure."""
     partial = path.with_name(f".{path.name}.{os.getpid()}")  # same directory: rename(2) cannot cross file systems
     partial.unlink(missing_ok=True)  # a killed process with the same PID may have left it
@@ -38,7 +38,7 @@ def replace_configuration(path: str, content: bytes) -> None:
     try:
         status = target.stat()
         owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 else None
-        write_at_once(target, content, stat.S_IMODE(status.st_mode), owner)
+        write_atomically(target, content, stat.S_IMODE(status.st_mode), owner)
     except OSError as error:
         raise ConfigurationError(f"cannot write {path}: {error.strerror}") from error
 
@@ -50,7 +50,7 @@ def write_pid_file(path: Path, pid: int) -> None:
         if path.exists() and not path.is_file():  # a device or a FIFO
             path.write_bytes(content)
         else:
-            write_at_once(path, content, PID_FILE_MODE)
+            write_atomically(path, content, PID_FILE_MODE)
     except OSError as error:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
 

@@ -6,16 +6,16 @@ import os
 from typing import Final
 
 from relevo.errors import ConfigurationError
-from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.host.files.text_encoding import NoText, Written, read_written
-from relevo.non_utf8 import MARK
+from relevo.host.files.regular_file import NotRegularFile, open_regular
+from relevo.host.files.text_encoding import DecodedFile, InvalidText, decode_text_file
+from relevo.non_utf8 import BOM
 
 DEFAULT_CONFIGURATION: Final = "/etc/keepalived/keepalived.conf"
 MAX_CONFIGURATION: Final = 256 << 20
 """Maximum file size in bytes: ten times that of a configuration with 100 000 real servers."""
 
 
-def belongs_to_kernel(path: str) -> bool:
+def is_pseudo_file(path: str) -> bool:
     """Whether a path is on a kernel pseudo file system, where a read may block, never end, or have side effects."""
     path = os.path.realpath(path)
     return path.startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")  # noqa: S108 - an ordinary tmpfs
@@ -26,23 +26,23 @@ def read_configuration(path: str) -> str:
 
     A leading byte-order mark is kept, so that the compiler can report how keepalived would treat it.
     """
-    written = read_written_configuration(path)
-    return f"{MARK}{written.text}" if written.marked else written.text
+    decoded = read_decoded_configuration(path)
+    return f"{BOM}{decoded.text}" if decoded.has_bom else decoded.text
 
 
-def read_written_configuration(path: str) -> Written:
+def read_decoded_configuration(path: str) -> DecodedFile:
     """Return the text of a configuration file and its encoding. Raises ``ConfigurationError`` like ``read_configuration``.
 
     The file is opened without blocking: a FIFO without a writer would hang a reload.
     """
-    if belongs_to_kernel(path):
+    if is_pseudo_file(path):
         raise ConfigurationError(
             f"cannot use {path} as a configuration file: files in /proc, /sys and /dev (except /dev/shm) are not allowed"
         )
     try:
         with open_regular(path) as file:
             data = file.read(MAX_CONFIGURATION + 1)
-    except NotRegular:
+    except NotRegularFile:
         raise ConfigurationError(f"{path} is not a regular file") from None
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
@@ -50,6 +50,6 @@ def read_written_configuration(path: str) -> Written:
     if len(data) > MAX_CONFIGURATION:
         raise ConfigurationError(f"{path} is larger than {MAX_CONFIGURATION} bytes")
     try:
-        return read_written(data)
-    except NoText as error:
+        return decode_text_file(data)
+    except InvalidText as error:
         raise ConfigurationError(f"cannot read {path}: {error}") from error

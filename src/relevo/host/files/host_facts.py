@@ -6,29 +6,29 @@ import os
 from collections.abc import Callable
 from typing import Final
 
-from relevo.config import Surroundings
-from relevo.non_utf8 import text_of
+from relevo.config import HostEnvironment
+from relevo.non_utf8 import decode_lossless
 
 _TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
 """iproute2's routing table name files; later ones override earlier ones. Each may have a ``.d`` drop-in directory."""
-MAX_NAMES: Final = 1 << 16
+MAX_TABLE_NAMES_BYTES: Final = 1 << 16
 """Maximum number of bytes read from each of these files."""
 
 
-def surroundings(file: str, config_id: str | None = None) -> Surroundings:
+def collect_host_facts(file: str, config_id: str | None = None) -> HostEnvironment:
     """Return the host facts for the configuration in ``file``. ``config_id``, used by ``@id``, defaults to the host name."""
 
-    def draw(seed: int | None) -> Callable[[int, int], int]:
+    def make_randint(seed: int | None) -> Callable[[int, int], int]:
         import random
 
         return random.Random(seed).randint  # noqa: S311 - for ${_RANDOM}, not for secrets
 
-    return Surroundings(
+    return HostEnvironment(
         config_id=os.uname().nodename.partition(".")[0] if config_id is None else config_id,
-        folder=os.path.dirname(os.path.abspath(file)),
-        environment={os.fsdecode(name): text_of(value) for name, value in os.environb.items()},
+        directory=os.path.dirname(os.path.abspath(file)),
+        variables={os.fsdecode(name): decode_lossless(value) for name, value in os.environb.items()},
         tables=routing_tables(),
-        random=draw,
+        random=make_randint,
     )
 
 
@@ -49,7 +49,7 @@ def _read_table_names(file: str) -> dict[str, int]:
     """Parse lines such as ``254 main``. Missing files and invalid lines are ignored."""
     try:
         with open(file, "rb") as opened:
-            lines = opened.read(MAX_NAMES).decode("utf-8", "replace").splitlines()
+            lines = opened.read(MAX_TABLE_NAMES_BYTES).decode("utf-8", "replace").splitlines()
     except OSError:
         return {}
     tables = {}

@@ -15,11 +15,11 @@ from typing import Final
 from relevo.config import Included
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import MAX_CONFIGURATION, read_configuration
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 
 MAX_ALTERNATIVES: Final = 10_000
 """Maximum number of files, or of brace alternatives, in one include."""
-MAX_LOOKED_AT: Final = 100_000
+MAX_SCANNED_ENTRIES: Final = 100_000
 """Maximum number of directory entries that one include may scan: a pattern can cover the whole disk."""
 _BRACES: Final = r"\{([^{}]*)\}"
 """Matches innermost braces, which are expanded first."""
@@ -33,18 +33,18 @@ def read_included(pattern: str, including: str) -> list[Included]:
 
     An alternative without a match is returned as missing. An include beyond the limits is returned as a single error.
     """
-    folder = os.path.dirname(os.path.abspath(including))
+    directory = os.path.dirname(os.path.abspath(including))
     files: list[Included] = []
     size = 0
     glob = _LimitedGlob()
     try:
         for alternative in _expand_braces(pattern):
-            path = os.fsdecode(bytes_of(alternative))
-            matches = glob.matches(folder, path)
+            path = os.fsdecode(encode_lossless(alternative))
+            matches = glob.matches(directory, path)
             if len(files) + len(matches) > MAX_ALTERNATIVES:
                 raise ConfigurationError(f"the pattern matches more than {MAX_ALTERNATIVES} files")
             if not matches:
-                files.append(Included(os.path.join(folder, path), error="no file matches", missing=True))
+                files.append(Included(os.path.join(directory, path), error="no file matches", missing=True))
             for match in sorted(matches):
                 files.append(_read_file(match))
                 size += len(files[-1].text)
@@ -85,14 +85,14 @@ def _expand_braces(pattern: str) -> list[str]:
 
 
 class _LimitedGlob:
-    """glob(3) with a limit: it raises ``ConfigurationError`` after ``MAX_LOOKED_AT`` directory entries."""
+    """glob(3) with a limit: it raises ``ConfigurationError`` after ``MAX_SCANNED_ENTRIES`` directory entries."""
 
     def __init__(self) -> None:
-        self._looked_at = 0
+        self._scanned = 0
 
-    def matches(self, folder: str, pattern: str) -> list[str]:
-        """Return the paths that match ``pattern``, relative to ``folder``. Wildcards in ``folder`` itself are literal."""
-        paths = ["/" if os.path.isabs(pattern) else folder]
+    def matches(self, directory: str, pattern: str) -> list[str]:
+        """Return the paths that match ``pattern``, relative to ``directory``. Wildcards in ``directory`` itself are literal."""
+        paths = ["/" if os.path.isabs(pattern) else directory]
         for part in pattern.split("/"):
             if _WILDCARDS.isdisjoint(part):
                 paths = [os.path.join(path, part) for path in paths]
@@ -100,16 +100,16 @@ class _LimitedGlob:
                 paths = [os.path.join(path, name) for path in paths for name in self._names(path, part)]
         return list(filter(os.path.lexists, paths))
 
-    def _names(self, folder: str, pattern: str) -> list[str]:
+    def _names(self, directory: str, pattern: str) -> list[str]:
         """Return the names in a directory that match ``pattern``."""
         import ctypes  # imported lazily for fast startup: few configurations have a wildcard
 
         try:
-            names = os.listdir(folder)
+            names = os.listdir(directory)
         except OSError:
             return []
-        self._looked_at += len(names)
-        if self._looked_at > MAX_LOOKED_AT:
-            raise ConfigurationError(f"the pattern requires scanning more than {MAX_LOOKED_AT} directory entries")
+        self._scanned += len(names)
+        if self._scanned > MAX_SCANNED_ENTRIES:
+            raise ConfigurationError(f"the pattern requires scanning more than {MAX_SCANNED_ENTRIES} directory entries")
         fnmatch = ctypes.CDLL(None).fnmatch  # as in keepalived; Python's has no [[:digit:]], and reads [^a] as "^ or a"
         return [name for name in names if fnmatch(os.fsencode(pattern), os.fsencode(name), _FNM_PERIOD) == 0]

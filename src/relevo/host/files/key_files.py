@@ -22,7 +22,7 @@ _keys: dict[str, Key] = {}
 """Keys that another process has read for this one, by path."""
 
 
-def keys_in(files: Iterable[str]) -> dict[str, Key]:
+def read_keys(files: Iterable[str]) -> dict[str, Key]:
     """Read key files. Errors are returned in the result instead of being raised."""
     keys = {}
     for file in files:
@@ -34,12 +34,12 @@ def keys_in(files: Iterable[str]) -> dict[str, Key]:
 
 
 def use_keys(keys: Mapping[str, Key]) -> None:
-    """Make ``key_of`` return these keys instead of reading the files."""
+    """Make ``get_key`` return these keys instead of reading the files."""
     _keys.clear()
     _keys.update(keys)
 
 
-def key_of(file: str) -> bytes:
+def get_key(file: str) -> bytes:
     """Return the key in a file. Raises ``HostError`` if the key is invalid or other users can read the file."""
     key = _keys.get(file)
     if key is None:

@@ -34,7 +34,7 @@ _CONTINUATIONS: Final = frozenset(b"0123456789abcdefABCDEF:-/")
 """A second word that begins with another character is a comment."""
 
 
-def prefix_of(word: bytes) -> Prefix:
+def parse_prefix(word: bytes) -> Prefix:
     """Parse ``ADDRESS`` or ``ADDRESS/LENGTH``. ``ip_network`` would take four times as long, for a million lines."""
     address, slash, length = word.partition(b"/")
     if b":" in address:
@@ -54,7 +54,7 @@ def parse_line(line: bytes, words: list[bytes]) -> list[Prefix]:
     # Fast path for most lines: the first word stands alone, or is followed by a comment or a count.
     if len(words) == 1 or words[1][0] not in _CONTINUATIONS or (words[1].isdigit() and not words[0].endswith(_NETWORK_ENDS)):
         try:
-            return [prefix_of(words[0])]
+            return [parse_prefix(words[0])]
         except (ValueError, OSError):
             pass
     return _parse_columns(line)
@@ -67,7 +67,7 @@ def _parse_columns(line: bytes) -> list[Prefix]:
         case [address, "/", mask, *_] if "." in mask:
             return [_masked(address, mask)]
         case [address, "/", *rest]:
-            return [prefix_of(f"{address}/{''.join(rest[:1])}".encode())]
+            return [parse_prefix(f"{address}/{''.join(rest[:1])}".encode())]
         case [first, "-", last, *_] if _is_address(last):
             return _range(first, last)
         case [_, "-", last, *_] if re.fullmatch(r"[\d.]+", last):  # 192.0.2.10-19, or a typo
@@ -82,7 +82,7 @@ def _parse_columns(line: bytes) -> list[Prefix]:
         case [address, length, *_] if _is_length(length, address):
             if int(length) < _MIN_BARE_LENGTH:
                 raise ValueError("ambiguous number: prefix length or count")
-            return [prefix_of(f"{_address(address)}/{length}".encode())]
+            return [parse_prefix(f"{_address(address)}/{length}".encode())]
         case [address, *_]:
             return _range(address, address)
     raise ValueError("no address")
@@ -115,12 +115,12 @@ def _masked(address: str, mask: str) -> Prefix:
     # As a netmask, 0.0.0.0 covers every address; as Cisco's wildcard mask, only one.
     if mask == "0.0.0.0" and address != mask:  # noqa: S104 - nothing listens
         raise ValueError("ambiguous mask: netmask or wildcard mask")
-    return prefix_of(str(IPv4Network(f"{_address(address)}/{mask}", strict=False)).encode())
+    return parse_prefix(str(IPv4Network(f"{_address(address)}/{mask}", strict=False)).encode())
 
 
 def _range(first: str, last: str) -> list[Prefix]:
     try:
-        return [prefix_of(str(network).encode()) for network in summarize_address_range(_address(first), _address(last))]
+        return [parse_prefix(str(network).encode()) for network in summarize_address_range(_address(first), _address(last))]
     except TypeError:
         raise ValueError("the range mixes IPv4 and IPv6") from None
 

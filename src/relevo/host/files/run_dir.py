@@ -19,14 +19,14 @@ from typing import Final
 
 from relevo.errors import ControlError, HostError
 
-RUN: Final = Path("/run/relevo")
+DEFAULT_RUN_DIR: Final = Path("/run/relevo")
 SOCKET_NAME: Final = "control.sock"
-WITH_SUDO: Final = "run the command with sudo"
+SUDO_HINT: Final = "run the command with sudo"
 _WRITABLE_BY_OTHERS: Final = stat.S_IWGRP | stat.S_IWOTH
 _LOCK_ATTEMPTS: Final = 1000
 _LOCK_PAUSE_S: Final = 0.001
 
-_taken: Final[list[int]] = []
+_locked: Final[list[int]] = []
 """Descriptors of the directories that this process has locked. They stay open until it exits."""
 
 
@@ -35,7 +35,7 @@ _taken: Final[list[int]] = []
 
 def runtime_directory(run_dir: str | None) -> Path:
     """Return the run directory, private to this user; create it if it does not exist."""
-    return private_directory(_runtime_path(_named(run_dir)))
+    return private_directory(_runtime_path(_configured_run_dir(run_dir)))
 
 
 def private_directory(path: Path) -> Path:
@@ -57,7 +57,7 @@ def private_directory(path: Path) -> Path:
     return path.absolute()
 
 
-def _named(run_dir: str | None) -> str | None:
+def _configured_run_dir(run_dir: str | None) -> str | None:
     """Return the run directory from the command line or else the environment; ``None`` if neither sets it."""
     return run_dir if run_dir is not None else os.environ.get("RELEVO_RUN_DIR") or None
 
@@ -66,14 +66,14 @@ def _runtime_path(run_dir: str | None) -> Path:
     if run_dir is not None:
         return Path(run_dir)
     if os.geteuid() == 0:
-        return RUN
+        return DEFAULT_RUN_DIR
     return Path(os.environ.get("XDG_RUNTIME_DIR") or f"/tmp/relevo-{os.getuid()}") / "relevo"  # noqa: S108
 
 
 # -- locking: a daemon holds an exclusive lock; a command briefly takes a shared one to test ------------------------------
 
 
-def take(path: Path) -> bool:
+def lock_directory(path: Path) -> bool:
     """Lock a directory until this process exits; return False if another daemon holds the lock."""
     # O_CLOEXEC: the lock lasts while any copy of the descriptor is open (flock(2)), and a script may outlive the daemon.
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -81,19 +81,19 @@ def take(path: Path) -> bool:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if is_taken(path):
+            if is_locked(path):
                 break
             time.sleep(_LOCK_PAUSE_S)  # only a command's shared lock was in the way
             continue
         except OSError:  # on a file system without locks, the daemon runs without one
             pass
-        _taken.append(descriptor)
+        _locked.append(descriptor)
         return True
     os.close(descriptor)
     return False
 
 
-def is_taken(path: Path) -> bool:
+def is_locked(path: Path) -> bool:
     """Whether a daemon has locked a directory."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -113,14 +113,14 @@ def is_taken(path: Path) -> bool:
 
 def directory_of_daemon(run_dir: str | None) -> Path:
     """Return the run directory of the daemon to connect to. Only root may connect to another user's daemon."""
-    run_dir = _named(run_dir)
+    run_dir = _configured_run_dir(run_dir)
     path = _runtime_path(run_dir)
     if run_dir is None and not _has_socket(path):
         path = _find_named_daemon(path) or _find_system_daemon() or path
     try:
         status = path.lstat()
     except PermissionError as error:
-        raise HostError(f"cannot access {path}: {error.strerror}", hint=WITH_SUDO) from error
+        raise HostError(f"cannot access {path}: {error.strerror}", hint=SUDO_HINT) from error
     except OSError as error:
         raise ControlError(f"no daemon is running: {path} does not exist", hint="start it with relevo run") from error
     if not stat.S_ISDIR(status.st_mode) or status.st_mode & _WRITABLE_BY_OTHERS:
@@ -128,29 +128,29 @@ def directory_of_daemon(run_dir: str | None) -> Path:
             f"{path} is not a directory that only its owner can write to", hint="choose another directory with --run-dir"
         )
     if os.geteuid() not in (0, status.st_uid):
-        raise HostError(f"{path} belongs to {_user_name(status.st_uid)}: no permission to connect to that daemon", hint=WITH_SUDO)
+        raise HostError(f"{path} belongs to {_user_name(status.st_uid)}: no permission to connect to that daemon", hint=SUDO_HINT)
     return path
 
 
-def _find_named_daemon(usual: Path) -> Path | None:
-    """Return the directory ``usual``-NAME that contains a control socket. Raises ``HostError`` if there are several."""
-    folders = [folder for folder in sorted(usual.parent.glob(f"{usual.name}-*")) if _has_socket(folder)]
-    if len(folders) > 1:
-        names = ", ".join(map(str, folders))
-        raise HostError(f"{len(folders)} daemons are running", hint=f"select one with --run-dir: {names}")
-    return folders[0] if folders else None
+def _find_named_daemon(default: Path) -> Path | None:
+    """Return the directory ``default``-NAME that contains a control socket. Raises ``HostError`` if there are several."""
+    directories = [directory for directory in sorted(default.parent.glob(f"{default.name}-*")) if _has_socket(directory)]
+    if len(directories) > 1:
+        names = ", ".join(map(str, directories))
+        raise HostError(f"{len(directories)} daemons are running", hint=f"select one with --run-dir: {names}")
+    return directories[0] if directories else None
 
 
 def _find_system_daemon() -> Path | None:
     """Return the first run directory in /run that contains a control socket, or that this user cannot inspect."""
-    for folder in (RUN, *sorted(RUN.parent.glob(f"{RUN.name}-*"))):
-        if _has_socket(folder) or (folder.is_dir() and not os.access(folder, os.X_OK)):
-            return folder
+    for directory in (DEFAULT_RUN_DIR, *sorted(DEFAULT_RUN_DIR.parent.glob(f"{DEFAULT_RUN_DIR.name}-*"))):
+        if _has_socket(directory) or (directory.is_dir() and not os.access(directory, os.X_OK)):
+            return directory
     return None
 
 
-def _has_socket(folder: Path) -> bool:
-    return os.path.exists(folder / SOCKET_NAME)
+def _has_socket(directory: Path) -> bool:
+    return os.path.exists(directory / SOCKET_NAME)
 
 
 def _user_name(uid: int) -> str:

@@ -7,8 +7,8 @@ import stat
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.host.files.text_encoding import NoText, as_utf_8, plain_text
+from relevo.host.files.regular_file import NotRegularFile, open_regular
+from relevo.host.files.text_encoding import InvalidText, as_utf_8, plain_text
 
 MIN_KEY: Final = 16
 """Minimum key length in bytes: a shorter key can be brute-forced."""
@@ -25,14 +25,14 @@ def read_key(path: str) -> bytes:
     return key
 
 
-def read_password(path: str, what: str = "the password") -> str:
+def read_password(path: str, description: str = "the password") -> str:
     """Return the password in a file, which is its only line; ``HostError`` as for ``read_key``."""
     try:
-        first, _, rest = plain_text(_read(path, what, MAX_PASSWORD)).partition("\n")
-    except NoText as error:
-        raise HostError(f"{path}: cannot read {what}: {error}") from None
+        first, _, rest = plain_text(_read(path, description, MAX_PASSWORD)).partition("\n")
+    except InvalidText as error:
+        raise HostError(f"{path}: cannot read {description}: {error}") from None
     if not first.strip() or rest.strip():
-        raise HostError(f"{path}: {what} must be on the first line, with no other lines")
+        raise HostError(f"{path}: {description} must be on the first line, with no other lines")
     return first.rstrip("\r")
 
 
@@ -44,14 +44,14 @@ def read_token(path: str) -> str:
     return token.decode("ascii")
 
 
-def _read(path: str, what: str, limit: int, *, private: bool = True) -> bytes:
+def _read(path: str, description: str, limit: int, *, private: bool = True) -> bytes:
     """Read at most ``limit`` + 1 bytes. If ``private``, the file must be accessible only to its owner."""
     try:
         with open_regular(path) as file:
             if private and os.fstat(file.fileno()).st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-                raise HostError(f"{path}: {what} is accessible to other users", hint=f"chmod 600 {path}")
+                raise HostError(f"{path}: {description} is accessible to other users", hint=f"chmod 600 {path}")
             return file.read(limit + 1)
-    except NotRegular:
+    except NotRegularFile:
         raise HostError(f"{path} is not a regular file") from None
     except OSError as error:
         raise HostError(f"cannot read {path}: {error.strerror}") from error

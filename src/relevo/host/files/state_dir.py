@@ -17,54 +17,54 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.files.run_dir import private_directory
 
-STATE: Final = Path("/var/lib/relevo")
+DEFAULT_STATE_DIR: Final = Path("/var/lib/relevo")
 
 
 def state_directory(state_dir: str | None, runtime: Path) -> Path:
     """Create and return the state directory; ``runtime`` is the run directory. ``HostError`` if a configured one is unusable."""
-    named = state_dir or os.environ.get("RELEVO_STATE_DIR")
-    if named:
-        return _prepare(Path(named))
+    configured = state_dir or os.environ.get("RELEVO_STATE_DIR")
+    if configured:
+        return _prepare(Path(configured))
     try:
-        return _prepare(_usual_state())
+        return _prepare(_default_state_dir())
     except HostError:
         return private_directory(runtime / "state")
 
 
-def passed_over(state_dir: str | None) -> tuple[str, ...]:
+def fallback_warnings(state_dir: str | None) -> tuple[str, ...]:
     """Return a log message if ``state_directory`` skips the default directory although it may contain state."""
     if state_dir or os.environ.get("RELEVO_STATE_DIR"):
         return ()
-    usual = _usual_state()
-    if not os.path.isdir(usual) or (os.access(usual, os.R_OK) and not os.listdir(usual)):
+    default = _default_state_dir()
+    if not os.path.isdir(default) or (os.access(default, os.R_OK) and not os.listdir(default)):
         return ()
     try:
-        _prepare(usual)
+        _prepare(default)
     except HostError as error:
         return (f"{error}: its contents are ignored",)
     return ()
 
 
-def _usual_state() -> Path:
+def _default_state_dir() -> Path:
     if os.geteuid() == 0:
-        return STATE
+        return DEFAULT_STATE_DIR
     return Path(os.environ.get("XDG_STATE_HOME") or os.path.join(os.path.expanduser("~"), ".local", "state")) / "relevo"
 
 
-def _prepare(folder: Path) -> Path:
+def _prepare(directory: Path) -> Path:
     # Root takes ownership of the default directory only: elsewhere, an untrusted user may have planted overrides.
-    if folder == STATE and os.geteuid() == 0:
+    if directory == DEFAULT_STATE_DIR and os.geteuid() == 0:
         with contextlib.suppress(OSError):  # the owner is then unchanged, and ``private_directory`` rejects it
-            _adopt(folder)
-    return private_directory(folder)
+            _take_ownership(directory)
+    return private_directory(directory)
 
 
-def _adopt(folder: Path) -> None:
+def _take_ownership(directory: Path) -> None:
     """Make root the owner of the files left by another user's daemon, as systemd's ``StateDirectory=`` does."""
-    if not folder.exists() or folder.lstat().st_uid == 0:
+    if not directory.exists() or directory.lstat().st_uid == 0:
         return
-    for _, folders, files, descriptor in os.fwalk(folder, follow_symlinks=False):
-        for name in (*folders, *files):
+    for _, directories, files, descriptor in os.fwalk(directory, follow_symlinks=False):
+        for name in (*directories, *files):
             status = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
             # Skip files with several hard links: the previous owner may have linked another user's file here.
             if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
@@ -72,10 +72,10 @@ def _adopt(folder: Path) -> None:
         os.fchown(descriptor, 0, 0)
 
 
-def why_unreadable(folder: Path) -> str:
+def why_unreadable(directory: Path) -> str:
     """Return an error text for the first file or subdirectory that this process cannot read; empty if there is none."""
-    for parent, folders, files in os.walk(folder):
-        for name in sorted((*folders, *files)):
+    for parent, directories, files in os.walk(directory):
+        for name in sorted((*directories, *files)):
             try:
                 os.close(os.open(os.path.join(parent, name), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC))
             except OSError as error:
@@ -84,15 +84,15 @@ def why_unreadable(folder: Path) -> str:
     return ""
 
 
-def why_unwritable(folder: Path) -> str:
+def why_unwritable(directory: Path) -> str:
     """Return the reason why a directory is not writable, without writing to it; empty if none is found."""
     try:
-        disk = os.statvfs(folder)
+        disk = os.statvfs(directory)
     except OSError as error:
-        return f"{folder}: {error.strerror}"
+        return f"{directory}: {error.strerror}"
     if disk.f_flag & os.ST_RDONLY:
-        return f"{folder}: {os.strerror(errno.EROFS)}"
+        return f"{directory}: {os.strerror(errno.EROFS)}"
     # Ignore root's reserved blocks, because another user writes the alert queue. Some file systems report totals of 0.
     if (disk.f_blocks and not disk.f_bavail) or (disk.f_files and not disk.f_favail):
-        return f"{folder}: {os.strerror(errno.ENOSPC)}"
-    return "" if os.access(folder, os.W_OK) else f"{folder}: {os.strerror(errno.EACCES)}"
+        return f"{directory}: {os.strerror(errno.ENOSPC)}"
+    return "" if os.access(directory, os.W_OK) else f"{directory}: {os.strerror(errno.EACCES)}"

@@ -4,7 +4,7 @@ All files that people write are read through this module, so that they are treat
 
     plain_text(data)      a file that must be valid text
     as_utf_8(data)        a file that may be text or binary, such as a key
-    read_written(data)    a file that is written back in the same encoding, as by ``relevo fmt``
+    decode_text_file(data)    a file that is written back in the same encoding, as by ``relevo fmt``
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from relevo.non_utf8 import MARK, bytes_of, has_foreign, text_of
+from relevo.non_utf8 import BOM, decode_lossless, encode_lossless, has_invalid_bytes
 
-_MARKS: Final = (
+_BOMS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -31,55 +31,55 @@ _DECODERS: Final = {
     "utf-32-be": codecs.utf_32_be_decode,
 }
 """The decoders as functions: looking one up by name would import a module, which a confined process cannot do."""
-_LOOKED_AT: Final = 200
+_DETECTION_BYTES: Final = 200
 """Number of bytes examined to detect UTF-16 without a mark: in Latin text every second byte is zero."""
 
 
-class NoText(ValueError):
+class InvalidText(ValueError):
     """A file is not valid text; the message gives the position."""
 
 
-class Written(msgspec.Struct, frozen=True):
+class DecodedFile(msgspec.Struct, frozen=True):
     """The text of a file, with line feeds and without a byte-order mark, and how the file was encoded."""
 
     text: str
     encoding: str = "utf-8"
-    marked: bool = False
+    has_bom: bool = False
     line_end: str = "\n"
 
     def to_bytes(self, text: str) -> bytes:
         """Encode ``text`` as this file was encoded. For ``self.text`` the result is the original bytes."""
-        whole = (MARK if self.marked else "") + (text if self.line_end == "\n" else text.replace("\n", self.line_end))
-        return bytes_of(whole) if self.encoding == "utf-8" else whole.encode(self.encoding)
+        whole = (BOM if self.has_bom else "") + (text if self.line_end == "\n" else text.replace("\n", self.line_end))
+        return encode_lossless(whole) if self.encoding == "utf-8" else whole.encode(self.encoding)
 
 
-def read_written(data: bytes) -> Written:
-    """Decode a file; ``NoText`` for damaged UTF-16 or UTF-32. Bytes that are invalid in UTF-8 are preserved (``octets``)."""
-    encoding, marked = _encoding_of(data)
+def decode_text_file(data: bytes) -> DecodedFile:
+    """Decode a file; ``InvalidText`` for damaged UTF-16 or UTF-32. Bytes that are invalid in UTF-8 are preserved (``octets``)."""
+    encoding, has_bom = _encoding_of(data)
     if encoding == "utf-8":
-        text = text_of(data)
+        text = decode_lossless(data)
     else:
         try:
             text = _DECODERS[encoding](data, "strict", True)[0]
         except UnicodeDecodeError as error:
             name = encoding[:6].upper()
-            raise NoText(f"invalid {name} at byte {error.start + 1}: save the file as UTF-8") from None
-    text = text.removeprefix(MARK) if marked else text
+            raise InvalidText(f"invalid {name} at byte {error.start + 1}: save the file as UTF-8") from None
+    text = text.removeprefix(BOM) if has_bom else text
     line_end = _line_end_of(text) if "\r" in text else "\n"
-    return Written(text if line_end == "\n" else text.replace(line_end, "\n"), encoding, marked, line_end)
+    return DecodedFile(text if line_end == "\n" else text.replace(line_end, "\n"), encoding, has_bom, line_end)
 
 
-def has_mark(data: bytes) -> bool:
+def starts_with_bom(data: bytes) -> bool:
     """Whether ``data`` begins with a byte-order mark."""
-    return data.startswith(tuple(mark for mark, _ in _MARKS))
+    return data.startswith(tuple(mark for mark, _ in _BOMS))
 
 
 def plain_text(data: bytes) -> str:
-    """Decode a file strictly; ``NoText`` names the first line that is not UTF-8."""
-    text = read_written(data).text
-    if has_foreign(text):
-        number = next(number for number, line in enumerate(text.split("\n"), 1) if has_foreign(line))
-        raise NoText(f"invalid UTF-8 in line {number}: save the file as UTF-8")
+    """Decode a file strictly; ``InvalidText`` names the first line that is not UTF-8."""
+    text = decode_text_file(data).text
+    if has_invalid_bytes(text):
+        number = next(number for number, line in enumerate(text.split("\n"), 1) if has_invalid_bytes(line))
+        raise InvalidText(f"invalid UTF-8 in line {number}: save the file as UTF-8")
     return text
 
 
@@ -87,10 +87,10 @@ def text_lines(stream: BinaryIO) -> Iterator[str]:
     """Yield the lines of a stream as they arrive. A stream in UTF-16, or with CR, is first read to its end."""
     first = stream.readline()  # in UTF-16 this may end in the middle of a character
     if b"\0" in first or b"\r" in first or first[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
-        yield from read_written(first + stream.read()).text.split("\n")
+        yield from decode_text_file(first + stream.read()).text.split("\n")
     else:
-        yield read_written(first).text
-        yield from map(text_of, stream)
+        yield decode_text_file(first).text
+        yield from map(decode_lossless, stream)
 
 
 def as_utf_8(data: bytes) -> bytes:
@@ -99,22 +99,22 @@ def as_utf_8(data: bytes) -> bytes:
     Anything that does not decode to printable ASCII is returned unchanged: a binary key may begin like a mark by chance.
     """
     try:
-        written = read_written(data)
-    except NoText:
+        decoded = decode_text_file(data)
+    except InvalidText:
         return data
-    if written.encoding == "utf-8" and not written.marked:
+    if decoded.encoding == "utf-8" and not decoded.has_bom:
         return data
-    is_printable_ascii = written.text.isascii() and "".join(written.text.split()).isprintable()
-    return written.text.encode() if is_printable_ascii else data
+    is_printable_ascii = decoded.text.isascii() and "".join(decoded.text.split()).isprintable()
+    return decoded.text.encode() if is_printable_ascii else data
 
 
 def _encoding_of(data: bytes) -> tuple[str, bool]:
     """Return the encoding of a file, and whether it has a byte-order mark."""
-    for mark, encoding in _MARKS:
+    for mark, encoding in _BOMS:
         if data.startswith(mark):
             return encoding, True
     # Without a mark, detect the encoding from the zero bytes: "ok" is 6F 00 6B 00 in little-endian UTF-16.
-    beginning = data[:_LOOKED_AT]
+    beginning = data[:_DETECTION_BYTES]
     if len(data) % 2 == 0 and b"\0" in beginning:
         for encoding, zeros, letters in (
             ("utf-16-le", beginning[1::2], beginning[::2]),

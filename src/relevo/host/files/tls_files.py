@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.host.files.regular_file import NotRegular, open_regular
+from relevo.host.files.regular_file import NotRegularFile, open_regular
 from relevo.host.files.text_encoding import as_utf_8
 from relevo.model import Configuration, HttpCheck
 from relevo.model.certificate import Certificate
@@ -21,7 +21,7 @@ from relevo.wire.certificate import decode_file
 
 MAX_FILE: Final = 1 << 20
 """Maximum file size in bytes: four times the size of a system CA bundle."""
-BUNDLES: Final = ("ca-certificates.crt", "ca-bundle.crt")
+CA_BUNDLES: Final = ("ca-certificates.crt", "ca-bundle.crt")
 """File names of the system CA bundle, in OpenSSL's certificate directory."""
 
 
@@ -34,7 +34,7 @@ class TlsFiles(WithSecrets, frozen=True, tag=True):
 
     secrets = ("key", "password")
 
-    authorities: bytes = b""
+    ca_certificates: bytes = b""
     certificate: bytes = b""
     key: bytes = b""
     password: str = ""
@@ -46,16 +46,18 @@ def read_tls_files(configuration: Configuration) -> TlsFiles:
     """Read the files of the ``SSL`` block. If it has no CA file and a check needs one, read the system CA bundle."""
     tls = configuration.tls
     problems: list[str] = []
-    authorities_file = tls.authorities or (_system_authorities() if _verifies(configuration) else "")
-    authorities = _read(authorities_file, problems)
+    ca_file = tls.authorities or (_system_ca_file() if _verifies(configuration) else "")
+    ca_certificates = _read(ca_file, problems)
     own_certificate = _read(tls.certificate, problems)
     key = _read(tls.key or tls.certificate, problems)  # one file may have both
     expiring = [first_certificate(tls.certificate, own_certificate)]
     if tls.authorities:  # the administrator does not renew the system CA bundle
         # A file may contain an expired CA and its replacement, so only the latest expiry date matters.
-        expiring.append(max(_certificates(tls.authorities, authorities), key=lambda authority: authority.ends_at, default=None))
+        expiring.append(
+            max(_certificates(tls.authorities, ca_certificates), key=lambda authority: authority.ends_at, default=None)
+        )
     return TlsFiles(
-        authorities=authorities,
+        ca_certificates=ca_certificates,
         certificate=own_certificate,
         key=key,
         password=tls.password,
@@ -78,10 +80,10 @@ def _verifies(configuration: Configuration) -> bool:
     return any(isinstance(check, HttpCheck) and check.verify for check in checks)
 
 
-def _system_authorities() -> str:
+def _system_ca_file() -> str:
     """Return the path of the system CA bundle, or its expected path if it is missing."""
     paths = ssl.get_default_verify_paths()
-    candidates = [paths.cafile, *(os.path.join(paths.capath or paths.openssl_capath, name) for name in BUNDLES)]
+    candidates = [paths.cafile, *(os.path.join(paths.capath or paths.openssl_capath, name) for name in CA_BUNDLES)]
     return next((path for path in candidates if path and os.path.isfile(path)), paths.openssl_cafile)
 
 
@@ -92,7 +94,7 @@ def _read(path: str, problems: list[str]) -> bytes:
     try:
         with open_regular(path) as file:
             content = file.read(MAX_FILE + 1)
-    except NotRegular:
+    except NotRegularFile:
         problems.append(f"{path} is not a regular file")
         return b""
     except OSError as error:

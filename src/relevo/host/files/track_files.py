@@ -8,7 +8,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.files.text_encoding import as_utf_8
-from relevo.host.files.watched_files import read_beginning
+from relevo.host.files.watched_files import read_head
 from relevo.model import TrackFile
 from relevo.strtol import strtol
 
@@ -19,11 +19,11 @@ FILE_MODE: Final = 0o600
 
 def read_number(path: str) -> int:
     """Return the number at the beginning of a file, as strtol(3) with base 0 reads it; 0 if there is none."""
-    number = strtol(as_utf_8(read_beginning(path, READ_LENGTH) or b"").decode("latin-1"))  # any byte may follow the number
+    number = strtol(as_utf_8(read_head(path, READ_LENGTH) or b"").decode("latin-1"))  # any byte may follow the number
     return number[0] if number is not None else 0
 
 
-def write_first_number(file: TrackFile, *, starting: bool) -> None:
+def write_initial_value(file: TrackFile, *, starting: bool) -> None:
     """Write ``init_value`` if the file does not exist; with ``init_overwrite``, also overwrite it at daemon startup.
 
     Raises ``HostError`` on failure. Symlinks and non-regular files are never written.

@@ -75,19 +75,19 @@ class FileWatcher:
 
     def sweep(self) -> list[str]:
         """Resolve every path again; return the files whose location has changed, and those that cannot be watched."""
-        former, self._entries = self._entries, {file: self._watch_file(file) for file in self._entries}
+        previous, self._entries = self._entries, {file: self._watch_file(file) for file in self._entries}
         return [
             file
             for file, entries in self._entries.items()
-            if entries != former[file] or any(entry.watch == _UNWATCHED for entry in entries)
+            if entries != previous[file] or any(entry.watch == _UNWATCHED for entry in entries)
         ]
 
     def _watch_file(self, file: str) -> set[_Entry]:
         """Watch the entry of a file and, for a symlink, that of its target, which is the one that writers close."""
         entries = set()
-        for folder, name in map(os.path.split, (file, os.path.realpath(file))):
+        for directory, name in map(os.path.split, (file, os.path.realpath(file))):
             try:
-                watch = libc.add_inotify_watch(self._descriptor, folder or os.curdir, WATCHED | IN_MASK_ADD)
+                watch = libc.add_inotify_watch(self._descriptor, directory or os.curdir, WATCHED | IN_MASK_ADD)
             except OSError:
                 watch = _UNWATCHED
             entries.add(_Entry(watch, name))
@@ -115,7 +115,7 @@ def _open() -> int:
         return os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
 
 
-def read_beginning(path: str, length: int) -> bytes | None:
+def read_head(path: str, length: int) -> bytes | None:
     """Return the first ``length`` bytes of a file; ``None`` if it is missing, unreadable or not a regular file."""
     try:
         with open_regular(path) as file:

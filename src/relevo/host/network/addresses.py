@@ -16,16 +16,16 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, route_socket
 from relevo.model.routes import PROTOCOL
-from relevo.node.vrrp.inputs import ObservedAddress, SetAddress
+from relevo.node.vrrp.inputs import InterfaceAddress, ObservedAddress
 from relevo.node.vrrp.reconcile_addresses import removal
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed
 
 Encode = Callable[[int, rtnetlink.Address], bytes]
 
-FORWARDING_S: Final = 5.0
+FORWARDING_CACHE_S: Final = 5.0
 """Seconds for which ``forwards_ipv6`` is cached, so that a burst of announcements queries the kernel once."""
-_GONE = (errno.EADDRNOTAVAIL, errno.ENODEV)
+_NOT_FOUND_ERRORS = (errno.EADDRNOTAVAIL, errno.ENODEV)
 """The errors for an address, or an interface, that does not exist."""
 _HINTS: Final = {
     errno.EPERM: "the CAP_NET_ADMIN capability is required",
@@ -46,22 +46,26 @@ class AddressTable:
         cleared.
         """
         try:
-            answers = self._socket.ask(rtnetlink.list_addresses)
-            return tuple(_observed(address, names.get(address.index, "")) for address in rtnetlink.decode_addresses(answers))
+            replies = self._socket.request(rtnetlink.list_addresses)
+            return tuple(_from_netlink(address, names.get(address.index, "")) for address in rtnetlink.decode_addresses(replies))
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list addresses: {error}") from error
 
-    def add(self, address: SetAddress, protocol: int = PROTOCOL) -> None:
+    def add(self, address: InterfaceAddress, protocol: int = PROTOCOL) -> None:
         """Add an address, tagged with our protocol number like a route. An existing address is not an error."""
         action = f"add {address.address}/{address.prefix_length}"
-        self._change(action, rtnetlink.add_address, _wire(address, _flags(address), protocol), harmless=(errno.EEXIST,))
+        self._change(
+            action, rtnetlink.add_address, _to_netlink(address, _flags(address), protocol), ignored_errors=(errno.EEXIST,)
+        )
 
-    def renew(self, address: SetAddress, lifetime_s: int | None) -> None:
+    def renew(self, address: InterfaceAddress, lifetime_s: int | None) -> None:
         """Set the remaining lifetime of an address in seconds; ``None`` makes it permanent."""
         encode = partial(rtnetlink.renew_address, lifetime_s=lifetime_s)
-        self._change(f"renew {address.address}/{address.prefix_length}", encode, _wire(address, _flags(address)), _GONE)
+        self._change(
+            f"renew {address.address}/{address.prefix_length}", encode, _to_netlink(address, _flags(address)), _NOT_FOUND_ERRORS
+        )
 
-    def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> None:
+    def remove(self, address: InterfaceAddress, survivors: tuple[InterfaceAddress, ...] = ()) -> None:
         """Remove an address. A missing address is not an error.
 
         The kernel removes secondary addresses together with their primary. To keep these ``survivors``, ``promote_secondaries``
@@ -93,8 +97,13 @@ class AddressTable:
             if observed.set.key in keys:
                 self.remove(observed.set, removal(observed, others).survivors)
 
-    def _remove(self, address: SetAddress) -> None:
-        self._change(f"remove {address.address}/{address.prefix_length}", rtnetlink.delete_address, _wire(address, 0), _GONE)
+    def _remove(self, address: InterfaceAddress) -> None:
+        self._change(
+            f"remove {address.address}/{address.prefix_length}",
+            rtnetlink.delete_address,
+            _to_netlink(address, 0),
+            _NOT_FOUND_ERRORS,
+        )
 
     def keep_promoting(self, links: frozenset[int]) -> None:
         """Enable ``promote_secondaries`` on these links, and restore it on links that were passed only in earlier calls."""
@@ -110,27 +119,27 @@ class AddressTable:
     def _set_promotion(self, index: int, value: int) -> int:
         """Set ``promote_secondaries`` of a link, and return its previous value. By netlink: /proc/sys may be read-only."""
         setting = rtnetlink.Ipv4Setting.PROMOTE_SECONDARIES
-        previous = rtnetlink.ipv4_setting(self._socket.ask(rtnetlink.get_link, index)[-1], setting)
+        previous = rtnetlink.ipv4_setting(self._socket.request(rtnetlink.get_link, index)[-1], setting)
         if previous != value:
-            self._socket.ask(rtnetlink.set_ipv4, index, {setting: value})
+            self._socket.request(rtnetlink.set_ipv4, index, {setting: value})
         return previous
 
     def forwards_ipv6(self, index: int) -> bool:
         """Return whether a link forwards IPv6 packets."""
         cached = self._forwarding.get(index)
-        if cached is None or time.monotonic() - cached[1] > FORWARDING_S:
+        if cached is None or time.monotonic() - cached[1] > FORWARDING_CACHE_S:
             try:
-                value = rtnetlink.forwards_ipv6(self._socket.ask(rtnetlink.get_link, index)[-1])
+                value = rtnetlink.forwards_ipv6(self._socket.request(rtnetlink.get_link, index)[-1])
             except (OSError, Malformed, IndexError):  # without IPv6, or the link has gone
                 value = False
             cached = self._forwarding[index] = (value, time.monotonic())
         return cached[0]
 
-    def _change(self, action: str, encode: Encode, address: rtnetlink.Address, harmless: tuple[int, ...]) -> None:
+    def _change(self, action: str, encode: Encode, address: rtnetlink.Address, ignored_errors: tuple[int, ...]) -> None:
         try:
-            self._socket.ask(encode, address)
+            self._socket.request(encode, address)
         except NetlinkError as error:
-            if error.errno in harmless:
+            if error.errno in ignored_errors:
                 return
             raise HostError(f"cannot {action}: {os.strerror(error.errno or 0)}", hint=_HINTS.get(error.errno or 0, "")) from error
         except OSError as error:
@@ -141,12 +150,12 @@ class AddressTable:
         self._socket.close()
 
 
-def _flags(address: SetAddress) -> int:
+def _flags(address: InterfaceAddress) -> int:
     # Skip duplicate address detection: it blocks the address for a second or more, and VRRP already decides who has it.
     return address.flags | (rtnetlink.NODAD if ":" in address.address else 0)
 
 
-def _wire(address: SetAddress, flags: int, protocol: int = PROTOCOL) -> rtnetlink.Address:
+def _to_netlink(address: InterfaceAddress, flags: int, protocol: int = PROTOCOL) -> rtnetlink.Address:
     return rtnetlink.Address(
         address.index,
         address.address,
@@ -160,10 +169,10 @@ def _wire(address: SetAddress, flags: int, protocol: int = PROTOCOL) -> rtnetlin
     )
 
 
-def _observed(address: rtnetlink.Address, link: str) -> ObservedAddress:
+def _from_netlink(address: rtnetlink.Address, link: str) -> ObservedAddress:
     ipv6 = ":" in address.address
     return ObservedAddress(
-        SetAddress(
+        InterfaceAddress(
             index=address.index,
             address=address.address,
             prefix_length=address.prefix_length,

@@ -24,7 +24,7 @@ from typing import Final
 from relevo.host.processes.scripts import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 
-LIMIT_S: Final = 10.0
+TIMEOUT_S: Final = 10.0
 """Timeout for nft, in seconds."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_/\\.-]{0,30}")
 """Table names that nft accepts and that cannot inject commands."""
@@ -57,7 +57,7 @@ def ruleset(firewall: Firewall, addresses: Collection[str]) -> str:
     return "\n".join([*lines, "}", ""])
 
 
-async def is_in_force(firewall: Firewall) -> bool:
+async def is_installed(firewall: Firewall) -> bool:
     """Return whether the table still has its rules: ``flush ruleset`` and ``flush table`` remove them."""
     listed, _ = await _nft(firewall, f"list chain inet {firewall.table} input\n")
     return " drop" in listed
@@ -65,8 +65,8 @@ async def is_in_force(firewall: Firewall) -> bool:
 
 async def apply(firewall: Firewall, addresses: Collection[str]) -> str:
     """Replace the rules; return an error message, or an empty string on success."""
-    _, problem = await _nft(firewall, ruleset(firewall, addresses))
-    return problem
+    _, failure = await _nft(firewall, ruleset(firewall, addresses))
+    return failure
 
 
 async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
@@ -82,11 +82,11 @@ async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
         program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )
     try:
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(TIMEOUT_S):
             output, errors = await process.communicate(commands.encode())
     except TimeoutError:
         with contextlib.suppress(ProcessLookupError):
             process.kill()
-        return "", f"nft timed out after {LIMIT_S:g} s"
-    problem = errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""
-    return output.decode("utf-8", "replace"), problem
+        return "", f"nft timed out after {TIMEOUT_S:g} s"
+    failure = errors.decode("utf-8", "replace").strip().partition("\n")[0] if process.returncode else ""
+    return output.decode("utf-8", "replace"), failure

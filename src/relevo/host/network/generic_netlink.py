@@ -34,24 +34,24 @@ class GenericNetlink:
             self._family = self._resolve(name)
         except OSError as error:
             self._socket.close()
-            why = "" if error.errno == errno.ENOENT else f": {error.strerror}"
-            raise HostError(f"the kernel does not support {name}{why}") from error
+            detail = "" if error.errno == errno.ENOENT else f": {error.strerror}"
+            raise HostError(f"the kernel does not support {name}{detail}") from error
 
-    def ask(self, command: int, body: bytes = b"", limit_s: float = TIMEOUT_S) -> memoryview | None:
+    def request(self, command: int, body: bytes = b"", timeout_s: float = TIMEOUT_S) -> memoryview | None:
         """Send one request; return the attributes of the reply, or ``None``. Raises ``NetlinkError`` if it is rejected.
 
-        ``limit_s`` is the timeout, for requests that the kernel may not answer, such as stopping an IPVS sync daemon.
+        ``timeout_s`` is the timeout, for requests that the kernel may not answer, such as stopping an IPVS sync daemon.
         """
-        self._socket.set_limit(limit_s)
+        self._socket.set_timeout(timeout_s)
         try:
-            answers = self._ask(command, body, netlink.ACK)
+            replies = self._exchange(command, body, netlink.ACK)
         finally:
-            self._socket.set_limit(TIMEOUT_S)
-        return _attributes(answers[-1]) if answers else None
+            self._socket.set_timeout(TIMEOUT_S)
+        return _attributes(replies[-1]) if replies else None
 
     def dump(self, command: int, body: bytes = b"") -> list[memoryview]:
         """Send a dump request; return the attributes of each item."""
-        return [_attributes(message) for message in self._ask(command, body, netlink.DUMP)]
+        return [_attributes(message) for message in self._exchange(command, body, netlink.DUMP)]
 
     def change(self, changes: Sequence[tuple[int, bytes]]) -> list[int]:
         """Send changes, in order; return the error number of each, 0 for success."""
@@ -72,29 +72,29 @@ class GenericNetlink:
         numbers = [self._socket.next_sequence() for _ in batch]
         first, last = numbers[0], numbers[-1]
         requests = b"".join(
-            self._request(number, command, body, netlink.ACK if number == last else 0)
+            self._encode(number, command, body, netlink.ACK if number == last else 0)
             for number, (command, body) in zip(numbers, batch, strict=True)
         )
         errors = [0] * len(batch)  # no reply to a change means success
         self._socket.send(requests)
-        for message in self._socket.until(lambda message: message.type == netlink.ERROR and message.sequence == last):
+        for message in self._socket.receive_until(lambda message: message.type == netlink.ERROR and message.sequence == last):
             # An acknowledgement is an error message with code 0. A late reply to an earlier request has a lower sequence.
             if message.type == netlink.ERROR and first <= message.sequence <= last:
                 errors[message.sequence - first] = netlink.error_number(message)
         return errors
 
-    def _ask(self, command: int, body: bytes, flags: int) -> list[netlink.Message]:
-        return self._socket.ask(self._request, command, body, flags)
+    def _exchange(self, command: int, body: bytes, flags: int) -> list[netlink.Message]:
+        return self._socket.request(self._encode, command, body, flags)
 
-    def _request(self, number: int, command: int, body: bytes, flags: int) -> bytes:
+    def _encode(self, number: int, command: int, body: bytes, flags: int) -> bytes:
         return netlink.request(self._family, flags, number, command, self._version, body)
 
     def _resolve(self, name: str) -> int:
         """Look up the ID of a family, which the kernel assigns when the module is loaded."""
-        answers = self._socket.ask(lambda number: netlink.ask_family(name, number))
-        if not answers:
+        replies = self._socket.request(lambda number: netlink.get_family(name, number))
+        if not replies:
             raise Malformed(netlink.Fault.MISSING, "family")
-        return netlink.family_of(answers[-1])
+        return netlink.family_of(replies[-1])
 
 
 def _attributes(message: netlink.Message) -> memoryview:

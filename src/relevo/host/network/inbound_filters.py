@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from relevo.host.network.iptables import Tables
-from relevo.host.network.netlink import NETFILTER, ROUTE, list_or_nothing
+from relevo.host.network.iptables import LegacyIptables
+from relevo.host.network.netlink import NETFILTER, ROUTE, dump_or_empty
 from relevo.wire import nftables, policy_rules, routes
 
 STRICT, LOOSE = "1", "2"
@@ -21,20 +21,20 @@ STRICT, LOOSE = "1", "2"
 _IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
 
 
-class Filters:
+class InboundFilters:
     """Evaluates ``present`` repeatedly, and caches the results for chains and routes, of which there may be thousands.
 
-    The owner must set ``chains_changed``, or call ``forget_routes``, when the kernel reports a change.
+    The owner must set ``chains_changed``, or call ``invalidate_routes``, when the kernel reports a change.
     """
 
     def __init__(self) -> None:
         self.chains_changed = True
         self._has_chains = False  # valid unless ``chains_changed``
         self._routes_changed = True
-        self._has_refusing_routes = False  # valid unless ``_routes_changed``
-        self._iptables = Tables()
+        self._has_reject_routes = False  # valid unless ``_routes_changed``
+        self._iptables = LegacyIptables()
 
-    def forget_routes(self) -> None:
+    def invalidate_routes(self) -> None:
         """Note that routes or policy rules have changed."""
         self._routes_changed = True
 
@@ -45,7 +45,7 @@ class Filters:
     def _nftables_may_drop(self) -> bool:
         if self.chains_changed:
             self.chains_changed = False  # before the listing, so that a change during it is not lost
-            hooks = set(nftables.hooks_in_use(list_or_nothing(NETFILTER, nftables.list_chains)))
+            hooks = set(nftables.hooks_in_use(dump_or_empty(NETFILTER, nftables.list_chains)))
             self._has_chains = bool(hooks & {nftables.PREROUTING, nftables.INPUT})
         return self._has_chains
 
@@ -54,8 +54,8 @@ class Filters:
         modes = _rp_filter_modes()
         if LOOSE in modes and self._routes_changed:
             self._routes_changed = False
-            self._has_refusing_routes = _any_route_refuses()
-        return STRICT in modes or (LOOSE in modes and self._has_refusing_routes)
+            self._has_reject_routes = _any_reject_route()
+        return STRICT in modes or (LOOSE in modes and self._has_reject_routes)
 
     def close(self) -> None:
         """Close the iptables table lists."""
@@ -72,8 +72,8 @@ def _rp_filter_modes() -> set[str]:
     return {max(value, general) for name, value in values.items() if name not in ("all", "default", "lo")}
 
 
-def _any_route_refuses() -> bool:
+def _any_reject_route() -> bool:
     """Whether any IPv4 route or policy rule is ``blackhole``, ``unreachable`` or ``prohibit``."""
     requests: list[Callable[[int], bytes]] = [partial(policy_rules.list_rules, ipv6=False)]
-    requests += [partial(routes.list_refusing_routes, kind=kind) for kind in routes.REFUSING]
-    return any(routes.refuses(answer) for request in requests for answer in list_or_nothing(ROUTE, request))
+    requests += [partial(routes.list_reject_routes, kind=kind) for kind in routes.REJECT_TYPES]
+    return any(routes.is_reject_type(reply) for request in requests for reply in dump_or_empty(ROUTE, request))

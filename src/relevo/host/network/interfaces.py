@@ -22,7 +22,7 @@ _SIOCGIFHWADDR: Final = 0x8927
 _IFREQ: Final = struct.Struct("=16s24x")
 """``struct ifreq`` (netdevice(7)): the interface name, followed by the requested value."""
 _FLAGS_IN_IFREQ: Final = 16
-_HARDWARE_ADDRESS: Final = slice(18, 24)
+_MAC_ADDRESS: Final = slice(18, 24)
 """Position of the MAC address: after the name and the family field of a ``struct sockaddr``."""
 _IFF_UP: Final = 0x1
 _IFF_LOOPBACK: Final = 0x8
@@ -48,28 +48,28 @@ class Interfaces:
         """Return the interface, or ``None`` if it does not exist. Kind, parent and mode are queried only with ``virtual``."""
         try:
             index = socket.if_nametoindex(name)
-            (flags,) = struct.unpack_from("=H", self._ask(_SIOCGIFFLAGS, name), _FLAGS_IN_IFREQ)
-            hardware_address = self._ask(_SIOCGIFHWADDR, name)[_HARDWARE_ADDRESS]
+            (flags,) = struct.unpack_from("=H", self._ioctl(_SIOCGIFFLAGS, name), _FLAGS_IN_IFREQ)
+            mac_address = self._ioctl(_SIOCGIFHWADDR, name)[_MAC_ADDRESS]
         except OSError:
             return None
-        raised = bool(flags & _IFF_UP)
-        up = raised and bool(flags & _IFF_RUNNING)  # without IFF_RUNNING it has no carrier
+        admin_up = bool(flags & _IFF_UP)
+        up = admin_up and bool(flags & _IFF_RUNNING)  # without IFF_RUNNING it has no carrier
         neighbours = not flags & (_IFF_LOOPBACK | _IFF_NOARP)
-        kind, base, mode = self._standing_of(index) if virtual else ("", 0, 0)
-        return Link(name, index, up, hardware_address, neighbours=neighbours, kind=kind, base=base, mode=mode, raised=raised)
+        kind, base, mode = self._link_details(index) if virtual else ("", 0, 0)
+        return Link(name, index, up, mac_address, neighbours=neighbours, kind=kind, base=base, mode=mode, raised=admin_up)
 
-    def _standing_of(self, index: int) -> tuple[str, int, int]:
+    def _link_details(self, index: int) -> tuple[str, int, int]:
         """Return the kind, parent index and mode of an interface; the kind is ``?`` if it cannot be read."""
         if self._netlink is None:
             self._netlink = NetlinkSocket(ROUTE)
         try:
-            for link in rtnetlink.decode_links(self._netlink.ask(rtnetlink.get_link, index)):
+            for link in rtnetlink.decode_links(self._netlink.request(rtnetlink.get_link, index)):
                 return link.kind, link.base, link.mode
         except (OSError, Malformed):
             pass  # the interface was just removed; the next lookup reports that
         return "?", 0, 0
 
-    def _ask(self, request: int, name: str) -> bytes:
+    def _ioctl(self, request: int, name: str) -> bytes:
         return fcntl.ioctl(self._socket, request, _IFREQ.pack(name.encode()[:15]))
 
     def close(self) -> None:

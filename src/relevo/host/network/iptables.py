@@ -69,7 +69,7 @@ def _rule_structure(address_bytes: int, flag_bytes: int) -> type[Structure]:
 _RULES: Final = {"ip": _rule_structure(address_bytes=4, flag_bytes=1), "ip6": _rule_structure(address_bytes=16, flag_bytes=2)}
 
 
-class Tables:
+class LegacyIptables:
     """The tables of this network namespace. Only root can open the list of tables, so it is opened early and kept open."""
 
     def __init__(self) -> None:
@@ -112,18 +112,18 @@ class Tables:
             os.close(self._lists.popitem()[1])
 
 
-def _ask(family: str, option: int, request: bytes, room: int = 0) -> bytes:
-    """Return the request as filled in by the kernel, with ``room`` extra bytes; empty if the call fails."""
+def _getsockopt(family: str, option: int, request: bytes, extra_bytes: int = 0) -> bytes:
+    """Return the request as filled in by the kernel, with ``extra_bytes`` extra bytes; empty if the call fails."""
     domain, level = _FAMILIES[family]
-    answer = create_string_buffer(request, len(request) + room)
+    reply = create_string_buffer(request, len(request) + extra_bytes)
     with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's own getsockopt cannot pass a request in
-        failed = CDLL(None).getsockopt(sock.fileno(), level, option, answer, byref(c_uint32(len(answer))))
-    return b"" if failed else answer.raw
+        failed = CDLL(None).getsockopt(sock.fileno(), level, option, reply, byref(c_uint32(len(reply))))
+    return b"" if failed else reply.raw
 
 
 def _info(family: str, table: str) -> _Info:
-    answer = _ask(family, _GET_INFO, bytes(_Info(name=table.encode())))
-    return _Info.from_buffer_copy(answer) if answer else _Info()
+    reply = _getsockopt(family, _GET_INFO, bytes(_Info(name=table.encode())))
+    return _Info.from_buffer_copy(reply) if reply else _Info()
 
 
 def _sources(family: str, table: str, hook: int) -> Iterator[Source | None]:
@@ -131,12 +131,12 @@ def _sources(family: str, table: str, hook: int) -> Iterator[Source | None]:
     offsets = info.rules_at(hook)
     if not offsets:
         return
-    answer = _ask(family, _GET_ENTRIES, bytes(_GetEntries(name=info.name, size=info.size)), room=info.size)
-    if not answer:  # the table has changed meanwhile
+    reply = _getsockopt(family, _GET_ENTRIES, bytes(_GetEntries(name=info.name, size=info.size)), extra_bytes=info.size)
+    if not reply:  # the table has changed meanwhile
         yield None
         return
     offset = offsets.start
     while offset in offsets:
-        rule = _RULES[family].from_buffer_copy(answer, sizeof(_GetEntries) + offset)
+        rule = _RULES[family].from_buffer_copy(reply, sizeof(_GetEntries) + offset)
         yield None if rule.invflags & _INVERTED_SOURCE else Source(bytes(rule.src), bytes(rule.smsk))
         offset += rule.next_offset

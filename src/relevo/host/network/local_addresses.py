@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from relevo.errors import HostError
-from relevo.host.network.netlink import ROUTE, ask_once
+from relevo.host.network.netlink import ROUTE, request_once
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed
 
@@ -24,6 +24,6 @@ def local_networks() -> list[IPv4Network | IPv6Network]:
 
 def _listed() -> list[rtnetlink.Address]:
     try:
-        return list(rtnetlink.decode_addresses(ask_once(ROUTE, rtnetlink.list_addresses)))
+        return list(rtnetlink.decode_addresses(request_once(ROUTE, rtnetlink.list_addresses)))
     except (OSError, Malformed) as error:
         raise HostError(f"cannot list addresses: {error}") from error

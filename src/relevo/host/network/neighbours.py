@@ -1,7 +1,7 @@
 """Uses the kernel's neighbour table (ARP/NDP) to check whether hosts on a link are reachable.
 
-By itself, the kernel probes a silent neighbour only after a minute. ``probe`` triggers a probe immediately, and ``has_answered``
-reads the result later. ``listed`` returns candidates to probe. No method raises: on errors the result is unknown.
+By itself, the kernel probes a silent neighbour only after a minute. ``probe`` triggers a probe immediately, and ``is_reachable``
+reads the result later. ``probe_candidates`` returns candidates to probe. No method raises: on errors the result is unknown.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from relevo.wire import routes, rtnetlink_neighbours
 from relevo.wire.netlink import Malformed
 
 MAX_LISTED: Final = 16
-"""Maximum number of neighbours that ``listed`` returns. Only a few are probed, but some may be directors."""
+"""Maximum number of neighbours that ``probe_candidates`` returns. Only a few are probed, but some may be directors."""
 
 
-class Neighbours:
+class NeighbourTable:
     """The kernel's neighbour table; needs CAP_NET_ADMIN."""
 
     def __init__(self) -> None:
@@ -29,35 +29,35 @@ class Neighbours:
         with contextlib.suppress(OSError, Malformed):
             state = self._state(link, address)
             if state & rtnetlink_neighbours.LEARNT:
-                self._netlink().ask(rtnetlink_neighbours.probe, link, address)
+                self._netlink().request(rtnetlink_neighbours.probe, link, address)
             elif on_link and state in (rtnetlink_neighbours.NONE, rtnetlink_neighbours.FAILED):
-                self._netlink().ask(rtnetlink_neighbours.resolve, link, address)
+                self._netlink().request(rtnetlink_neighbours.resolve, link, address)
 
-    def has_answered(self, link: int, address: str) -> bool | None:
+    def is_reachable(self, link: int, address: str) -> bool | None:
         """Return whether a neighbour has answered a probe; ``None`` while that is not known."""
         with contextlib.suppress(OSError, Malformed):
             return {rtnetlink_neighbours.REACHABLE: True, rtnetlink_neighbours.FAILED: False}.get(self._state(link, address))
         return None
 
-    def listed(self, link: int, *, ipv6: bool) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    def probe_candidates(self, link: int, *, ipv6: bool) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the default gateways on a link, and some of the link's entries in the neighbour table."""
         gateways, hosts = [], []
         with contextlib.suppress(OSError, Malformed):  # there may be no default route
-            gateways = routes.gateways(self._netlink().ask(routes.get_default_route, ipv6=ipv6), link)
+            gateways = routes.gateways(self._netlink().request(routes.get_default_route, ipv6=ipv6), link)
         with contextlib.suppress(OSError, Malformed):
             hosts = rtnetlink_neighbours.learnt_addresses(
-                self._netlink().ask(rtnetlink_neighbours.list_entries, link, ipv6=ipv6), MAX_LISTED
+                self._netlink().request(rtnetlink_neighbours.list_entries, link, ipv6=ipv6), MAX_LISTED
             )
         return tuple(gateways), tuple(hosts)
 
     def _state(self, link: int, address: str) -> int:
         try:
-            answers = self._netlink().ask(rtnetlink_neighbours.get_entry, link, address)
+            replies = self._netlink().request(rtnetlink_neighbours.get_entry, link, address)
         except OSError as error:
             if error.errno != errno.ENOENT:
                 raise
             return rtnetlink_neighbours.NONE
-        return rtnetlink_neighbours.state_of(answers[0]) if answers else rtnetlink_neighbours.NONE
+        return rtnetlink_neighbours.state_of(replies[0]) if replies else rtnetlink_neighbours.NONE
 
     def _netlink(self) -> NetlinkSocket:
         if self._socket is None:

@@ -32,9 +32,9 @@ _CAP_ACK: Final = 10
 """Acknowledgements repeat only the header of the request, so that the errors of a batch stay small."""
 TIMEOUT_S: Final = 10.0
 """The kernel replies within the system call; the timeout only guards against kernel bugs."""
-_RECEIVE: Final = 1 << 18
+_RECEIVE_BYTES: Final = 1 << 18
 """Receive size in bytes. The kernel packs as many messages as fit into a datagram, and any excess is lost."""
-_LISTINGS: Final = 10
+_MAX_DUMP_ATTEMPTS: Final = 10
 """Maximum attempts for a dump that is interrupted by changes. Each blocks the caller for milliseconds."""
 
 P = ParamSpec("P")
@@ -74,51 +74,51 @@ class NetlinkSocket:
         self._sequence += 1
         return self._sequence
 
-    def set_limit(self, limit_s: float) -> None:
+    def set_timeout(self, timeout_s: float) -> None:
         """Set the reply timeout."""
-        self._socket.settimeout(limit_s)
+        self._socket.settimeout(timeout_s)
 
     def send(self, data: bytes) -> None:
         """Send one or more encoded requests."""
         self._socket.sendto(data, (0, 0))
 
-    def ask(self, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
-        """Call ``converse`` with the request that ``encode`` builds from the next sequence number and these arguments."""
+    def request(self, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
+        """Call ``exchange`` with the request that ``encode`` builds from the next sequence number and these arguments."""
         sequence = self.next_sequence()
-        return self.converse(encode(sequence, *args, **kwargs), sequence)
+        return self.exchange(encode(sequence, *args, **kwargs), sequence)
 
-    def converse(self, request: bytes, sequence: int) -> list[Message]:
+    def exchange(self, request: bytes, sequence: int) -> list[Message]:
         """Send a request and return its replies. Raises ``NetlinkError`` if the acknowledgement or end of dump is an error.
 
         An interrupted dump may omit entries that existed throughout, so it is repeated.
         """
-        for _ in range(_LISTINGS):
-            answers = self._converse(request, sequence)
-            if not any(answer.flags & netlink.INTERRUPTED for answer in answers):
-                return [answer for answer in answers if answer.type >= netlink.LEAST_FAMILY]
+        for _ in range(_MAX_DUMP_ATTEMPTS):
+            replies = self._exchange_once(request, sequence)
+            if not any(reply.flags & netlink.INTERRUPTED for reply in replies):
+                return [reply for reply in replies if reply.type >= netlink.MIN_FAMILY_TYPE]
         raise NetlinkError(errno.EAGAIN)
 
-    def _converse(self, request: bytes, sequence: int) -> list[Message]:
+    def _exchange_once(self, request: bytes, sequence: int) -> list[Message]:
         self.send(request)
-        *answers, last = self.until(
+        *replies, last = self.receive_until(
             lambda message: message.sequence == sequence and message.type in (netlink.ERROR, netlink.DONE)
         )
         number = netlink.error_number(last)
         if number:
             raise NetlinkError(number)
         # Discard late replies to an earlier request that timed out.
-        return [message for message in (*answers, last) if message.sequence == sequence]
+        return [message for message in (*replies, last) if message.sequence == sequence]
 
-    def until(self, ends: Callable[[Message], bool]) -> list[Message]:
-        """Return messages up to the one for which ``ends`` is true. Messages that are not from the kernel are ignored."""
+    def receive_until(self, is_last: Callable[[Message], bool]) -> list[Message]:
+        """Return messages up to the one for which ``is_last`` is true. Messages that are not from the kernel are ignored."""
         received: list[Message] = []
         while True:
-            data, (port, _) = self._socket.recvfrom(_RECEIVE)
+            data, (port, _) = self._socket.recvfrom(_RECEIVE_BYTES)
             if port != 0:
                 continue  # processes with CAP_NET_ADMIN may send here too; the kernel's port is 0
             for message in netlink.messages(data):
                 received.append(message)
-                if ends(message):
+                if is_last(message):
                     return received
 
     def close(self) -> None:
@@ -126,16 +126,18 @@ class NetlinkSocket:
         self._socket.close()
 
 
-def ask_once(protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
-    """Call ``NetlinkSocket.ask`` on a temporary socket."""
+def request_once(
+    protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs
+) -> list[Message]:
+    """Call ``NetlinkSocket.request`` on a temporary socket."""
     with contextlib.closing(NetlinkSocket(protocol)) as sock:
-        return sock.ask(encode, *args, **kwargs)
+        return sock.request(encode, *args, **kwargs)
 
 
-def list_or_nothing(protocol: int, encode: Callable[[int], bytes]) -> list[Message]:
+def dump_or_empty(protocol: int, encode: Callable[[int], bytes]) -> list[Message]:
     """Return a dump; it is empty if the kernel does not have the subsystem, or permission is denied."""
     try:
-        return ask_once(protocol, encode)
+        return request_once(protocol, encode)
     except OSError:
         return []
 

@@ -11,19 +11,19 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-PAUSE_S: Final = 0.02
+DEBOUNCE_S: Final = 0.02
 """Seconds between the first message of a burst and the callback."""
 
 
-class Changes:
-    """A subscription to ``groups``, a bit mask. ``changed`` runs in the event loop in which ``follow`` was last called."""
+class NetlinkMonitor:
+    """A subscription to ``groups``, a bit mask. ``changed`` runs in the event loop in which ``subscribe`` was last called."""
 
     def __init__(self, protocol: int, groups: int, changed: Callable[[], None]) -> None:
         self._protocol, self._groups, self._changed = protocol, groups, changed
         self._loop: asyncio.AbstractEventLoop | None = None
         self._socket: socket.socket | None = None
 
-    def follow(self) -> None:
+    def subscribe(self) -> None:
         """Subscribe in the running loop, if the kernel supports the protocol. The first call also runs the callback."""
         loop = asyncio.get_running_loop()
         if self._loop is loop:
@@ -36,24 +36,24 @@ class Changes:
         except OSError:
             return
         self._loop = loop
-        loop.add_reader(self._socket, self._begin_pause)
+        loop.add_reader(self._socket, self._start_debounce)
         self._changed()
 
-    def _begin_pause(self) -> None:
+    def _start_debounce(self) -> None:
         if self._loop is not None and self._socket is not None:
             self._loop.remove_reader(self._socket)  # the unread messages would call this again during the delay
-            self._loop.call_later(PAUSE_S, self._end_pause)
+            self._loop.call_later(DEBOUNCE_S, self._finish_debounce)
 
-    def _end_pause(self) -> None:
+    def _finish_debounce(self) -> None:
         if self._loop is None or self._socket is None:
             return
         while _discard_message(self._socket):
             pass
-        self._loop.add_reader(self._socket, self._begin_pause)
+        self._loop.add_reader(self._socket, self._start_debounce)
         self._changed()  # last, so that any later change starts a new delay and is not missed
 
     def close(self) -> None:
-        """Unsubscribe; ``follow`` can subscribe again."""
+        """Unsubscribe; ``subscribe`` can subscribe again."""
         if self._socket is not None:
             if self._loop is not None and not self._loop.is_closed():
                 self._loop.remove_reader(self._socket)

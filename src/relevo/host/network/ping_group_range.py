@@ -6,17 +6,17 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.network.sysctl import KernelSetting
+from relevo.host.network.sysctl import Sysctl
 
 SETTING: Final = Path("/proc/sys/net/ipv4/ping_group_range")
 """Also applies to IPv6."""
 
 
-class EchoRange:
+class PingGroupRange:
     """Extends the range while it is needed, and restores it afterwards."""
 
     def __init__(self) -> None:
-        self._setting = KernelSetting(SETTING)
+        self._setting = Sysctl(SETTING)
 
     def allow(self, group: int) -> str:
         """Allow a group to send echo requests; return a log message, empty if nothing changed. ``HostError`` on failure."""

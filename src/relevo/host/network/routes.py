@@ -14,7 +14,7 @@ from relevo.node.vrrp.routes import is_same
 from relevo.wire import policy_rules, routes
 from relevo.wire.netlink import Malformed, Message
 
-_GONE = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
+_NOT_FOUND_ERRORS = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
 """No such route, no such rule, no such interface, no IPv6."""
 
 
@@ -41,7 +41,7 @@ class RouteTable:
 
     def _list(self, encode: Callable[..., bytes], *, ipv6: bool) -> list[Message]:
         try:
-            return self._socket.ask(encode, ipv6=ipv6)
+            return self._socket.request(encode, ipv6=ipv6)
         except NetlinkError as error:
             if ipv6 and error.errno in (errno.EAFNOSUPPORT, errno.EOPNOTSUPP):
                 return []  # this kernel has no IPv6
@@ -57,9 +57,9 @@ class RouteTable:
     def _add(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.ask(policy_rules.add_rule, entry)
+                self._socket.request(policy_rules.add_rule, entry)
             else:
-                self._socket.ask(routes.add_route, entry, _interface_indices())
+                self._socket.request(routes.add_route, entry, _interface_indices())
         except routes.UnknownInterface as error:
             raise _failure("add", entry, f"interface {error} does not exist") from error
         except OSError as error:
@@ -73,13 +73,13 @@ class RouteTable:
     def _remove(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.ask(policy_rules.delete_rule, entry)
+                self._socket.request(policy_rules.delete_rule, entry)
             else:
-                self._socket.ask(routes.delete_route, entry, _interface_indices())
+                self._socket.request(routes.delete_route, entry, _interface_indices())
         except routes.UnknownInterface:
             pass  # the kernel has removed the route together with its interface
         except OSError as error:
-            if error.errno not in _GONE:
+            if error.errno not in _NOT_FOUND_ERRORS:
                 raise _failure("remove", entry, describe(error)) from error
 
     def _has(self, route: Route) -> bool:

@@ -6,12 +6,12 @@ import contextlib
 from pathlib import Path
 
 
-class KernelSetting:
-    """The file ``path`` below /proc/sys. ``former`` is the original value, or ``None`` while it is unchanged."""
+class Sysctl:
+    """The file ``path`` below /proc/sys. ``previous`` is the original value, or ``None`` while it is unchanged."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.former: str | None = None
+        self.previous: str | None = None
 
     def read(self) -> str:
         """Return the current value. Raises ``OSError`` if the setting does not exist."""
@@ -19,14 +19,14 @@ class KernelSetting:
 
     def change(self, value: str) -> None:
         """Set the value. Raises ``OSError`` if the kernel rejects it."""
-        present = self.read()
-        if present != value:
+        current = self.read()
+        if current != value:
             self.path.write_text(f"{value}\n")
-            self.former = present if self.former is None else self.former
+            self.previous = current if self.previous is None else self.previous
 
     def restore(self) -> None:
         """Restore the original value."""
-        if self.former is not None:
+        if self.previous is not None:
             with contextlib.suppress(OSError):  # the namespace has been deleted, or is no longer accessible
-                self.path.write_text(f"{self.former}\n")
-            self.former = None
+                self.path.write_text(f"{self.previous}\n")
+            self.previous = None

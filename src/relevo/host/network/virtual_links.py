@@ -15,7 +15,7 @@ from typing import Final, TypeVarTuple
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model import LinkKind, VirtualLink
-from relevo.node.vrrp.effects import AddLink, LowerLink, RaiseLink, RemoveLink
+from relevo.node.vrrp.effects import AddLink, RemoveLink, SetLinkDown, SetLinkUp
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting
@@ -33,7 +33,7 @@ _MACVLAN_SETTINGS: Final = {
 """The same as keepalived's. Packets arrive on the macvlan, while the return route may use its base."""
 STRICT, LOOSE = 1, 2
 """Values of ``rp_filter``. The kernel uses the larger of an interface's own value and that of ``all``."""
-_GONE: Final = (errno.ENODEV, errno.ENOENT)
+_NOT_FOUND_ERRORS: Final = (errno.ENODEV, errno.ENOENT)
 
 Args = TypeVarTuple("Args")
 
@@ -46,29 +46,31 @@ class VirtualLinks:
         self._original_settings: dict[int, dict[Ipv4Setting, int]] = {}  # by index, for each base that was changed
         self._base_of: dict[str, int] = {}  # the index of the base, by the name of a macvlan
 
-    def execute(self, operation: AddLink | RaiseLink | LowerLink | RemoveLink) -> None:
+    def execute(self, operation: AddLink | SetLinkUp | SetLinkDown | RemoveLink) -> None:
         """Execute an operation. Raises ``HostError`` if the kernel rejects it."""
         match operation:
             case AddLink(link=link, base=base):
                 self._add(link, base)
-            case RaiseLink(name=name, index=index):
-                self._ask(f"set {name} up", partial(rtnetlink.raise_link, up=True), index)
-            case LowerLink(name=name, index=index):
-                self._ask(f"set {name} down", partial(rtnetlink.raise_link, up=False), index)
+            case SetLinkUp(name=name, index=index):
+                self._request(f"set {name} up", partial(rtnetlink.set_link_state, up=True), index)
+            case SetLinkDown(name=name, index=index):
+                self._request(f"set {name} down", partial(rtnetlink.set_link_state, up=False), index)
             case RemoveLink(name=name, index=index):
                 self._remove(name, index)
 
     def _add(self, link: VirtualLink, base: int) -> None:
         """Create and configure a link. If it cannot be configured, it is removed again."""
-        base_state = self._ask(f"query interface {link.base}", rtnetlink.get_link, base)[-1]
+        base_state = self._request(f"query interface {link.base}", rtnetlink.get_link, base)[-1]
         group = next(rtnetlink.decode_links([base_state])).group if link.group is None else link.group
         index = self._create(link, base, group)
         try:
             # As soon as the link is up, the kernel would derive a link-local address from the virtual MAC address, which is the
             # same on every node. A kernel without IPv6 returns EAFNOSUPPORT.
-            self._ask(f"configure {link.name}", rtnetlink.make_no_addresses, index, harmless=(errno.EAFNOSUPPORT,))
+            self._request(
+                f"configure {link.name}", rtnetlink.disable_address_generation, index, ignored_errors=(errno.EAFNOSUPPORT,)
+            )
             if link.kind is not LinkKind.IPVLAN:
-                self._ask(f"configure {link.name}", rtnetlink.set_ipv4, index, self._macvlan_settings())
+                self._request(f"configure {link.name}", rtnetlink.set_ipv4, index, self._macvlan_settings())
                 self._base_of[link.name] = base
                 self._change_base(link.base, base, base_state)
         except HostError:
@@ -79,10 +81,10 @@ class VirtualLinks:
         """Create a link, which is down at first, and return its index."""
         action = f"create {link.kind} {link.name} on {link.base}"
         if link.kind is LinkKind.IPVLAN:
-            self._ask(action, rtnetlink.add_ipvlan, link.name, base, link.mode, group)
+            self._request(action, rtnetlink.add_ipvlan, link.name, base, link.mode, group)
         else:
-            hardware_address = bytes.fromhex(link.hardware_address.replace(":", ""))
-            self._ask(action, rtnetlink.add_macvlan, link.name, base, hardware_address, group)
+            mac_address = bytes.fromhex(link.hardware_address.replace(":", ""))
+            self._request(action, rtnetlink.add_macvlan, link.name, base, mac_address, group)
         try:
             return socket.if_nametoindex(link.name)
         except OSError as error:
@@ -90,8 +92,8 @@ class VirtualLinks:
 
     def _macvlan_settings(self) -> dict[Ipv4Setting, int]:
         """Return the settings of a new macvlan. A strict ``rp_filter`` for all interfaces is overridden by a loose one."""
-        general = self._ask("read net.ipv4.conf.all", rtnetlink.get_general_ipv4)[-1]
-        if rtnetlink.general_rp_filter(general) == STRICT:
+        general = self._request("read net.ipv4.conf.all", rtnetlink.get_ipv4_conf_all)[-1]
+        if rtnetlink.rp_filter_all(general) == STRICT:
             return _MACVLAN_SETTINGS | {Ipv4Setting.RP_FILTER: LOOSE}
         return _MACVLAN_SETTINGS
 
@@ -100,23 +102,29 @@ class VirtualLinks:
             return
         original = {setting: rtnetlink.ipv4_setting(base_state, setting) for setting in _BASE_SETTINGS}
         if original != _BASE_SETTINGS:
-            self._ask(f"change the ARP settings of {name}", rtnetlink.set_ipv4, base, _BASE_SETTINGS)
+            self._request(f"change the ARP settings of {name}", rtnetlink.set_ipv4, base, _BASE_SETTINGS)
             self._original_settings[base] = original
 
     def _remove(self, name: str, index: int) -> None:
-        self._ask(f"remove {name}", rtnetlink.delete_link, index, harmless=_GONE)
+        self._request(f"remove {name}", rtnetlink.delete_link, index, ignored_errors=_NOT_FOUND_ERRORS)
         base = self._base_of.pop(name, None)
         if base in self._original_settings and base not in self._base_of.values():
-            self._ask("restore the ARP settings", rtnetlink.set_ipv4, base, self._original_settings.pop(base), harmless=_GONE)
+            self._request(
+                "restore the ARP settings",
+                rtnetlink.set_ipv4,
+                base,
+                self._original_settings.pop(base),
+                ignored_errors=_NOT_FOUND_ERRORS,
+            )
 
-    def _ask(
-        self, action: str, encode: Callable[[int, *Args], bytes], *args: *Args, harmless: tuple[int, ...] = ()
+    def _request(
+        self, action: str, encode: Callable[[int, *Args], bytes], *args: *Args, ignored_errors: tuple[int, ...] = ()
     ) -> list[Message]:
-        """Send a request and return its replies. Raises ``HostError`` for any error number that is not in ``harmless``."""
+        """Send a request and return its replies. Raises ``HostError`` for any error number that is not in ``ignored_errors``."""
         try:
-            return self._socket.ask(lambda sequence: encode(sequence, *args))
+            return self._socket.request(lambda sequence: encode(sequence, *args))
         except NetlinkError as error:
-            if error.errno in harmless:
+            if error.errno in ignored_errors:
                 return []
             hint = (
                 " (the kernel does not support this link type: check that its module is installed)"

@@ -20,16 +20,16 @@ _TUNSETIFF, _SIOCGIFFLAGS, _SIOCSIFFLAGS = 0x400454CA, 0x8913, 0x8914
 _IFF_TUN, _IFF_NO_PI, _IFF_UP = 0x0001, 0x1000, 0x0001
 _IFREQ: Final = struct.Struct("16sH22x")
 """``struct ifreq`` (netdevice(7)) with flags: the name of an interface has up to 15 bytes."""
-_TAKEN: Final = (errno.EBUSY, errno.EINVAL)
+_NAME_IN_USE_ERRORS: Final = (errno.EBUSY, errno.EINVAL)
 """The errors for a name that is used by an active TUN device or by another kind of interface (drivers/net/tun.c)."""
 
 
-class Lifeline:
+class NextHopInterface:
     """A TUN interface that carries no traffic. Raises ``HostError`` if it cannot be created.
 
     The kernel removes it when its descriptor is closed (Documentation/networking/tuntap.rst), and BIRD or FRR then withdraws the
     routes. The name is derived from ``purpose``, so that BIRD sees the same name after a restart. The interface stays down until
-    ``raise_up``, so that the routes of a previous process do not reappear. If that process still holds the name, a random name is
+    ``bring_up``, so that the routes of a previous process do not reappear. If that process still holds the name, a random name is
     used.
     """
 
@@ -38,24 +38,24 @@ class Lifeline:
         try:
             self._descriptor = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC)  # a command that inherited it would keep the interface
             try:
-                self.name = self._make(f"{PREFIX}{zlib.crc32(purpose.encode()) >> 8:06x}", f"{PREFIX}{secrets.token_hex(3)}")
+                self.name = self._create(f"{PREFIX}{zlib.crc32(purpose.encode()) >> 8:06x}", f"{PREFIX}{secrets.token_hex(3)}")
             except OSError:
                 os.close(self._descriptor)
                 raise
         except OSError as error:
             raise HostError(f"cannot create a TUN interface through {DEVICE}: {error.strerror}") from error
 
-    def _make(self, name: str, *others: str) -> str:
+    def _create(self, name: str, *fallback_names: str) -> str:
         """Create the interface with the first free name, and return that name."""
         try:
             fcntl.ioctl(self._descriptor, _TUNSETIFF, _IFREQ.pack(name.encode(), _IFF_TUN | _IFF_NO_PI))
         except OSError as error:
-            if error.errno not in _TAKEN or not others:
+            if error.errno not in _NAME_IN_USE_ERRORS or not fallback_names:
                 raise
-            return self._make(*others)
+            return self._create(*fallback_names)
         return name
 
-    def raise_up(self) -> None:
+    def bring_up(self) -> None:
         """Bring the interface up, which activates its routes. Raises ``HostError`` on failure."""
         name = self.name.encode()
         try:

@@ -7,7 +7,7 @@ loaded first, and imports almost nothing.
 import os
 import signal
 
-REQUESTS = (
+CONTROL_SIGNALS = (
     signal.SIGHUP,
     signal.SIGUSR1,
     signal.SIGUSR2,
@@ -16,18 +16,18 @@ REQUESTS = (
 )
 """The signals that request an action from the daemon without stopping it."""
 
-_arrived: set[int] = set()
+_pending: set[int] = set()
 
 
-def remember() -> None:
-    """Queue these signals until ``repeat``. A stop signal exits immediately, because nothing needs cleaning up yet."""
-    for number in REQUESTS:  # not blocked or ignored: a startup_script would inherit that
-        signal.signal(number, lambda arrived, _: _arrived.add(arrived))
+def defer() -> None:
+    """Queue these signals until ``replay``. A stop signal exits immediately, because nothing needs cleaning up yet."""
+    for number in CONTROL_SIGNALS:  # not blocked or ignored: a startup_script would inherit that
+        signal.signal(number, lambda arrived, _: _pending.add(arrived))
     if os.getpid() == 1:  # the kernel discards signals for which PID 1 has no handler (pid_namespaces(7))
         signal.signal(signal.SIGTERM, lambda arrived, _: os._exit(128 + arrived))
 
 
-def repeat() -> None:
+def replay() -> None:
     """Raise each deferred signal once. The daemon's own handlers must be installed by now."""
-    while _arrived:
-        signal.raise_signal(_arrived.pop())
+    while _pending:
+        signal.raise_signal(_pending.pop())

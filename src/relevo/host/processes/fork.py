@@ -16,9 +16,9 @@ from itertools import pairwise
 from typing import Any, Final, NoReturn
 
 from relevo.host import libc
-from relevo.host.processes.early_signals import REQUESTS
+from relevo.host.processes.early_signals import CONTROL_SIGNALS
 
-IGNORED: Final = (signal.SIGTERM, signal.SIGINT, *REQUESTS)
+IGNORED: Final = (signal.SIGTERM, signal.SIGINT, *CONTROL_SIGNALS)
 """Signals that workers ignore: terminals and service managers send them to the whole group, and the supervisor handles them."""
 
 _inherited: Final[list[Any]] = []
@@ -37,7 +37,7 @@ def fork(body: Callable[[], None], name: str, keep: list[int]) -> int:
     try:
         pid = os.fork()
         if not pid:
-            _live(body, name, keep, parent, mask)
+            _run_child(body, name, keep, parent, mask)
     finally:  # in the parent only
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return pid
@@ -45,14 +45,14 @@ def fork(body: Callable[[], None], name: str, keep: list[int]) -> int:
 
 def fork_connected(body: Callable[[socket.socket], None], name: str, keep: Iterable[int] = ()) -> tuple[int, socket.socket]:
     """Fork a process that runs ``body`` with one end of a socket pair; return its PID and the other end."""
-    ours, theirs = socket.socketpair()
+    parent_end, child_end = socket.socketpair()
     try:
-        return fork(partial(body, theirs), name, [theirs.fileno(), *keep]), ours
+        return fork(partial(body, child_end), name, [child_end.fileno(), *keep]), parent_end
     except OSError:
-        ours.close()
+        parent_end.close()
         raise
     finally:
-        theirs.close()
+        child_end.close()
 
 
 def kill(pid: int) -> None:
@@ -61,7 +61,7 @@ def kill(pid: int) -> None:
         os.kill(pid, signal.SIGKILL)
 
 
-def end(pid: int, sock: socket.socket) -> None:
+def kill_and_reap(pid: int, sock: socket.socket) -> None:
     """Close ``sock``, then kill and reap the child, whether or not it has finished."""
     sock.close()
     kill(pid)
@@ -69,17 +69,17 @@ def end(pid: int, sock: socket.socket) -> None:
         os.waitpid(pid, 0)
 
 
-def how_it_ended(status: int) -> str:
+def describe_exit(status: int) -> str:
     """Describe the exit status of a child; a negative value is a signal (``os.waitstatus_to_exitcode``)."""
     return f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
 
 
-def _live(body: Callable[[], None], name: str, keep: list[int], parent: int, mask: set[int]) -> NoReturn:
+def _run_child(body: Callable[[], None], name: str, keep: list[int], parent: int, mask: set[int]) -> NoReturn:
     """Run ``body`` in the child, then exit."""
     status = 1
     try:
         _leave_event_loop()
-        _forget_parent(keep, parent)
+        _reset_inherited_state(keep, parent)
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)  # after the parent's handlers have been removed
         libc.set_process_name(name)
         body()
@@ -104,7 +104,7 @@ def _leave_event_loop() -> None:
     asyncio.set_event_loop_policy(type(_inherited[-1])())
 
 
-def _forget_parent(keep: list[int], parent: int) -> None:
+def _reset_inherited_state(keep: list[int], parent: int) -> None:
     """Reset signal handlers and close descriptors that a child inherited."""
     signal.set_wakeup_fd(-1)  # the socket by which signals wake the parent's loop
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

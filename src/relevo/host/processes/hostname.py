@@ -8,7 +8,7 @@ import threading
 from ipaddress import ip_address
 
 
-def name_problem(name: str, limit_s: float) -> str:
+def resolution_error(name: str, timeout_s: float) -> str:
     """Return why a name cannot be resolved, including a timeout; empty if it resolves or is an IP address."""
     try:
         ip_address(name)
@@ -16,10 +16,10 @@ def name_problem(name: str, limit_s: float) -> str:
         pass
     else:
         return ""
-    problem = [f"timed out after {limit_s:g} s"]  # the thread replaces it
+    problem = [f"timed out after {timeout_s:g} s"]  # the thread replaces it
     thread = threading.Thread(target=_look_up, args=(name, problem), daemon=True)  # the resolver cannot be interrupted
     thread.start()
-    thread.join(limit_s)
+    thread.join(timeout_s)
     return problem[0]
 
 
@@ -32,7 +32,7 @@ def _look_up(name: str, problem: list[str]) -> None:
         problem[0] = ""
 
 
-def canonical_name(limit_s: float) -> str:
+def canonical_name(timeout_s: float) -> str:
     """Return this host's FQDN, as ``hostname -f`` and keepalived determine it; empty on failure or timeout."""
     names: list[str] = []
 
@@ -42,5 +42,5 @@ def canonical_name(limit_s: float) -> str:
 
     thread = threading.Thread(target=look_up, daemon=True)
     thread.start()
-    thread.join(limit_s)
+    thread.join(timeout_s)
     return names[0] if names else ""

@@ -53,9 +53,9 @@ READ: Final = Access.READ_FILE | Access.READ_DIR
 WRITE: Final = READ | Access.WRITE_FILE | Access.TRUNCATE
 OWN: Final = WRITE | Access.MAKE_REG | Access.MAKE_DIR | Access.REMOVE_FILE | Access.REMOVE_DIR | Access.REFER
 """Full access to a directory that the process owns."""
-_OF_FILES: Final = Access.EXECUTE | Access.WRITE_FILE | Access.READ_FILE | Access.TRUNCATE | Access.IOCTL_DEV
+_FILE_RIGHTS: Final = Access.EXECUTE | Access.WRITE_FILE | Access.READ_FILE | Access.TRUNCATE | Access.IOCTL_DEV
 """The rights that apply to files. The kernel rejects the others unless the path is a directory."""
-_BY_VERSION: Final = {1: (1 << 13) - 1, 2: (1 << 14) - 1, 3: (1 << 15) - 1, 4: (1 << 15) - 1, 5: (1 << 16) - 1}
+_RIGHTS_BY_VERSION: Final = {1: (1 << 13) - 1, 2: (1 << 14) - 1, 3: (1 << 15) - 1, 4: (1 << 15) - 1, 5: (1 << 16) - 1}
 """Supported rights by ABI version; later versions support those of version 5."""
 
 _SCOPE_ABSTRACT_SOCKETS: Final = 1 << 0
@@ -99,16 +99,16 @@ def prepare(rules: Iterable[tuple[Path, Access]]) -> int | None:
 
     The paths are opened now, so call this before dropping the privileges that are needed to reach them.
     """
-    present = version()
-    if not present:
+    abi_version = version()
+    if not abi_version:
         return None
-    known = Access(_BY_VERSION[min(present, max(_BY_VERSION))])  # the kernel rejects unsupported rights
-    attributes = _Ruleset(fs=known, scoped=_SCOPE_ABSTRACT_SOCKETS | _SCOPE_SIGNALS if present >= SCOPES_SINCE else 0)
+    supported = Access(_RIGHTS_BY_VERSION[min(abi_version, max(_RIGHTS_BY_VERSION))])  # the kernel rejects unsupported rights
+    attributes = _Ruleset(fs=supported, scoped=_SCOPE_ABSTRACT_SOCKETS | _SCOPE_SIGNALS if abi_version >= SCOPES_SINCE else 0)
     size = ctypes.c_size_t(ctypes.sizeof(attributes))
     ruleset = _call(_CREATE_RULESET, ctypes.byref(attributes), size, ctypes.c_uint32(0))
     try:
         for path, access in rules:
-            _add(ruleset, path, access & known)
+            _add(ruleset, path, access & supported)
     except OSError:
         os.close(ruleset)
         raise
@@ -130,7 +130,7 @@ def _add(ruleset: int, path: Path, access: Access) -> None:
         return
     try:
         if not stat.S_ISDIR(os.fstat(descriptor).st_mode):
-            access &= _OF_FILES
+            access &= _FILE_RIGHTS
         rule = _PathBeneath(access, descriptor)
         _call(_ADD_RULE, ctypes.c_int(ruleset), ctypes.c_int(_RULE_PATH_BENEATH), ctypes.byref(rule), ctypes.c_uint32(0))
     finally:

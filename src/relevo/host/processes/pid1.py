@@ -12,7 +12,7 @@ SI_KERNEL: Final = 0x80
 """``si_code`` of a signal that a terminal sends to its whole foreground group (sigaction(2))."""
 
 
-def guard(name: str) -> None:
+def fork_if_pid1(name: str) -> None:
     """If this is PID 1, fork and return in the child. The parent forwards signals, reaps orphans and exits with the child.
 
     ``name`` is the process name of the parent.

@@ -47,7 +47,7 @@ def change_user(uid: int, gid: int, kept: frozenset[int]) -> None:
     libc.keep_capabilities(kept)  # makes the permitted ones effective again
 
 
-def may_load_programs() -> bool:
+def can_load_bpf() -> bool:
     """Whether this process may load and attach BPF programs. CAP_SYS_ADMIN includes CAP_BPF and CAP_PERFMON."""
     held = libc.effective_capabilities()
     enough = all(held >> number & 1 for number in (CAP_BPF, CAP_PERFMON)) or held >> CAP_SYS_ADMIN & 1
@@ -69,7 +69,7 @@ def enable_realtime(priority: int = DEFAULT_REALTIME_PRIORITY) -> str:
 
 def apply_settings(settings: ProcessSettings) -> list[str]:
     """Apply the process settings of a worker, except real-time priority; return a message for each one that fails."""
-    refused = []
+    failures = []
     steps: list[tuple[str, Callable[[], None]]] = []
     if settings.nice is not None:
         nice = settings.nice
@@ -81,12 +81,12 @@ def apply_settings(settings: ProcessSettings) -> list[str]:
         steps.append(("set the real-time CPU time limit", lambda: resource.setrlimit(resource.RLIMIT_RTTIME, limit)))
     if settings.no_swap:
         steps.append(("lock memory", libc.lock_memory))
-    for what, step in steps:
+    for action, step in steps:
         try:
             step()
         except (OSError, ValueError) as error:
-            refused.append(f"cannot {what}: {getattr(error, 'strerror', None) or error}")
-    return refused
+            failures.append(f"cannot {action}: {getattr(error, 'strerror', None) or error}")
+    return failures
 
 
 def raise_descriptor_limit() -> int:

@@ -27,12 +27,12 @@ import msgspec
 from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.processes import privileges
-from relevo.host.processes.scripts import TO_CONNECT, TO_OPEN, Command, Identity, needs_shell
-from relevo.non_utf8 import bytes_of, in_one_line, text_of
+from relevo.host.processes.scripts import FILE_REDIRECTION, SOCKET_REDIRECTION, Command, Identity, needs_shell
+from relevo.non_utf8 import decode_lossless, encode_lossless, escape_line
 
 KILL_AFTER_S: Final = 2.0
 """Seconds between SIGTERM and SIGKILL, as in keepalived."""
-NOTICED_S: Final = 0.05
+EXIT_GRACE_S: Final = 0.05
 """Grace period in which the event loop can detect that a command has already exited."""
 MAX_OUTPUT: Final = 4 << 20
 """Maximum number of bytes read from a command's output."""
@@ -67,43 +67,43 @@ class CommandResult(msgspec.Struct, frozen=True):
 async def run_command(
     argv: Sequence[str],
     *,
-    limit_s: float,
+    timeout_s: float,
     identity: Identity | None = None,
     starting: asyncio.Semaphore | None = None,
     stderr: int = asyncio.subprocess.DEVNULL,
 ) -> CommandResult:
     """Run ``argv`` to completion; ``argv[0]`` is a path. Arguments are passed unchanged.
 
-    Input and output are /dev/null. After ``limit_s`` seconds, or when the caller is cancelled, the session receives SIGTERM and
+    Input and output are /dev/null. After ``timeout_s`` seconds, or when the caller is cancelled, the session receives SIGTERM and
     then SIGKILL. If the command exits in time, its background processes keep running. ``starting`` limits concurrent starts.
     """
-    if target := re.fullmatch(TO_CONNECT, argv[0]):
+    if target := re.fullmatch(SOCKET_REDIRECTION, argv[0]):
         protocol, host, port = target.groups()
-        return await _connect_once(protocol, host, port, limit_s)
-    if argv[0].startswith(TO_OPEN):
-        return _open_once(argv[0].removeprefix(TO_OPEN).strip())
+        return await _connect_once(protocol, host, port, timeout_s)
+    if argv[0].startswith(FILE_REDIRECTION):
+        return _open_once(argv[0].removeprefix(FILE_REDIRECTION).strip())
     try:
         async with starting or contextlib.nullcontext():
             process = await start(argv, identity, stderr=stderr)
     except HostError as error:
         return not_started(str(error), getattr(error.__cause__, "errno", None) or 0)
-    return await _wait(process, limit_s)
+    return await _wait(process, timeout_s)
 
 
-async def failure_of(command: Command, limit_s: float) -> str:
+async def run_for_error(command: Command, timeout_s: float) -> str:
     """Run a command; return the failure reason with the last line of its standard error, or an empty string on success."""
     try:
-        words = LastWords()
+        stderr_tail = StderrTail()
     except OSError as error:
         return not_started(error.strerror or str(error)).reason
     try:
-        result = await run_command(command.argv, limit_s=limit_s, identity=command.identity, stderr=words.write_end)
+        result = await run_command(command.argv, timeout_s=timeout_s, identity=command.identity, stderr=stderr_tail.write_end)
     finally:
-        line = await words.close()
+        line = await stderr_tail.close()
     return f"{result.reason}: {line}" if line and not result.succeeded else result.reason
 
 
-async def output_of(command: Command, limit_s: float) -> bytes:
+async def run_for_output(command: Command, timeout_s: float) -> bytes:
     """Run a command and return what it writes to its standard output; ``HostError`` if it fails, or writes too much."""
     try:
         process = await start(command.argv, command.identity, stdout=asyncio.subprocess.PIPE)
@@ -112,17 +112,17 @@ async def output_of(command: Command, limit_s: float) -> bytes:
     assert process.stdout is not None
     output = b""
     try:
-        async with asyncio.timeout(limit_s):
+        async with asyncio.timeout(timeout_s):
             while (piece := await process.stdout.read(1 << 16)) and len(output) <= MAX_OUTPUT:
                 output += piece
             if len(output) > MAX_OUTPUT:
                 raise HostError(f"the output exceeds {MAX_OUTPUT >> 20} MB")
             status = await process.wait()
     except TimeoutError:
-        raise HostError(f"timed out after {limit_s:g} s and was killed") from None
+        raise HostError(f"timed out after {timeout_s:g} s and was killed") from None
     finally:
         # Also kill background children, which would otherwise accumulate with each run.
-        await asyncio.shield(end_session(process))
+        await asyncio.shield(terminate_session(process))
     if status:
         raise HostError(f"killed by signal {-status}" if status < 0 else f"exited with status {status}")
     return output
@@ -133,7 +133,7 @@ def not_started(reason: str, number: int = 0) -> CommandResult:
     return CommandResult(Outcome.NOT_STARTED, number, f"not run: {reason}")
 
 
-def wait_by_descriptors() -> None:
+def use_pidfd_watcher() -> None:
     """Make the running loop wait for children with pidfds instead of one thread each (the default from Python 3.12)."""
     if sys.version_info < (3, 12):
         watcher = asyncio.PidfdChildWatcher()
@@ -154,11 +154,11 @@ async def start(
     """Start a command. Raises ``HostError`` on failure."""
     try:
         return await asyncio.create_subprocess_exec(
-            *map(bytes_of, argv),
+            *map(encode_lossless, argv),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=stdout,
             stderr=stderr,
-            start_new_session=True,  # also a new process group, through which ``end_session`` reaches its children
+            start_new_session=True,  # also a new process group, through which ``terminate_session`` reaches its children
             **credentials(identity),
         )
     except (OSError, ValueError) as error:  # ValueError: an argument has a NUL byte
@@ -187,31 +187,31 @@ def _may_change_groups() -> bool:
     return bool(libc.effective_capabilities() >> privileges.CAP_SETGID & 1)
 
 
-async def _wait(process: asyncio.subprocess.Process, limit_s: float) -> CommandResult:
+async def _wait(process: asyncio.subprocess.Process, timeout_s: float) -> CommandResult:
     try:
-        status = await _status(process, limit_s)
+        status = await _status(process, timeout_s)
     except asyncio.CancelledError:
-        await asyncio.shield(end_session(process))  # a second cancellation must not leave the command running
+        await asyncio.shield(terminate_session(process))  # a second cancellation must not leave the command running
         raise
     if status is None:
-        fate = "and was killed" if await end_session(process) else "but was not killed: the daemon needs CAP_KILL"
-        return CommandResult(Outcome.TIMED_OUT, reason=f"timed out after {limit_s:g} s {fate}")
+        kill_result = "and was killed" if await terminate_session(process) else "but was not killed: the daemon needs CAP_KILL"
+        return CommandResult(Outcome.TIMED_OUT, reason=f"timed out after {timeout_s:g} s {kill_result}")
     if status < 0:
         return CommandResult(Outcome.SIGNALLED, -status, f"killed by signal {-status}")
     return CommandResult(Outcome.EXITED, status, f"exited with status {status}" if status else "")
 
 
-async def _status(process: asyncio.subprocess.Process, limit_s: float) -> int | None:
+async def _status(process: asyncio.subprocess.Process, timeout_s: float) -> int | None:
     """Return the exit status of a command, or ``None`` if it is still running after the timeout."""
     # Wait twice: if this process was stalled, the timeout fires before the loop has seen that the command exited.
-    for patience_s in (limit_s, NOTICED_S):
+    for wait_s in (timeout_s, EXIT_GRACE_S):
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(wait_s):
                 return await process.wait()
     return None
 
 
-async def end_session(process: asyncio.subprocess.Process) -> bool:
+async def terminate_session(process: asyncio.subprocess.Process) -> bool:
     """Send SIGTERM, then SIGKILL, to a command's process group, even if it has exited; return ``False`` if not permitted."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         try:
@@ -233,18 +233,20 @@ async def end_session(process: asyncio.subprocess.Process) -> bool:
 
 def _open_once(path: str) -> CommandResult:
     try:
-        os.close(os.open(bytes_of(path), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))  # a FIFO without a writer would block
+        os.close(
+            os.open(encode_lossless(path), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        )  # a FIFO without a writer would block
     except (OSError, ValueError) as error:
         return CommandResult(Outcome.EXITED, 1, f"{path}: {getattr(error, 'strerror', None) or error}")
     return CommandResult(Outcome.EXITED)
 
 
-async def _connect_once(protocol: str, host: str, port: str, limit_s: float) -> CommandResult:
+async def _connect_once(protocol: str, host: str, port: str, timeout_s: float) -> CommandResult:
     """Do what bash does for ``</dev/tcp/HOST/PORT``: try the addresses of the host in turn. The port may be a name."""
     loop, reason = asyncio.get_running_loop(), ""
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
     try:
-        async with asyncio.timeout(limit_s):
+        async with asyncio.timeout(timeout_s):
             for family, *_, address in await _addresses(host, port, kind):
                 try:
                     with socket.socket(family, kind) as sock:
@@ -254,7 +256,7 @@ async def _connect_once(protocol: str, host: str, port: str, limit_s: float) -> 
                 except OSError as error:
                     reason = os.strerror(error.errno or 0)
     except TimeoutError:
-        return CommandResult(Outcome.TIMED_OUT, reason=f"{host} port {port}: timed out after {limit_s:g} s")
+        return CommandResult(Outcome.TIMED_OUT, reason=f"{host} port {port}: timed out after {timeout_s:g} s")
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
     return CommandResult(Outcome.EXITED, 1, f"{host} port {port}: {reason}")
@@ -262,9 +264,9 @@ async def _connect_once(protocol: str, host: str, port: str, limit_s: float) -> 
 
 async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...]]:
     try:  # numeric addresses need no thread, so they do not queue behind slow DNS lookups
-        return socket.getaddrinfo(bytes_of(host), port, type=kind, flags=socket.AI_NUMERICHOST)
+        return socket.getaddrinfo(encode_lossless(host), port, type=kind, flags=socket.AI_NUMERICHOST)
     except socket.gaierror:
-        return await asyncio.get_running_loop().getaddrinfo(bytes_of(host), port, type=kind)
+        return await asyncio.get_running_loop().getaddrinfo(encode_lossless(host), port, type=kind)
 
 
 # -- capturing the last line of standard error -------------------------------------------------------------------------
@@ -276,7 +278,7 @@ _PIPE_SIZE: Final = 1 << 16
 """Capacity of a pipe (pipe(7)): one read empties it."""
 
 
-class LastWords:
+class StderrTail:
     """Captures the end of a command's standard error through a pipe; ``write_end`` is passed to the command.
 
     A script may start a daemon that inherits the pipe, and that would die of SIGPIPE if the pipe had no reader.
@@ -297,10 +299,10 @@ class LastWords:
             self._read()  # takes the output that is still in the pipe
             writers_are_gone = self._read()  # the emptied pipe reports its end only if no process has it open for writing
             if not writers_are_gone:
-                await self._leave_to_cat()
+                await self._drain_in_background()
         finally:
             os.close(self._read_end)
-        return in_one_line(text_of(self._kept).strip().rpartition("\n")[2])
+        return escape_line(decode_lossless(self._kept).strip().rpartition("\n")[2])
 
     def _read(self) -> bool:
         """Read the available data; return whether all writers have closed the pipe."""
@@ -311,10 +313,10 @@ class LastWords:
         self._kept = (self._kept + data)[-MAX_KEPT:]
         return not data
 
-    async def _leave_to_cat(self) -> None:
+    async def _drain_in_background(self) -> None:
         """Pass the pipe to a detached ``cat``, which discards the output until the last writer exits."""
         os.set_blocking(self._read_end, True)
-        nothing = asyncio.subprocess.DEVNULL
+        devnull = asyncio.subprocess.DEVNULL
         with contextlib.suppress(OSError):  # without a shell, no script can have started a background process
             shell = await asyncio.create_subprocess_exec(
                 "/bin/sh",
@@ -323,8 +325,8 @@ class LastWords:
                 # "Asynchronous Lists"), so the pipe is passed as descriptor 3.
                 "exec 3<&0; cat <&3 &",
                 stdin=self._read_end,
-                stdout=nothing,
-                stderr=nothing,
+                stdout=devnull,
+                stderr=devnull,
                 start_new_session=True,
             )
             await shell.wait()

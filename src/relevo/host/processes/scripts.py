@@ -20,20 +20,20 @@ from typing import Final
 import msgspec
 
 from relevo.errors import HostError
-from relevo.host.files.watched_files import read_beginning
+from relevo.host.files.watched_files import read_head
 from relevo.model import GlobalDefs, Script
 from relevo.model.script import DEFAULT_USER
-from relevo.non_utf8 import bytes_of, text_of
+from relevo.non_utf8 import decode_lossless, encode_lossless
 
 DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Search path for programs if PATH is not set."""
 INTERPRETERS: Final = r"env|(ba|da|k|z)?sh|busybox|(python|perl|ruby|php|lua|node|tclsh)[0-9.]*"
 """The programs that run the file in their first argument, which the security check must therefore cover too."""
-TO_OPEN: Final = "<"
+FILE_REDIRECTION: Final = "<"
 """Prefix of a script that is a file name: it succeeds if the file can be opened (keepalived.conf(5), "script")."""
-TO_CONNECT: Final = r"[<>]\s*/dev/(tcp|udp)/([^/]+)/([^/]+)"
+SOCKET_REDIRECTION: Final = r"[<>]\s*/dev/(tcp|udp)/([^/]+)/([^/]+)"
 """A script that succeeds if a host and port can be connected to (bash(1), "REDIRECTION"), as in keepalived's samples."""
-FIRST_LINE: Final = 256
+MAX_SHEBANG_BYTES: Final = 256
 """Bytes of a script in which the kernel looks for its interpreter (execve(2))."""
 
 
@@ -68,9 +68,9 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
             raise HostError(f"{program} is not in PATH")
         program = path
     if defaults.enable_script_security:
-        for path in (program, *interpreted(script.argv)):
-            if danger := insecure(path, identity):
-                raise HostError(danger)
+        for path in (program, *interpreted_files(script.argv)):
+            if violation := security_error(path, identity):
+                raise HostError(violation)
     return Command((program, *script.argv[1:]), identity)
 
 
@@ -86,16 +86,16 @@ def identity_of(user: str, group: str, defaults: GlobalDefs) -> Identity | None:
 
 def is_redirection(program: str) -> bool:
     """Whether a script is a redirection (``<FILE`` or ``</dev/tcp/HOST/PORT``) instead of a program."""
-    return program.startswith(TO_OPEN) or re.fullmatch(TO_CONNECT, program) is not None
+    return program.startswith(FILE_REDIRECTION) or re.fullmatch(SOCKET_REDIRECTION, program) is not None
 
 
-def problem_of(command: Command) -> str:
+def start_error(command: Command) -> str:
     """Return why a prepared command could not be started now; empty if it could."""
     program = command.argv[0]
     if is_redirection(program):
         return ""
     try:
-        file = os.stat(bytes_of(program))
+        file = os.stat(encode_lossless(program))
     except OSError as error:
         return f"{program}: {error.strerror}"
     if not stat.S_ISREG(file.st_mode):
@@ -109,16 +109,20 @@ def problem_of(command: Command) -> str:
         mask = stat.S_IXUSR
     elif file.st_gid in (identity.gid, *identity.groups):
         mask = stat.S_IXGRP
-    return _problem_of_first_line(program) if file.st_mode & mask else f"{program} is not executable by the script's user"
+    return _shebang_error(program) if file.st_mode & mask else f"{program} is not executable by the script's user"
 
 
-def _problem_of_first_line(program: str) -> str:
+def _shebang_error(program: str) -> str:
     line = _first_line(program) or b""
     interpreter = line[2:].replace(b"\t", b" ").strip(b" ").partition(b" ")[0] if line.startswith(b"#!") else b""
     # The kernel treats the CR as part of the interpreter's name, and the shell as part of each line's last word.
     if (interpreter or line).endswith(b"\r"):
         return f"{program} has Windows (CRLF) line endings"
-    return f"its interpreter {text_of(interpreter)} does not exist" if interpreter and not os.path.exists(interpreter) else ""
+    return (
+        f"its interpreter {decode_lossless(interpreter)} does not exist"
+        if interpreter and not os.path.exists(interpreter)
+        else ""
+    )
 
 
 def needs_shell(program: str) -> bool:
@@ -129,7 +133,7 @@ def needs_shell(program: str) -> bool:
 
 def _first_line(program: str) -> bytes | None:
     """Return the first line of a text file; ``None`` if the file is binary or unreadable."""
-    beginning = read_beginning(os.fsdecode(bytes_of(program)), FIRST_LINE)
+    beginning = read_head(os.fsdecode(encode_lossless(program)), MAX_SHEBANG_BYTES)
     if beginning is None:
         return None
     line = beginning.partition(b"\n")[0]
@@ -154,31 +158,31 @@ def find_identity(user: str, group: str = "", *, supplementary: bool = False) ->
     return Identity(entry.pw_uid, gid, tuple(os.getgrouplist(user, gid)) if supplementary else ())
 
 
-def interpreted(argv: Sequence[str]) -> list[str]:
+def interpreted_files(argv: Sequence[str]) -> list[str]:
     """Return the script file that an interpreter at the start of a command line runs, if there is one."""
     words = list(argv)
     while words and re.fullmatch(INTERPRETERS, os.path.basename(words[0])):  # they may be chained: env PATH=/bin sh FILE
         words = list(itertools.dropwhile(lambda word: word.startswith("-") or "=" in word, words[1:]))
-        if words and os.path.isfile(bytes_of(words[0])) and "/" in words[0]:
+        if words and os.path.isfile(encode_lossless(words[0])) and "/" in words[0]:
             return words[:1]
     return []
 
 
-def insecure(path: str, identity: Identity | None) -> str:
+def security_error(path: str, identity: Identity | None) -> str:
     """Return an error if a program would run as root and another user could modify it; otherwise an empty string."""
     if os.geteuid() != 0 or (identity is not None and identity.uid != 0):
         return ""
-    part = os.path.realpath(bytes_of(path))
+    part = os.path.realpath(encode_lossless(path))
     while True:  # the file, then each parent directory: write access to a directory allows replacing its entries
         try:
             status = os.stat(part)
         except OSError as error:
-            return f"{text_of(part)}: {error.strerror}"
+            return f"{decode_lossless(part)}: {error.strerror}"
         writable = status.st_mode & stat.S_IWOTH or (status.st_mode & stat.S_IWGRP and status.st_gid != 0)
         # In root's sticky directories, such as /tmp, other users cannot replace root's files.
         sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
         if status.st_uid != 0 or (writable and not sticky):
-            return f"{text_of(part)} is writable by users other than root"
+            return f"{decode_lossless(part)} is writable by users other than root"
         if part == b"/":
             return ""
         part = os.path.dirname(part)

@@ -46,13 +46,13 @@ class ProcessWatcher:
 
     def __init__(self, opened: socket.socket | None = None) -> None:
         self._opened = opened
-        self._kinds: tuple[TrackProcess, ...] = ()
+        self._trackers: tuple[TrackProcess, ...] = ()
         self._names: dict[int, frozenset[str]] = {}  # names of the matching trackers, by PID
         self._socket: socket.socket | None = None
         self._connected = False
 
     @property
-    def by_events(self) -> bool:
+    def uses_events(self) -> bool:
         """Whether the kernel reports events."""
         return self._connected
 
@@ -83,14 +83,14 @@ class ProcessWatcher:
             self._socket.close()
             self._socket, self._connected = None, False
 
-    def watch(self, kinds: Iterable[TrackProcess]) -> None:
+    def watch(self, trackers: Iterable[TrackProcess]) -> None:
         """Replace the trackers and recount."""
-        self._kinds = tuple(kinds)
+        self._trackers = tuple(trackers)
         self.sweep()
 
     def counts(self) -> dict[str, int]:
         """Return the number of matching processes for each tracker."""
-        counts = {kind.name: 0 for kind in self._kinds}
+        counts = {kind.name: 0 for kind in self._trackers}
         for names in self._names.values():
             for name in names:
                 counts[name] += 1
@@ -101,7 +101,7 @@ class ProcessWatcher:
         self._names = {}
         for entry in os.listdir("/proc"):
             if entry.isdecimal():
-                self._look(int(entry))
+                self._inspect(int(entry))
 
     def read_events(self) -> None:
         """Process the waiting events."""
@@ -115,21 +115,21 @@ class ProcessWatcher:
                 self.sweep()
                 continue
             for event in proc_connector.decode_events(data):
-                self._take(event)
+                self._handle_event(event)
 
-    def _take(self, event: proc_connector.ProcessEvent) -> None:
+    def _handle_event(self, event: proc_connector.ProcessEvent) -> None:
         self._connected = True  # only an event confirms the subscription, which can fail silently
         match event.kind:
             case Kind.FORK:
                 if event.parent in self._names:  # until it executes something, a child has the name and arguments of its parent
                     self._names[event.pid] = self._names[event.parent]
             case Kind.EXEC | Kind.COMM:
-                self._look(event.pid)
+                self._inspect(event.pid)
             case Kind.EXIT:
                 self._names.pop(event.pid, None)
 
-    def _look(self, pid: int) -> None:
-        names = frozenset(kind.name for kind in self._kinds if _matches(kind, pid)) if self._alive(pid) else frozenset()
+    def _inspect(self, pid: int) -> None:
+        names = frozenset(kind.name for kind in self._trackers if _matches(kind, pid)) if self._alive(pid) else frozenset()
         if names:
             self._names[pid] = names
         else:
@@ -157,18 +157,18 @@ def _read(pid: int, name: str) -> bytes:
         return b""
 
 
-def _matches(kind: TrackProcess, pid: int) -> bool:
-    if not kind.full_command:
-        return _read(pid, "comm").rstrip(b"\n") == os.fsencode(kind.process)
+def _matches(tracker: TrackProcess, pid: int) -> bool:
+    if not tracker.full_command:
+        return _read(pid, "comm").rstrip(b"\n") == os.fsencode(tracker.process)
     command = _read(pid, "cmdline")
     name, _, rest = command.partition(b"\0")
-    return bool(command) and name == os.fsencode(kind.process) and parameters_match(kind, rest)
+    return bool(command) and name == os.fsencode(tracker.process) and parameters_match(tracker, rest)
 
 
-def parameters_match(kind: TrackProcess, rest: bytes) -> bool:
+def parameters_match(tracker: TrackProcess, rest: bytes) -> bool:
     """Whether the NUL-terminated arguments of a process match those of ``kind``."""
-    declared = b"".join(os.fsencode(parameter) + b"\0" for parameter in kind.parameters)
-    match kind.match:
+    declared = b"".join(os.fsencode(parameter) + b"\0" for parameter in tracker.parameters)
+    match tracker.match:
         case ParameterMatch.ANY:
             return True
         case ParameterMatch.EXACT:

@@ -9,7 +9,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import Instruction, accept_advertisements, accept_claims, accept_owners, attach_filter
-from relevo.host.sockets.vrrp_socket import Arrived
+from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.wire import arp, ndp
 from relevo.wire.ip import decode_ipv4
 from relevo.wire.vrrp import PROTOCOL, Envelope
@@ -18,14 +18,15 @@ MAX_CLAIMS: Final = 16
 """Maximum messages per read. More add no information, and any host on the LAN can send thousands."""
 PAUSE_S: Final = 0.1
 """Seconds between two reads; meanwhile the kernel queues or drops incoming messages."""
-_ROOM: Final = 2048
+_RECEIVE_BYTES: Final = 2048
 """Receive size in bytes: more than an advert with 255 addresses."""
-_EVERY_TYPE: Final = 3
-"""ETH_P_ALL. An IPv4-only or IPv6-only packet socket would break real servers on this node (``PacketRules.cloned_at``). A raw
-socket would be behind the firewall, and firewalld drops IPv6 packets whose source is a local address.
+_ETH_P_ALL: Final = 3
+"""ETH_P_ALL. An IPv4-only or IPv6-only packet socket would break real servers on this node
+(``HostNetworkSurvey.cloned_packet_addresses``). A raw socket would be behind the firewall, and firewalld drops IPv6 packets whose
+source is a local address.
 """
 _SOL_PACKET, _IGNORE_OUTGOING = 263, 23
-_PROTOCOL_AT: Final = 9
+_PROTOCOL_OFFSET: Final = 9
 """The byte of an IPv4 header that names its protocol."""
 
 
@@ -55,7 +56,7 @@ class _Listener:
         """Yield up to ``MAX_CLAIMS`` pending messages, each with the name of its interface."""
         for _ in range(MAX_CLAIMS):
             try:
-                message, (interface, *_) = self._socket.recvfrom(_ROOM)
+                message, (interface, *_) = self._socket.recvfrom(_RECEIVE_BYTES)
             except OSError:  # nothing left, or an interface is down
                 return
             yield interface, message
@@ -69,7 +70,7 @@ class ClaimListener(_Listener):
     """Receives other hosts' claims to a set of addresses of one IP version."""
 
     def __init__(self, *, ipv6: bool) -> None:
-        super().__init__(_EVERY_TYPE if ipv6 else arp.ETHERTYPE)
+        super().__init__(_ETH_P_ALL if ipv6 else arp.ETHERTYPE)
         self._ipv6 = ipv6
 
     def listen_for(self, addresses: Collection[str]) -> None:
@@ -91,17 +92,19 @@ class OwnerListener(_Listener):
     """
 
     def __init__(self) -> None:
-        super().__init__(_EVERY_TYPE)
+        super().__init__(_ETH_P_ALL)
 
     def listen_for(self, addresses: Collection[str]) -> None:
         """Set the source addresses whose adverts are received. Raises ``HostError`` on failure."""
         self._filter(accept_owners(sorted(addresses)))
 
-    def receive(self) -> list[tuple[str, Arrived]]:
+    def receive(self) -> list[tuple[str, ReceivedPacket]]:
         """Return the pending adverts, each with the name of its interface."""
         adverts = []
         for interface, message in self._messages():
             packet = decode_ipv4(message)
-            if packet is not None and message[_PROTOCOL_AT] == PROTOCOL:  # other packets may predate the filter
-                adverts.append((interface, Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))))
+            if packet is not None and message[_PROTOCOL_OFFSET] == PROTOCOL:  # other packets may predate the filter
+                adverts.append(
+                    (interface, ReceivedPacket(packet.payload, Envelope(packet.source, packet.destination, packet.ttl)))
+                )
         return adverts

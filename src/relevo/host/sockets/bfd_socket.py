@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from relevo.errors import HostError
 from relevo.host.sockets.options import mark_as_network_control, opening_udp
-from relevo.node.vrrp.effects import BfdEnd
+from relevo.node.vrrp.effects import BfdEndpoint
 from relevo.node.vrrp.inputs import BfdReceived
 
 PORT: Final = 3784
@@ -27,7 +27,7 @@ SOURCE_PORTS: Final = range(49_152, 65_536)
 """The source port is in this range, and is constant for a session (RFC 5881 §4)."""
 MAX_PACKET: Final = 512
 """Receive size in bytes; the packet's length field is one byte (RFC 5880 §4.1)."""
-MAX_AT_ONCE: Final = 64
+MAX_BATCH: Final = 64
 """Maximum number of packets read before timers are serviced again."""
 _ANCILLARY: Final = 64
 """Size of the ancillary data buffer, for the TTL."""
@@ -35,32 +35,32 @@ _IP_RECVTTL: Final = 12  # linux/in.h
 _TTL: Final = struct.Struct("@i")
 
 
-class _Kind(NamedTuple):
+class _ReceiverKind(NamedTuple):
     """All sessions with the same IP version and destination port share one receiver."""
 
     ipv6: bool
     multihop: bool
 
 
-class BfdPort:
+class BfdSockets:
     """All sockets of a node's sessions. It becomes readable when a packet arrives."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()  # gives the event loop of the VRRP process one descriptor for all receivers
-        self._receivers: dict[int, tuple[socket.socket, _Kind]] = {}  # by descriptor
-        self._senders: dict[str, tuple[socket.socket, BfdEnd]] = {}  # by session
+        self._receivers: dict[int, tuple[socket.socket, _ReceiverKind]] = {}  # by descriptor
+        self._senders: dict[str, tuple[socket.socket, BfdEndpoint]] = {}  # by session
         self._next_port = 0  # the index in ``SOURCE_PORTS`` that the next sender tries first
 
     def fileno(self) -> int:
         """Descriptor to poll for packets."""
         return self._epoll.fileno()
 
-    def use(self, ends: Sequence[BfdEnd]) -> None:
+    def configure(self, ends: Sequence[BfdEndpoint]) -> None:
         """Open the sockets that these sessions need, and close all others. An existing session keeps its source port.
 
         If some sockets cannot be opened, the rest are still opened, and ``HostError`` lists the failures.
         """
-        kinds = {_Kind(":" in end.neighbour, end.multihop) for end in ends}
+        kinds = {_ReceiverKind(":" in end.neighbour, end.multihop) for end in ends}
         self._close_all_but(kinds, frozenset(ends))
         present = {kind for _, kind in self._receivers.values()}
         problems = [self._open_receiver(kind) for kind in sorted(kinds - present)]
@@ -68,7 +68,7 @@ class BfdPort:
         if any(problems):
             raise HostError("; ".join(filter(None, problems)))
 
-    def _open_receiver(self, kind: _Kind) -> str:
+    def _open_receiver(self, kind: _ReceiverKind) -> str:
         try:
             receiver = _receiver(MULTIHOP_PORT if kind.multihop else PORT, ipv6=kind.ipv6)
         except OSError as error:
@@ -78,7 +78,7 @@ class BfdPort:
         self._epoll.register(receiver.fileno(), select.EPOLLIN)
         return ""
 
-    def _open_sender(self, end: BfdEnd) -> str:
+    def _open_sender(self, end: BfdEndpoint) -> str:
         try:
             self._senders[end.session] = (_sender(end, self._next_port), end)
         except OSError as error:
@@ -97,7 +97,7 @@ class BfdPort:
         """Yield the packets that have arrived."""
         for descriptor, _ in self._epoll.poll(0):
             sock, kind = self._receivers[descriptor]
-            for _ in range(MAX_AT_ONCE):
+            for _ in range(MAX_BATCH):
                 try:
                     data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
                 except OSError:
@@ -106,7 +106,7 @@ class BfdPort:
                 ttl = next((_TTL.unpack_from(value)[0] for _, _, value in ancillary if len(value) >= _TTL.size), 0)
                 yield BfdReceived(source, ttl, data, kind.multihop)
 
-    def _close_all_but(self, kinds: Collection[_Kind], ends: Collection[BfdEnd]) -> None:
+    def _close_all_but(self, kinds: Collection[_ReceiverKind], ends: Collection[BfdEndpoint]) -> None:
         for descriptor, (receiver, kind) in list(self._receivers.items()):
             if kind not in kinds:
                 self._epoll.unregister(descriptor)
@@ -139,7 +139,7 @@ def _receiver(port: int, *, ipv6: bool) -> socket.socket:
     return sock
 
 
-def _sender(end: BfdEnd, number: int) -> socket.socket:
+def _sender(end: BfdEndpoint, number: int) -> socket.socket:
     ipv6 = ":" in end.neighbour
     with opening_udp(end.neighbour) as sock:
         if ipv6:
@@ -154,11 +154,11 @@ def _sender(end: BfdEnd, number: int) -> socket.socket:
 def _bind(sock: socket.socket, source: str, number: int) -> None:
     """Bind to the first free port from ``SOURCE_PORTS[number]`` on: sessions should not share one (RFC 5881 §4)."""
     count = len(SOURCE_PORTS)
-    for turn in range(count):
+    for attempt in range(count):
         try:
-            sock.bind((source, SOURCE_PORTS[(number + turn) % count]))
+            sock.bind((source, SOURCE_PORTS[(number + attempt) % count]))
         except OSError as error:
-            if error.errno != errno.EADDRINUSE or turn == count - 1:
+            if error.errno != errno.EADDRINUSE or attempt == count - 1:
                 raise
         else:
             return

@@ -8,7 +8,7 @@ from relevo.model.link import Link
 from relevo.wire import arp, ndp
 
 
-class NeighbourSender:
+class GarpSender:
     """Announces addresses by gratuitous ARP and unsolicited neighbour advertisements; needs CAP_NET_RAW."""
 
     def __init__(self) -> None:
@@ -20,7 +20,7 @@ class NeighbourSender:
             return self._send(link, ndp.ETHERTYPE, ndp.neighbour_advertisement(link.hardware_address, address, router=router))
         return self._send(link, arp.ETHERTYPE, arp.gratuitous_arp(link.hardware_address, address))
 
-    def ask(self, link: Link, address: str, source: str = "") -> None:
+    def probe(self, link: Link, address: str, source: str = "") -> None:
         """Probe for another owner of ``address``. Errors are ignored: the announcement would fail alike, and be reported."""
         if ":" in address:
             self._send(link, ndp.ETHERTYPE, ndp.probe(link.hardware_address, address))

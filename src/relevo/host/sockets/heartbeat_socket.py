@@ -14,26 +14,26 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.sockets.options import mark_as_network_control, opening_udp
 from relevo.wire import hello
-from relevo.wire.heartbeat import MAX_BEAT, PORT
+from relevo.wire.heartbeat import MAX_SIZE, PORT
 
-MAX_READ: Final = 16
+MAX_BATCH: Final = 16
 """Maximum number of datagrams read before timers are serviced again."""
 
 
-class BeatPort:
-    """Exchanges heartbeats between the address ``own`` and the peers ``others``. Raises ``HostError`` if binding fails."""
+class HeartbeatSocket:
+    """Exchanges heartbeats between the address ``own`` and the peers ``peers``. Raises ``HostError`` if binding fails."""
 
-    def __init__(self, own: str, others: Sequence[str]) -> None:
+    def __init__(self, own: str, peers: Sequence[str]) -> None:
         try:
             with contextlib.ExitStack() as opened:
                 self._receiver = opened.enter_context(_bound(own, PORT))
-                self._senders = {other: opened.enter_context(_bound(own, 0)) for other in others}
+                self._senders = {peer: opened.enter_context(_bound(own, 0)) for peer in peers}
                 self._opened = opened.pop_all()
         except OSError as error:
             raise HostError(f"cannot listen for heartbeats on {own}:{PORT}: {error.strerror}") from error
         self._own = own
         self._connected: set[str] = set()  # the peers whose sending socket is connected
-        self._knockers: dict[str, socket.socket] = {}  # by peer, from the first ``knock`` until its next heartbeat
+        self._probe_sockets: dict[str, socket.socket] = {}  # by peer, from the first ``knock`` until its next heartbeat
 
     def fileno(self) -> int:
         """Return the descriptor, for reading."""
@@ -51,16 +51,16 @@ class BeatPort:
             return isinstance(error, ConnectionRefusedError)
         return False
 
-    def knock(self, address: str) -> bool:
+    def probe_hello_port(self, address: str) -> bool:
         """Send an empty datagram to a peer's hello port; return True if an earlier one was refused.
 
         If the heartbeat port is closed but the hello port is open, the peer is alive and only restarting its VRRP process.
         """
         try:
-            if address not in self._knockers:
-                self._knockers[address] = _bound(self._own, 0)
-                self._knockers[address].connect((address, hello.PORT))
-            self._knockers[address].send(b"")
+            if address not in self._probe_sockets:
+                self._probe_sockets[address] = _bound(self._own, 0)
+                self._probe_sockets[address].connect((address, hello.PORT))
+            self._probe_sockets[address].send(b"")
         except OSError as error:
             return isinstance(error, ConnectionRefusedError)
         return False
@@ -68,21 +68,21 @@ class BeatPort:
     def receive(self) -> list[tuple[str, bytes]]:
         """Return the source address and the payload of each waiting datagram."""
         datagrams = []
-        for _ in range(MAX_READ):
+        for _ in range(MAX_BATCH):
             try:
-                payload, (source, *_) = self._receiver.recvfrom(MAX_BEAT)
+                payload, (source, *_) = self._receiver.recvfrom(MAX_SIZE)
             except OSError:
                 break
             datagrams.append((source, payload))
-            if source in self._knockers:  # the socket may still hold a refusal, which is out of date
-                self._knockers.pop(source).close()
+            if source in self._probe_sockets:  # the socket may still hold a refusal, which is out of date
+                self._probe_sockets.pop(source).close()
         return datagrams
 
     def close(self) -> None:
         """Close the sockets."""
         self._opened.close()
-        for knock in self._knockers.values():
-            knock.close()
+        for probe in self._probe_sockets.values():
+            probe.close()
 
 
 def _bound(address: str, port: int) -> socket.socket:

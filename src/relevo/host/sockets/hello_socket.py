@@ -8,23 +8,23 @@ from collections.abc import Sequence
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.key_files import key_of
+from relevo.host.files.key_files import get_key
 from relevo.wire.hello import MAX_HELLO, PORT, Hello
 from relevo.wire.signed_hello import decode, encode
 
-MAX_READ: Final = 64
+MAX_BATCH: Final = 64
 """Maximum messages per read; each peer sends one per second."""
 
 
-class DirectorPort:
+class HelloSocket:
     """Bound to this node's address among ``directors``; ``HostError`` if none of the addresses is this node's.
 
-    Messages are signed with the key in ``key_file``, if there is one. ``others`` are the addresses of the peers.
+    Messages are signed with the key in ``key_file``, if there is one. ``peers`` are the addresses of the peers.
     """
 
     def __init__(self, directors: Sequence[str], key_file: str) -> None:
-        self._key = key_of(key_file) if key_file else b""
-        self._address, self.others = own_and_others(directors)
+        self._key = get_key(key_file) if key_file else b""
+        self._address, self.peers = local_address_and_peers(directors)
         self._socket = socket.socket(_family(self._address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
         try:
             self._socket.bind((self._address, PORT))
@@ -39,19 +39,19 @@ class DirectorPort:
 
     def send(self, hello: Hello) -> None:
         """Send a message to every peer, ignoring send errors."""
-        for address in self.others:
+        for address in self.peers:
             with contextlib.suppress(OSError):  # a peer that misses our messages reports that itself
                 self._socket.sendto(encode(hello, self._key, self._address, address), (address, PORT))
 
     def receive(self) -> list[tuple[str, Hello | str]]:
         """Return the source address and the message, or the reason for rejecting it. Unknown senders are ignored."""
         messages: list[tuple[str, Hello | str]] = []
-        for _ in range(MAX_READ):
+        for _ in range(MAX_BATCH):
             try:
                 data, (source, *_) = self._socket.recvfrom(MAX_HELLO + 1)  # one extra byte detects oversized messages
             except OSError:
                 break
-            if data and source in self.others:  # an empty datagram is a port probe (``heartbeat_socket``)
+            if data and source in self.peers:  # an empty datagram is a port probe (``heartbeat_socket``)
                 messages.append((source, decode(data, self._key, source, self._address)))
         return messages
 
@@ -60,9 +60,9 @@ class DirectorPort:
         self._socket.close()
 
 
-def own_and_others(directors: Sequence[str]) -> tuple[str, list[str]]:
+def local_address_and_peers(directors: Sequence[str]) -> tuple[str, list[str]]:
     """Return this node's address among ``directors``, and the peers of the same IP version; ``HostError`` if none is local."""
-    own = next(filter(_is_own, directors), None)
+    own = next(filter(_is_local, directors), None)
     if own is None:
         raise HostError(
             "none of the addresses in `directors` belongs to this node",
@@ -75,7 +75,7 @@ def _family(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def _is_own(address: str) -> bool:
+def _is_local(address: str) -> bool:
     """Whether an address is local, based on its route. A bind is not a valid test: ``ip_nonlocal_bind`` allows any."""
     try:
         with socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:

@@ -31,15 +31,15 @@ from relevo.model.endpoint import Endpoint
 
 MAX_BODY: Final = 16 << 20
 """Maximum size of a body that is read in one piece: enough for ten thousand servers from a cluster API."""
-IDLE_S: Final = 10
+KEEPALIVE_S: Final = 10
 """Seconds of silence before the first TCP keepalive probe, and between further ones."""
 NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """OpenSSL's error reasons for a response that is not TLS; newer versions use the second."""
-REFUSED_S: Final = 180.0
+AUTH_RETRY_S: Final = 180.0
 """Seconds before rejected credentials are sent to a proxy again: fail2ban allows five attempts in ten minutes."""
 _READ_SIZE: Final = 1 << 16
 
-_refused_until: dict[WebProxy, float] = {}
+_auth_retry_at: dict[HttpProxy, float] = {}
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -61,15 +61,15 @@ class Response(msgspec.Struct, frozen=True):
 
 @contextlib.asynccontextmanager
 async def request(
-    url: str, *, method: str = "GET", headers: Mapping[str, str] | None = None, body: bytes = b"", authority: str = ""
+    url: str, *, method: str = "GET", headers: Mapping[str, str] | None = None, body: bytes = b"", ca_file: str = ""
 ) -> AsyncIterator[Response]:
     """Send a request; the connection stays open until the context exits. The caller must set a timeout.
 
-    ``authority`` is a CA file to use instead of the system's. Raises ``OSError``, ``ValueError`` or ``h11.ProtocolError`` if no
+    ``ca_file`` is a CA file to use instead of the system's. Raises ``OSError``, ``ValueError`` or ``h11.ProtocolError`` if no
     response is received.
     """
     parts = urlsplit(url)
-    context = verifying_context(authority) if parts.scheme == "https" else None
+    context = verifying_context(ca_file) if parts.scheme == "https" else None
     host, port = parts.hostname or "", parts.port or (443 if context else 80)
     proxy = proxy_for(parts.scheme, host, port, os.environ)
     forwarder = None if context else proxy  # a tunnelled request goes to the server, which must not see the proxy credentials
@@ -86,7 +86,7 @@ async def request(
             try_last(address)
             raise
         if forwarder and head.status_code == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
-            raise ValueError(f"{forwarder}: {_note_refusal(forwarder)}")
+            raise ValueError(f"{forwarder}: {_record_auth_failure(forwarder)}")
         fields = {name.decode().lower(): value.decode("latin-1") for name, value in head.headers}
         yield Response(head.status_code, fields, _body(connection, reader))
     finally:
@@ -103,7 +103,7 @@ async def _open(host: str, port: int) -> _Stream:
     sock, address = await connect(host, port)
     # A watch may be idle for hours, so a timeout cannot detect a dead server.
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in ((socket.TCP_KEEPIDLE, IDLE_S), (socket.TCP_KEEPINTVL, IDLE_S), (socket.TCP_KEEPCNT, 3)):
+    for option, value in ((socket.TCP_KEEPIDLE, KEEPALIVE_S), (socket.TCP_KEEPINTVL, KEEPALIVE_S), (socket.TCP_KEEPCNT, 3)):
         sock.setsockopt(socket.IPPROTO_TCP, option, value)
     return _Stream(*await asyncio.open_connection(sock=sock), address)
 
@@ -117,9 +117,9 @@ async def _start_tls(writer: asyncio.StreamWriter, context: ssl.SSLContext, host
         raise
 
 
-async def _open_proxy(proxy: WebProxy, host: str, port: int, *, tunnel: bool) -> _Stream:
+async def _open_proxy(proxy: HttpProxy, host: str, port: int, *, tunnel: bool) -> _Stream:
     """Connect to a proxy, or through a ``tunnel`` to a server. On failure, raises a ``ValueError`` that names the proxy."""
-    if time.monotonic() < _refused_until.get(proxy, 0.0):
+    if time.monotonic() < _auth_retry_at.get(proxy, 0.0):
         raise ValueError(f"{proxy}: credentials rejected")
     try:
         stream = await _open(proxy.host, proxy.port)
@@ -127,7 +127,7 @@ async def _open_proxy(proxy: WebProxy, host: str, port: int, *, tunnel: bool) ->
             if proxy.tls:
                 await _start_tls(stream.writer, verifying_context(), proxy.host)
             if tunnel:
-                await _ask_for_tunnel(stream, proxy, host, port)
+                await _request_tunnel(stream, proxy, host, port)
         except BaseException:
             try_last(stream.address)
             stream.writer.close()
@@ -137,7 +137,7 @@ async def _open_proxy(proxy: WebProxy, host: str, port: int, *, tunnel: bool) ->
     return stream
 
 
-async def _ask_for_tunnel(stream: _Stream, proxy: WebProxy, host: str, port: int) -> None:
+async def _request_tunnel(stream: _Stream, proxy: HttpProxy, host: str, port: int) -> None:
     """Request a tunnel to a server; the proxy resolves the name (RFC 9110 §9.3.6)."""
     target, connection = f"[{host}]:{port}" if ":" in host else f"{host}:{port}", h11.Connection(h11.CLIENT)
     head = h11.Request(method="CONNECT", target=target, headers=[("Host", target), *proxy.headers.items()])
@@ -145,28 +145,28 @@ async def _ask_for_tunnel(stream: _Stream, proxy: WebProxy, host: str, port: int
     status = (await _response_head(connection, stream.reader)).status_code
     # The proxy's text is omitted because it may echo the credentials. tinyproxy returns 401 for a wrong password.
     if status in (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED):
-        raise ValueError(_note_refusal(proxy))
+        raise ValueError(_record_auth_failure(proxy))
     if not 200 <= status <= 299:
         raise ValueError(f"CONNECT failed with status {status}: add the server to no_proxy if it needs no proxy")
 
 
-def _note_refusal(proxy: WebProxy) -> str:
+def _record_auth_failure(proxy: HttpProxy) -> str:
     """Record an authentication failure at a proxy; return the error text."""
-    if not proxy.account:
+    if not proxy.credentials:
         return "authentication required"
-    _refused_until[proxy] = time.monotonic() + REFUSED_S
+    _auth_retry_at[proxy] = time.monotonic() + AUTH_RETRY_S
     return "credentials rejected"
 
 
 def _request_bytes(
-    connection: h11.Connection, parts: SplitResult, method: str, headers: Mapping[str, str], body: bytes, proxy: WebProxy | None
+    connection: h11.Connection, parts: SplitResult, method: str, headers: Mapping[str, str], body: bytes, proxy: HttpProxy | None
 ) -> bytes:
     """Encode a request to a server or to a ``proxy``. Raises ``h11.LocalProtocolError`` for an invalid header."""
     fields = {"Host": parts.netloc.rpartition("@")[2], "User-Agent": f"Relevo/{__version__}", "Connection": "close"}
     fields["Accept-Encoding"] = "identity"  # without it a server may choose (RFC 9110 §12.5.3)
     if parts.username:
-        account = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-        fields["Authorization"] = f"Basic {b64encode(account.encode()).decode()}"
+        credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
+        fields["Authorization"] = f"Basic {b64encode(credentials.encode()).decode()}"
     if body:
         fields["Content-Length"] = str(len(body))
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
@@ -214,20 +214,20 @@ async def _next(connection: h11.Connection, reader: asyncio.StreamReader) -> obj
 # A variable may hold a password, so no message repeats its value.
 
 
-USUAL_PORTS: Final = {"http": 1080, "https": 443}
+DEFAULT_PORTS: Final = {"http": 1080, "https": 443}
 """The port of a proxy whose URL has none (curl, ``CURLOPT_PROXYPORT``)."""
-THIS_HOST: Final = ("localhost", "127.0.0.0/8", "::1", "0.0.0.0", "::")  # noqa: S104 - nothing listens
+ALWAYS_DIRECT: Final = ("localhost", "127.0.0.0/8", "::1", "0.0.0.0", "::")  # noqa: S104 - nothing listens
 """Implicit ``no_proxy`` entries: a proxy would resolve them to itself."""
 
 
-class WebProxy(msgspec.Struct, frozen=True):
+class HttpProxy(msgspec.Struct, frozen=True):
     """A proxy, and the environment ``variable`` that sets it. With ``tls``, the connection to the proxy is encrypted."""
 
     variable: str
     host: str
     port: int
     tls: bool = False
-    account: bytes = b""
+    credentials: bytes = b""
 
     def __repr__(self) -> str:
         return f"proxy {Endpoint(self.host, self.port)} ({self.variable})"
@@ -235,14 +235,14 @@ class WebProxy(msgspec.Struct, frozen=True):
     @property
     def headers(self) -> dict[str, str]:
         """The headers that are for the proxy alone."""
-        return {"Proxy-Authorization": f"Basic {b64encode(self.account).decode()}"} if self.account else {}
+        return {"Proxy-Authorization": f"Basic {b64encode(self.credentials).decode()}"} if self.credentials else {}
 
 
-def proxy_for(scheme: str, host: str, port: int, environment: Mapping[str, str]) -> WebProxy | None:
+def proxy_for(scheme: str, host: str, port: int, environment: Mapping[str, str]) -> HttpProxy | None:
     """Return the proxy for a server, or ``None`` for a direct connection. Raises ``ValueError`` if the variable is invalid."""
     variable, url = _setting(f"{scheme}_proxy", environment)
     exceptions = _setting("no_proxy", environment)[1].lower().replace(",", " ").split()
-    if not url or any(_covers(entry, host.lower().rstrip("."), port) for entry in (*THIS_HOST, *exceptions)):
+    if not url or any(_matches_no_proxy(entry, host.lower().rstrip("."), port) for entry in (*ALWAYS_DIRECT, *exceptions)):
         return None
     return _parse(variable, url)
 
@@ -253,7 +253,7 @@ def _setting(name: str, environment: Mapping[str, str]) -> tuple[str, str]:
     return variable, environment.get(variable, "").strip()
 
 
-def _covers(entry: str, host: str, port: int) -> bool:
+def _matches_no_proxy(entry: str, host: str, port: int) -> bool:
     """Whether a ``no_proxy`` entry matches a server: ``*``, a network, or an address or domain with an optional port."""
     if entry == "*":
         return True
@@ -269,15 +269,15 @@ def _covers(entry: str, host: str, port: int) -> bool:
     return host == domain or host.endswith(f".{domain}")
 
 
-def _parse(variable: str, url: str) -> WebProxy:
+def _parse(variable: str, url: str) -> HttpProxy:
     scheme, _, rest = url.partition("://") if "://" in url else ("http", "", url)
     scheme = scheme.lower()
     # Avoid ``urlsplit``: it would take the start of a password containing "/" or "#" as the host, and leak it into messages.
-    account, _, place = rest.rpartition("@")
+    credentials, _, host_port = rest.rpartition("@")
     with contextlib.suppress(ValueError):
-        parts = urlsplit(f"//{place}")
-        if scheme in USUAL_PORTS and parts.hostname:
-            account += ":" if account and ":" not in account else ""
-            octets = unquote_to_bytes(account.encode("utf-8", "surrogateescape"))
-            return WebProxy(variable, parts.hostname, parts.port or USUAL_PORTS[scheme], scheme == "https", octets)
+        parts = urlsplit(f"//{host_port}")
+        if scheme in DEFAULT_PORTS and parts.hostname:
+            credentials += ":" if credentials and ":" not in credentials else ""
+            octets = unquote_to_bytes(credentials.encode("utf-8", "surrogateescape"))
+            return HttpProxy(variable, parts.hostname, parts.port or DEFAULT_PORTS[scheme], scheme == "https", octets)
     raise ValueError(f"{variable} is not a valid HTTP proxy URL: use http://HOST:PORT, or add the server to no_proxy")

@@ -10,7 +10,7 @@ from typing import Final
 
 from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import attach_filter, reject_all
-from relevo.model.reason import Reason, Why, in_words
+from relevo.model.reason import Reason, Why, text_reason
 from relevo.wire import ah
 from relevo.wire.vrrp import PROTOCOL
 
@@ -31,7 +31,7 @@ NO_PROGRAM: Final = (errno.ENOPROTOOPT, errno.EPROTO)
 """Errors from a host with no socket for the protocol: protocol unreachable, or in IPv6 an unknown next header."""
 
 
-class UndeliveredListener:
+class IcmpErrorListener:
     """A raw socket that receives only the errors for packets sent by this host; needs CAP_NET_RAW.
 
     The kernel delivers an error to every raw socket of the protocol, not only to the sender (raw_icmp_error() in net/ipv4/raw.c).
@@ -75,5 +75,5 @@ def _reason(extended_error: bytes) -> Reason:
     if icmp_code in _PROHIBITED.get((origin, icmp_type), ()):
         return Reason(Why.PROHIBITED)
     if number in NO_PROGRAM:
-        return Reason(Why.NO_PROGRAM)
-    return Reason(Why.HOST_SILENT) if number == errno.EHOSTUNREACH else in_words(os.strerror(number).lower())
+        return Reason(Why.NO_VRRP_DAEMON)
+    return Reason(Why.HOST_UNREACHABLE) if number == errno.EHOSTUNREACH else text_reason(os.strerror(number).lower())

@@ -23,39 +23,39 @@ _GET_MIN_PROTO_VERSION: Final = 130
 _POINTER: Final = ctypes.c_void_p
 
 
-class Policy(msgspec.Struct, frozen=True):
+class TlsPolicy(msgspec.Struct, frozen=True):
     """The TLS parameters that a client offers. The defaults are those of an unconfigured OpenSSL."""
 
-    suites: str = "DEFAULT"
+    cipher_suites: str = "DEFAULT"
     level: int = HIGHEST_BUILT_IN_LEVEL
-    oldest: ssl.TLSVersion = ssl.TLSVersion.MINIMUM_SUPPORTED
+    minimum_version: ssl.TLSVersion = ssl.TLSVersion.MINIMUM_SUPPORTED
 
     def apply(self, context: ssl.SSLContext) -> None:
         """Apply this policy to a context."""
-        if self.suites:  # if empty, the system allows only TLS 1.3, whose cipher suites Python does not change
-            context.set_ciphers(f"{self.suites}:@SECLEVEL={self.level}")
+        if self.cipher_suites:  # if empty, the system allows only TLS 1.3, whose cipher suites Python does not change
+            context.set_ciphers(f"{self.cipher_suites}:@SECLEVEL={self.level}")
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # the administrator allows this version
-            context.minimum_version = self.oldest if self.suites else ssl.TLSVersion.TLSv1_3
+            context.minimum_version = self.minimum_version if self.cipher_suites else ssl.TLSVersion.TLSv1_3
 
 
-def policy_of_checks() -> Policy:
+def health_check_policy() -> TlsPolicy:
     """Return the policy for health checks: at least as permissive as keepalived, which does not read ``openssl.cnf``.
 
     A hardened system configuration must not take servers out of service. A lowered security level allows checking older servers.
     """
-    return Policy(level=min(policy_of_system().level, HIGHEST_BUILT_IN_LEVEL))
+    return TlsPolicy(level=min(system_policy().level, HIGHEST_BUILT_IN_LEVEL))
 
 
 @cache
-def policy_of_system() -> Policy:
+def system_policy() -> TlsPolicy:
     """Return the policy that a C program such as curl uses on this host."""
     try:
-        return _ask(ctypes.CDLL(getattr(_ssl, "__file__", None)))
+        return _read_policy(ctypes.CDLL(getattr(_ssl, "__file__", None)))
     except (OSError, AttributeError):  # this Python links OpenSSL statically and does not export its functions
-        return Policy()
+        return TlsPolicy()
 
 
-def _ask(library: ctypes.CDLL) -> Policy:
+def _read_policy(library: ctypes.CDLL) -> TlsPolicy:
     """Read the settings of an unmodified context."""
 
     def call(name: str, result: type | None, *arguments: object) -> Any:
@@ -69,13 +69,13 @@ def _ask(library: ctypes.CDLL) -> Policy:
     try:
         stack = _POINTER(call("SSL_CTX_get_ciphers", _POINTER, context))
         count = call("OPENSSL_sk_num", ctypes.c_int, stack)
-        suites = (_POINTER(call("OPENSSL_sk_value", _POINTER, stack, index)) for index in range(count))
-        names = [call("SSL_CIPHER_get_name", ctypes.c_char_p, suite).decode() for suite in suites]
-        oldest = call("SSL_CTX_ctrl", ctypes.c_long, context, _GET_MIN_PROTO_VERSION, ctypes.c_long(0), None)
-        return Policy(
+        cipher_suites = (_POINTER(call("OPENSSL_sk_value", _POINTER, stack, index)) for index in range(count))
+        names = [call("SSL_CIPHER_get_name", ctypes.c_char_p, suite).decode() for suite in cipher_suites]
+        minimum_version = call("SSL_CTX_ctrl", ctypes.c_long, context, _GET_MIN_PROTO_VERSION, ctypes.c_long(0), None)
+        return TlsPolicy(
             ":".join(name for name in names if not name.startswith("TLS_")),  # TLS 1.3 cipher suites are a separate list
             call("SSL_CTX_get_security_level", ctypes.c_int, context),
-            ssl.TLSVersion(oldest or ssl.TLSVersion.MINIMUM_SUPPORTED),
+            ssl.TLSVersion(minimum_version or ssl.TLSVersion.MINIMUM_SUPPORTED),
         )
     finally:
         call("SSL_CTX_free", None, context)

@@ -8,7 +8,7 @@ from relevo.model import Endpoint
 from relevo.wire.unreachable import port_unreachable
 
 
-def refuse_datagram(client: Endpoint, local: Endpoint) -> None:
+def send_port_unreachable(client: Endpoint, local: Endpoint) -> None:
     """Send port unreachable for ``local``, which must be an address of this node, to ``client``. ``OSError`` on failure."""
     family, protocol = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ":" in local.address else (socket.AF_INET, socket.IPPROTO_ICMP)
     source, destination = (socket.inet_pton(family, end.address) for end in (client, local))

@@ -17,7 +17,7 @@ from relevo.host.sockets.socket_filter import limit_senders
 
 BUFFER: Final = 8 << 20
 """Bytes of each socket buffer: room for some hundred thousand connections."""
-_LONGEST: Final = 65_535
+_MAX_DATAGRAM: Final = 65_535
 _MULTICAST_ALL, _MULTICAST_ALL_6 = 49, 29
 """IP_MULTICAST_ALL and IPV6_MULTICAST_ALL; off, a socket receives only the groups that it has joined itself."""
 
@@ -108,7 +108,7 @@ class SyncReceiver:
         """Yield up to ``limit`` messages with their source addresses, without waiting. Ignore messages from unknown peers."""
         for _ in range(limit):
             try:
-                message, (source, *_) = self._socket.recvfrom(_LONGEST)
+                message, (source, *_) = self._socket.recvfrom(_MAX_DATAGRAM)
             except BlockingIOError:
                 return
             if not self._peers or source in self._peers:

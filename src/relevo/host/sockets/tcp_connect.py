@@ -18,7 +18,7 @@ from collections import deque
 from itertools import zip_longest
 from typing import Any, Final
 
-from relevo.host.sockets.openssl import policy_of_system
+from relevo.host.sockets.openssl import system_policy
 
 NEXT_ADDRESS_S: Final = 0.25
 """Seconds before the next address of a name is tried in parallel (RFC 8305 §8, "Connection Attempt Delay")."""
@@ -31,7 +31,7 @@ _failed: dict[Address, float] = {}
 """When each address was last passed to ``try_last``. The resolver returns a name's addresses in the same order every time, so a
 hung server at the first one would otherwise block everything.
 """
-MOST_FAILED: Final = 1000
+MAX_FAILED: Final = 1000
 """The size limit of ``_failed``."""
 
 
@@ -49,8 +49,8 @@ async def connect(host: str, port: int) -> tuple[socket.socket, Address]:
         while untried or attempts:
             if untried:
                 attempts.add(asyncio.create_task(_connect(*untried.popleft())))
-            limit_s = NEXT_ADDRESS_S if untried else None
-            done, attempts = await asyncio.wait(attempts, timeout=limit_s, return_when=asyncio.FIRST_COMPLETED)
+            timeout_s = NEXT_ADDRESS_S if untried else None
+            done, attempts = await asyncio.wait(attempts, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
             for attempt in done:
                 if (error := attempt.exception()) is not None:
                     errors.append(error)
@@ -66,21 +66,21 @@ async def connect(host: str, port: int) -> tuple[socket.socket, Address]:
 
 def try_last(address: Address) -> None:
     """Record that an address accepted a connection but did not answer: from now on the others of its name are tried first."""
-    if len(_failed) >= MOST_FAILED:
+    if len(_failed) >= MAX_FAILED:
         _failed.clear()
     _failed[address] = time.monotonic()
 
 
-def verifying_context(authority: str = "") -> ssl.SSLContext:
-    """Return a TLS context that verifies servers by the CA file ``authority``, or the system's; ``ValueError`` if it is bad."""
+def verifying_context(ca_file: str = "") -> ssl.SSLContext:
+    """Return a TLS context that verifies servers by the CA file ``ca_file``, or the system's; ``ValueError`` if it is bad."""
     try:
-        context = ssl.create_default_context(cafile=authority or None)
+        context = ssl.create_default_context(cafile=ca_file or None)
     except OSError as error:  # includes ``SSLError``, for a file without a certificate
-        raise ValueError(f"{authority or 'certificates'}: {error.strerror or error}") from error
+        raise ValueError(f"{ca_file or 'certificates'}: {error.strerror or error}") from error
     # Since Python 3.13 the default rejects CAs without key identifiers, which curl and Go accept: those of EKS, of older
     # clusters, and of many companies.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    policy_of_system().apply(context)
+    system_policy().apply(context)
     return context
 
 

@@ -12,7 +12,7 @@ from relevo.errors import HostError
 
 MAX_PATH: Final = 107
 """Longest path of a Unix socket in bytes: ``sun_path`` has 108, with a zero byte at the end (unix(7))."""
-QUEUE: Final = 64
+BACKLOG: Final = 64
 
 
 def shared_listener(path: Path) -> socket.socket:
@@ -45,13 +45,13 @@ def _remove_stale(path: Path) -> None:
 
 def _listen(path: Path, mode: int) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
-    before = os.umask(0o777 & ~mode)  # a chmod(2) after bind(2) would leave a window in which any user can connect
+    previous_umask = os.umask(0o777 & ~mode)  # a chmod(2) after bind(2) would leave a window in which any user can connect
     try:
         sock.bind(str(path))
-        sock.listen(QUEUE)
+        sock.listen(BACKLOG)
     except OSError:
         sock.close()
         raise
     finally:
-        os.umask(before)
+        os.umask(previous_umask)
     return sock

@@ -1,7 +1,7 @@
-"""The sockets that send and receive VRRP adverts. ``open_port`` returns one of two classes with the same methods:
+"""The sockets that send and receive VRRP adverts. ``open_socket`` returns one of two classes with the same methods:
 
-    RawPort           adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
-    UdpPort           adverts in UDP to peers, for networks that drop these protocols
+    RawVrrpSocket           adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
+    UdpVrrpSocket           adverts in UDP to peers, for networks that drop these protocols
 
 Receiving never blocks. Sending returns an error text instead of raising: the state machine decides what a failure means.
 """
@@ -20,14 +20,14 @@ from relevo.host.sockets.options import enlarge_buffer, mark_as_network_control,
 from relevo.host.sockets.socket_filter import limit_senders
 from relevo.model.link import Link
 from relevo.node.flood_guard import SAMPLE
-from relevo.node.vrrp.effects import PortSpec
+from relevo.node.vrrp.effects import SocketSpec
 from relevo.wire import ah
 from relevo.wire.ip import decode_ipv4
 from relevo.wire.vrrp import PROTOCOL, TTL, Envelope
 
 MAX_PACKET: Final = 2048
 """Receive buffer in bytes: more than an advert with 255 IPv4 addresses and the IP header, or with 90 IPv6 ones."""
-QUEUE: Final = 1 << 21
+RECEIVE_QUEUE_BYTES: Final = 1 << 21
 """Receive queue in bytes, for simultaneous adverts of a thousand routers at about 800 bytes each. After three lost adverts, a
 live master is considered dead.
 """
@@ -41,25 +41,25 @@ _IPV6_FREEBIND: Final = 78
 _INTEGER: Final = struct.Struct("@i")
 
 
-class Arrived(msgspec.Struct, frozen=True):
+class ReceivedPacket(msgspec.Struct, frozen=True):
     """A received packet; ``envelope`` is ``None`` if the IP header is broken."""
 
     payload: bytes
     envelope: Envelope | None
 
 
-def open_port(spec: PortSpec) -> RawPort | UdpPort:
+def open_socket(spec: SocketSpec) -> RawVrrpSocket | UdpVrrpSocket:
     """Open the socket that ``spec`` describes; ``HostError`` on failure."""
     if spec.udp_port:
-        return UdpPort(spec.source, spec.udp_port)
+        return UdpVrrpSocket(spec.source, spec.udp_port)
     assert spec.link is not None, "only UDP needs no link"
-    return RawPort(spec, spec.link)
+    return RawVrrpSocket(spec, spec.link)
 
 
-class RawPort:
+class RawVrrpSocket:
     """Protocol 112, or AH, on the link of ``spec``; needs CAP_NET_RAW. Without a group, adverts are unicast."""
 
-    def __init__(self, spec: PortSpec, link: Link) -> None:
+    def __init__(self, spec: SocketSpec, link: Link) -> None:
         self._ipv6 = ":" in spec.source
         receive4 = _receive_ah if spec.ah else _receive4
         self._receive = _receive6 if self._ipv6 else receive4
@@ -72,7 +72,7 @@ class RawPort:
         try:
             prepare_receiver = _prepare_receiver6 if self._ipv6 else _prepare_receiver4
             prepare_receiver(spec, link, self._receiver)
-            enlarge_buffer(self._receiver, socket.SO_RCVBUF, QUEUE)
+            enlarge_buffer(self._receiver, socket.SO_RCVBUF, RECEIVE_QUEUE_BYTES)
             prepare_sender = _prepare_sender6 if self._ipv6 else _prepare_sender4
             prepare_sender(spec, self._sender)
             mark_as_network_control(self._sender)
@@ -99,7 +99,7 @@ class RawPort:
             return error.strerror or str(error)
         return ""
 
-    def receive(self) -> Arrived | None:
+    def receive(self) -> ReceivedPacket | None:
         """Return one packet, ``None`` if none is pending."""
         try:
             return self._receive(self._receiver)
@@ -116,7 +116,7 @@ class RawPort:
         self._sender.close()
 
 
-class UdpPort:
+class UdpVrrpSocket:
     """Adverts over UDP unicast, for networks that drop protocol 112; shared by the routers with the same ``source``."""
 
     def __init__(self, source: str, port: int) -> None:
@@ -142,13 +142,13 @@ class UdpPort:
             return error.strerror or str(error)
         return ""
 
-    def receive(self) -> Arrived | None:
+    def receive(self) -> ReceivedPacket | None:
         """Return one packet, ``None`` if none is pending."""
         try:
             data, (source, *_) = self._socket.recvfrom(MAX_PACKET)
         except OSError:
             return None
-        return Arrived(data, Envelope(source, self.source))
+        return ReceivedPacket(data, Envelope(source, self.source))
 
     def limit(self, senders: Sequence[str] | None) -> str:
         """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
@@ -159,14 +159,14 @@ class UdpPort:
         self._socket.close()
 
 
-def _prepare_receiver4(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
+def _prepare_receiver4(spec: SocketSpec, link: Link, receiver: socket.socket) -> None:
     if spec.group:
         receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)  # or it also gets the groups that other sockets have joined
         membership = struct.pack("=4s4si", socket.inet_aton(spec.group), bytes(4), link.index)  # struct ip_mreqn, ip(7)
         receiver.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, membership)
 
 
-def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
+def _prepare_sender4(spec: SocketSpec, sender: socket.socket) -> None:
     if spec.ah:
         # The digest covers the IP header with its identification field, so ``wire.ah`` builds the header instead of the kernel.
         sender.setsockopt(socket.IPPROTO_IP, socket.IP_HDRINCL, 1)
@@ -178,7 +178,7 @@ def _prepare_sender4(spec: PortSpec, sender: socket.socket) -> None:
     sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
 
 
-def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> None:
+def _prepare_receiver6(spec: SocketSpec, link: Link, receiver: socket.socket) -> None:
     if spec.group:
         membership = socket.inet_pton(socket.AF_INET6, spec.group) + struct.pack("@I", link.index)
         receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, membership)
@@ -187,7 +187,7 @@ def _prepare_receiver6(spec: PortSpec, link: Link, receiver: socket.socket) -> N
     receiver.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
 
 
-def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
+def _prepare_sender6(spec: SocketSpec, sender: socket.socket) -> None:
     if spec.sender is not None:  # a macvlan sends from an address of its base interface, which bind(2) would otherwise reject
         sender.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, TTL)
@@ -195,21 +195,21 @@ def _prepare_sender6(spec: PortSpec, sender: socket.socket) -> None:
     sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
 
 
-def _receive4(sock: socket.socket) -> Arrived:
+def _receive4(sock: socket.socket) -> ReceivedPacket:
     data = sock.recv(MAX_PACKET)
     packet = decode_ipv4(data)
     if packet is None:
-        return Arrived(data, None)
-    return Arrived(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
+        return ReceivedPacket(data, None)
+    return ReceivedPacket(packet.payload, Envelope(packet.source, packet.destination, packet.ttl))
 
 
-def _receive_ah(sock: socket.socket) -> Arrived:
+def _receive_ah(sock: socket.socket) -> ReceivedPacket:
     data = sock.recv(MAX_PACKET)
     unwrapped = ah.unwrap(data)
-    return Arrived(data, None) if unwrapped is None else Arrived(*unwrapped)
+    return ReceivedPacket(data, None) if unwrapped is None else ReceivedPacket(*unwrapped)
 
 
-def _receive6(sock: socket.socket) -> Arrived:
+def _receive6(sock: socket.socket) -> ReceivedPacket:
     """Read an IPv6 packet, with its destination and hop limit from the ancillary data (RFC 3542 §6)."""
     data, ancillary, _, (source, *_) = sock.recvmsg(MAX_PACKET, _ANCILLARY)
     destination, hop_limit = "", None
@@ -221,8 +221,8 @@ def _receive6(sock: socket.socket) -> Arrived:
         elif kind == socket.IPV6_HOPLIMIT and len(value) == _INTEGER.size:
             (hop_limit,) = _INTEGER.unpack(value)
     if not destination or hop_limit is None:
-        return Arrived(data, None)
-    return Arrived(data, Envelope(source, destination, hop_limit))
+        return ReceivedPacket(data, None)
+    return ReceivedPacket(data, Envelope(source, destination, hop_limit))
 
 
 def _limit(sock: socket.socket, senders: Sequence[str] | None) -> str:
@@ -233,7 +233,7 @@ def _limit(sock: socket.socket, senders: Sequence[str] | None) -> str:
     return ""
 
 
-def _raw_socket(spec: PortSpec, link: Link) -> socket.socket:
+def _raw_socket(spec: SocketSpec, link: Link) -> socket.socket:
     """Return a raw socket that receives and sends on one link only: another LAN may use the same virtual router ids."""
     family = socket.AF_INET6 if ":" in spec.source else socket.AF_INET
     protocol = ah.PROTOCOL if spec.ah else PROTOCOL

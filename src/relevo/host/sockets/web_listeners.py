@@ -14,40 +14,42 @@ from relevo.model.web import Web
 
 IP_FREEBIND: Final = 15
 """Allows binding an address that this node does not currently have, such as a VIP (ip(7)). Also valid for IPv6 sockets."""
-QUEUE: Final = 128
+BACKLOG: Final = 128
 
 
-class WebSockets:
+class WebListeners:
     """The listeners of a ``web`` block. A reload keeps those that are still configured open, so no client is refused."""
 
     def __init__(self) -> None:
-        self.present: dict[Endpoint | str, socket.socket] = {}  # by address and port, or by path
+        self.listeners: dict[Endpoint | str, socket.socket] = {}  # by address and port, or by path
 
-    def match(self, web: Web | None) -> list[str]:
+    def reconcile(self, web: Web | None) -> list[str]:
         """Open the missing listeners and close the obsolete ones. Return the errors; the next call retries."""
         problems = []
         declared: tuple[Endpoint | str, ...] = () if web is None else (*web.listen, *web.sockets)
-        for place in [place for place in self.present if place not in declared]:
-            self._close(place)
-        for place in declared:
-            if place not in self.present:
+        for location in [location for location in self.listeners if location not in declared]:
+            self._close(location)
+        for location in declared:
+            if location not in self.listeners:
                 try:
-                    self.present[place] = private_listener(Path(place)) if isinstance(place, str) else _listen(place)
+                    self.listeners[location] = (
+                        private_listener(Path(location)) if isinstance(location, str) else _listen(location)
+                    )
                 except HostError as error:
                     problems.append(str(error))
         return problems
 
-    def elsewhere(self) -> list[Endpoint]:
+    def non_local_endpoints(self) -> list[Endpoint]:
         """Return the listeners whose address this host does not currently have; ``ip_nonlocal_bind`` hides them."""
-        return [place for place in self.present if isinstance(place, Endpoint) and not _is_here(place.address)]
+        return [location for location in self.listeners if isinstance(location, Endpoint) and not _is_local(location.address)]
 
-    def _close(self, place: Endpoint | str) -> None:
-        self.present.pop(place).close()
-        if isinstance(place, str):
-            Path(place).unlink(missing_ok=True)
+    def _close(self, location: Endpoint | str) -> None:
+        self.listeners.pop(location).close()
+        if isinstance(location, str):
+            Path(location).unlink(missing_ok=True)
 
 
-def _is_here(address: str) -> bool:
+def _is_local(address: str) -> bool:
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as sock:
             sock.bind((address, 0))
@@ -67,7 +69,7 @@ def _listen(endpoint: Endpoint) -> socket.socket:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # both 0.0.0.0 and [::] may be configured with one port
         sock.bind((endpoint.address, endpoint.port))
-        sock.listen(QUEUE)
+        sock.listen(BACKLOG)
     except OSError as error:
         sock.close()
         raise HostError(f"cannot listen on {endpoint}: {error.strerror}") from error

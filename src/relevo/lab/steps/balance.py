@@ -12,9 +12,9 @@ from functools import partial
 from typing import Final
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.lab.adapt_config import shortened_timeout
-from relevo.lab.steps.context import NOBODY, Context, Step, StepFailed, Steps
+from relevo.lab.steps.context import NO_RESPONSE, Context, Step, StepFailed, Steps
 from relevo.lab.steps.expectations import SLACK_S
 from relevo.model import VirtualServer
 from relevo.model.service_table import ConnectionFilter
@@ -25,8 +25,8 @@ REQUESTS = 300
 TOLERANCE: Final = 0.02
 """Allowed deviation from a server's share, as a fraction of all requests."""
 PERSISTENT_CLIENTS: Final = 12
-REQUESTS_IN_A_ROW: Final = 5
-CLOSED: Final = ("TIME_WAIT", "CLOSE", "LAST_ACK")
+REQUESTS_PER_CLIENT: Final = 5
+CLOSED_STATES: Final = ("TIME_WAIT", "CLOSE", "LAST_ACK")
 """Connection states that do not pin a persistence template."""
 
 
@@ -40,30 +40,33 @@ class BalanceSteps(Steps):
     def steps(self) -> list[Step]:
         """Return the distribution and persistence steps for each service."""
         steps = []
-        for service in self.files.drilled_services():
-            label = self.files.label(service)
-            steps.append(Step(f"{label}: balance {REQUESTS} requests by weight", partial(self.weights, service)))
+        for service in self.expectations.tested_services():
+            label = self.expectations.label(service)
+            steps.append(Step(f"{label}: balance {REQUESTS} requests by weight", partial(self.check_distribution, service)))
             if service.persistence_timeout_s:
-                steps.append(Step(f"{label}: check persistence", partial(self.persistence_holds, service)))
+                steps.append(Step(f"{label}: check persistence", partial(self.check_persistence, service)))
         return steps
 
     def expiry_steps(self) -> list[Step]:
         """Return the steps that wait for the persistence timeout. They may run at any time after ``steps``."""
         return [
-            Step(f"{self.files.label(service)}: wait for persistence to expire", partial(self.persistence_expires, service))
-            for service in self.files.drilled_services()
+            Step(
+                f"{self.expectations.label(service)}: wait for persistence to expire",
+                partial(self.check_persistence_expiry, service),
+            )
+            for service in self.expectations.tested_services()
             if service.persistence_timeout_s
         ]
 
-    def weights(self, service: VirtualServer) -> str:
+    def check_distribution(self, service: VirtualServer) -> str:
         """Count the responses per server, using a new client for each request. With wrr the shares must match the weights."""
         weights: Counter[str] = Counter()  # by host, which may be a real server on several ports
         for server in service.real_servers:
-            weights[self.files.machine(server.endpoint).name] += server.weight
-        answers = self.context.answers(service, REQUESTS)
+            weights[self.expectations.host_of(server.endpoint).name] += server.weight
+        answers = self.context.count_responses(service, REQUESTS)
         shares = ", ".join(f"{name} {answers[name]}" for name in weights)
-        if answers[NOBODY]:
-            raise StepFailed(f"{answers[NOBODY]} of {REQUESTS} requests failed; requests per server: {shares}")
+        if answers[NO_RESPONSE]:
+            raise StepFailed(f"{answers[NO_RESPONSE]} of {REQUESTS} requests failed; requests per server: {shares}")
         if service.scheduler == "wrr" and weights.total():
             for name, weight in weights.items():
                 share = REQUESTS * weight / weights.total()
@@ -73,21 +76,21 @@ class BalanceSteps(Steps):
             raise StepFailed(f"hosts other than the real servers answered: {dict(answers)}")
         return f"requests per server: {shares} ({service.scheduler})"
 
-    def persistence_holds(self, service: VirtualServer) -> str:
+    def check_persistence(self, service: VirtualServer) -> str:
         """Check that each of several clients always reaches the same server."""
-        virtual = self.files.in_lab(service.endpoint)
-        clients_by_machine: Counter[str] = Counter()
+        virtual = self.expectations.lab_endpoint(service.endpoint)
+        clients_by_host: Counter[str] = Counter()
         for client in self.context.fresh_clients(PERSISTENT_CLIENTS):
             # Send them consecutively: with interleaved clients, round robin over two or three servers would look persistent.
-            answers = [self.context.client.who(virtual, client) for _ in range(REQUESTS_IN_A_ROW)]
-            if len(set(answers)) > 1 or NOBODY in answers:
+            answers = [self.context.client.identify_server(virtual, client) for _ in range(REQUESTS_PER_CLIENT)]
+            if len(set(answers)) > 1 or NO_RESPONSE in answers:
                 raise StepFailed(f"a client did not stay on one server: {answers}")
-            clients_by_machine[answers[0]] += 1
+            clients_by_host[answers[0]] += 1
         self._idle_since[service.name] = time.monotonic()
-        shares = ", ".join(f"{name} {count}" for name, count in clients_by_machine.items())
-        return f"{PERSISTENT_CLIENTS} clients each reached one server {REQUESTS_IN_A_ROW} times (clients: {shares})"
+        shares = ", ".join(f"{name} {count}" for name, count in clients_by_host.items())
+        return f"{PERSISTENT_CLIENTS} clients each reached one server {REQUESTS_PER_CLIENT} times (clients: {shares})"
 
-    def persistence_expires(self, service: VirtualServer) -> str:
+    def check_persistence_expiry(self, service: VirtualServer) -> str:
         """Check that the persistence templates of idle clients expire after the timeout."""
         idle_since = self._idle_since.get(service.name)
         if idle_since is None:
@@ -109,14 +112,14 @@ class BalanceSteps(Steps):
         master = self.context.master()
         if master is None:
             return False
-        pool = self.context.pool_of(service, self.cluster.snapshot(master))
+        pool = self.context.service_snapshot(service, self.cluster.snapshot(master))
         templates = sum(server.persistent for server in pool.servers)
         if templates == 0:
             return True
-        virtual = self.files.in_lab(service.endpoint)
+        virtual = self.expectations.lab_endpoint(service.endpoint)
         of_service = ConnectionFilter(virtual=virtual.address, virtual_port=virtual.port, templates=False)
-        connections = ask(self.cluster.run_dir(master), schema.Connections(of_service, limit=REQUESTS * 100)).connections
-        connected = {connection.client.address for connection in connections if connection.state not in CLOSED}
+        connections = send_request(self.cluster.run_dir(master), schema.Connections(of_service, limit=REQUESTS * 100)).connections
+        connected = {connection.client.address for connection in connections if connection.state not in CLOSED_STATES}
         return templates <= len(connected)
 
 

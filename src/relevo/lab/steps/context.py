@@ -1,7 +1,7 @@
 """Base classes for drill steps, and the context in which they run.
 
 A step is a method of a ``Steps`` class. It changes the ``cluster`` and uses the ``Context`` to wait until the directors report
-the expected state. The time limit is derived from the configuration. Finally the step records which emails are ``expected``:
+the expected state. The time limit is derived from the configuration. Finally the step records which emails are ``expected_mail``:
 
     self.cluster.stop_director(master)
     took_s = self.context.wait("another director is master", has_new_master, self.files.shutdown_bound_s())
@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 from relevo.errors import ControlError
 from relevo.lab.client import Client
 from relevo.lab.cluster import Cluster
-from relevo.lab.steps.expectations import SLACK_S, Files
-from relevo.lab.steps.expected_mail import Expected
+from relevo.lab.steps.expectations import SLACK_S, Expectations
+from relevo.lab.steps.expected_mail import ExpectedMail
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, RealServer, VirtualServer
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
@@ -35,11 +35,11 @@ REPORT_S: Final = 1.0
 """Seconds between progress messages during a wait."""
 FIRST_CHECK_S: Final = 5.0
 """Seconds that the first check of a server may take after its warm-up."""
-NOBODY: Final = ""
+NO_RESPONSE: Final = ""
 """Used in place of a host name for a request that received no response."""
 
 
-class Detailed(NamedTuple):
+class DetailedResult(NamedTuple):
     """The result of a step with multi-line details."""
 
     measured: str
@@ -50,7 +50,7 @@ class Step(NamedTuple):
     """One step of the drill. ``run`` returns the measurement or raises ``StepFailed``."""
 
     name: str
-    run: Callable[[], str | Detailed]
+    run: Callable[[], str | DetailedResult]
 
 
 class StepFailed(Exception):
@@ -63,8 +63,8 @@ class Steps:
     def __init__(self, context: Context) -> None:
         self.context = context
         self.cluster = context.cluster
-        self.files = context.files
-        self.expected = context.expected
+        self.expectations = context.expectations
+        self.expected_mail = context.expected_mail
 
 
 class Context:
@@ -73,9 +73,9 @@ class Context:
     def __init__(self, cluster: Cluster, report: Callable[[str], None]) -> None:
         self.cluster = cluster
         self.report = report
-        self.files = Files(cluster)
-        self.expected = Expected(self.files)
-        self.client = Client(cluster.stage, cluster.topology.client, abrupt=cluster.speed_up != 1)
+        self.expectations = Expectations(cluster)
+        self.expected_mail = ExpectedMail(self.expectations)
+        self.client = Client(cluster.backend, cluster.topology.client, reset_on_close=cluster.speed_up != 1)
         self._next_client = FIRST_CLIENT
 
     # -- client requests ---------------------------------------------------------------------------------------
@@ -86,17 +86,17 @@ class Context:
         self._next_client = clients.stop
         return clients
 
-    def answers(self, service: VirtualServer, count: int) -> Counter[str]:
-        """Send one request from each of ``count`` new clients; count the responses per host, and failures under ``NOBODY``."""
-        virtual = self.files.in_lab(service.endpoint)
-        return Counter(self.client.who(virtual, client) for client in self.fresh_clients(count))
+    def count_responses(self, service: VirtualServer, count: int) -> Counter[str]:
+        """Send one request from each of ``count`` new clients. Count responses per host, and failures as ``NO_RESPONSE``."""
+        virtual = self.expectations.lab_endpoint(service.endpoint)
+        return Counter(self.client.identify_server(virtual, client) for client in self.fresh_clients(count))
 
     # -- director state ----------------------------------------------------------------------------------------
 
     def snapshots(self) -> dict[str, Snapshot]:
         """Return the snapshots of the running directors, by name."""
         snapshots = {}
-        for director in self.files.directors:
+        for director in self.expectations.directors:
             with contextlib.suppress(ControlError):  # a step has stopped or crashed it
                 snapshots[director.name] = self.cluster.snapshot(director)
         return snapshots
@@ -104,17 +104,17 @@ class Context:
     def running_directors(self) -> list[Host]:
         """Return the directors that reply on their control socket."""
         running = self.snapshots()
-        return [director for director in self.files.directors if director.name in running]
+        return [director for director in self.expectations.directors if director.name in running]
 
     def master(self) -> Host | None:
         """Return the director that is master of all tested instances; without VRRP, the first director."""
-        drilled = {instance.name for instance in self.files.instances()}
-        if not drilled:
-            return self.files.directors[0]
-        for director in self.files.directors:
+        tested = {instance.name for instance in self.expectations.instances()}
+        if not tested:
+            return self.expectations.directors[0]
+        for director in self.expectations.directors:
             with contextlib.suppress(ControlError):
                 instances = self.cluster.snapshot(director).director.instances
-                if drilled <= {instance.name for instance in instances if instance.state == "MASTER"}:
+                if tested <= {instance.name for instance in instances if instance.state == "MASTER"}:
                     return director
         return None
 
@@ -125,39 +125,41 @@ class Context:
             raise StepFailed("no director is master")
         return master
 
-    def pool_of(self, service: VirtualServer, snapshot: Snapshot) -> ServiceSnapshot:
+    def service_snapshot(self, service: VirtualServer, snapshot: Snapshot) -> ServiceSnapshot:
         """Find a configured service in a director's snapshot."""
-        virtual = str(self.files.in_lab(service.endpoint))
+        virtual = str(self.expectations.lab_endpoint(service.endpoint))
         return next(pool for pool in snapshot.balancer.services if pool.protocol == service.protocol and pool.endpoint == virtual)
 
-    def everywhere(self, service: VirtualServer, test: Callable[[ServiceSnapshot], bool]) -> bool:
+    def on_all_directors(self, service: VirtualServer, test: Callable[[ServiceSnapshot], bool]) -> bool:
         """Whether at least one director is running, and ``test`` is true for the service on every running director."""
         snapshots = self.snapshots().values()
-        return bool(snapshots) and all(test(self.pool_of(service, snapshot)) for snapshot in snapshots)
+        return bool(snapshots) and all(test(self.service_snapshot(service, snapshot)) for snapshot in snapshots)
 
     # -- waiting -----------------------------------------------------------------------------------------------
 
     def wait(self, goal: str, condition: Callable[[], object], limit_s: float) -> float:
         """Wait for ``condition`` and return the elapsed seconds. Raise ``StepFailed`` after ``limit_s``."""
-        begun = reported_at = time.monotonic()
+        started = reported_at = time.monotonic()
         while not condition():
             now = time.monotonic()
-            if now - begun > limit_s:
+            if now - started > limit_s:
                 raise StepFailed(f"timed out after {limit_s:.0f} s waiting until {goal}")
             if now - reported_at > REPORT_S:
                 reported_at = now
-                self.report(f"waiting until {goal} ({now - begun:.0f} of at most {limit_s:.0f} s)")
+                self.report(f"waiting until {goal} ({now - started:.0f} of at most {limit_s:.0f} s)")
             time.sleep(POLL_S)
-        return time.monotonic() - begun
+        return time.monotonic() - started
 
     def await_servers(self, goal: str, service: VirtualServer, servers: Iterable[RealServer], *, up: bool) -> float:
         """Wait until these servers are in service (``up``) or removed on every running director; return the elapsed seconds."""
-        endpoints = [self.files.in_lab(server.endpoint) for server in servers]
+        endpoints = [self.expectations.lab_endpoint(server.endpoint) for server in servers]
 
-        def has_noticed(pool: ServiceSnapshot) -> bool:
+        def is_in_expected_state(pool: ServiceSnapshot) -> bool:
             return all(_is_in_service(pool, endpoint) is up for endpoint in endpoints)
 
-        return self.wait(goal, lambda: self.everywhere(service, has_noticed), self.files.removal_bound_s(service))
+        return self.wait(
+            goal, lambda: self.on_all_directors(service, is_in_expected_state), self.expectations.removal_bound_s(service)
+        )
 
     def await_first_checks(self) -> None:
         """Wait until every health check has run once. From then on, a server is removed only after its retries."""
@@ -165,7 +167,7 @@ class Context:
         def all_have_run() -> bool:
             return all(check.last_at is not None for snapshot in self.snapshots().values() for check in snapshot.balancer.checks)
 
-        self.wait("every real server has been checked", all_have_run, self.files.warmup_s() + FIRST_CHECK_S + SLACK_S)
+        self.wait("every real server has been checked", all_have_run, self.expectations.warmup_s() + FIRST_CHECK_S + SLACK_S)
 
 
 def _is_in_service(pool: ServiceSnapshot, endpoint: Endpoint) -> bool:

@@ -10,14 +10,14 @@ import time
 from functools import partial
 
 from relevo.api import schema
-from relevo.api.client import ask
-from relevo.lab.client import PROBE_S, Prober, greet, still_alive
-from relevo.lab.steps.context import NOBODY, Step, StepFailed, Steps
+from relevo.api.client import send_request
+from relevo.lab.client import PROBE_S, Prober, read_server_name, still_alive
+from relevo.lab.steps.context import NO_RESPONSE, Step, StepFailed, Steps
 from relevo.lab.steps.expectations import SLACK_S
 from relevo.lab.topology import Host
 from relevo.model import VirtualServer
 
-NOTICED_S = 1.0
+DETECTION_S = 1.0
 """Time limit for the router to detect a dead neighbour. BFD needs 0.1 s."""
 FIRST_SESSION_S = 10.0
 NEW_SESSION_S = 15.0
@@ -29,90 +29,91 @@ AFTER_S = 0.7
 """Seconds of probing before and after a director leaves, so that responses enclose the interruption."""
 REQUESTS = 60
 """Number of requests from new clients after a director returns. None may fail."""
-HELD = 60
+OPEN_CONNECTIONS = 60
 """Number of connections that are kept open. The router distributes them across the directors."""
 
 
-class SpreadSteps(Steps):
+class EcmpSteps(Steps):
     """Steps that remove directors from the ECMP route and measure the effect on clients."""
 
     def first_steps(self) -> list[Step]:
         """Return the step that waits until all directors announce their routes; no step without a router."""
         if self.cluster.topology.router is None:
             return []
-        return [Step("check that the router has an ECMP route via every director", self.announced)]
+        return [Step("check that the router has an ECMP route via every director", self.check_routes)]
 
     def steps(self) -> list[Step]:
         """Return the steps that remove directors. They require a router, a second director and a testable service."""
-        service = self.files.probed_service()
-        if self.cluster.topology.router is None or len(self.files.directors) < 2 or service is None:
+        service = self.expectations.probed_service()
+        if self.cluster.topology.router is None or len(self.expectations.directors) < 2 or service is None:
             return []
         return [
-            Step("crash a director", partial(self.director_dies, service)),
-            Step("reboot the crashed director", self.director_returns),
-            Step("drain another director (relevo failover bgp)", partial(self.director_leaves, service)),
-            Step("undo the drain (relevo failover bgp --back)", partial(self.director_comes_back, service)),
+            Step("crash a director", partial(self.crash_director, service)),
+            Step("reboot the crashed director", self.reboot_director),
+            Step("drain another director (relevo failover bgp)", partial(self.drain_director, service)),
+            Step("undo the drain (relevo failover bgp --back)", partial(self.undo_drain, service)),
         ]
 
-    def announced(self) -> str:
+    def check_routes(self) -> str:
         """Wait until every director is a next hop of the router."""
-        took_s = self._await_next_hops(self.files.directors, FIRST_SESSION_S + SLACK_S)
-        return f"next hops {', '.join(director.name for director in self.files.directors)} after {took_s:.1f} s"
+        took_s = self._await_next_hops(self.expectations.directors, FIRST_SESSION_S + SLACK_S)
+        return f"next hops {', '.join(director.name for director in self.expectations.directors)} after {took_s:.1f} s"
 
-    def director_dies(self, service: VirtualServer) -> str:
+    def crash_director(self, service: VirtualServer) -> str:
         """Crash the first director and any real servers on its host. Connections to other servers must survive."""
-        dying = self.files.directors[0]
-        held = self.context.client.hold(service.endpoint, HELD)
+        victim = self.expectations.directors[0]
+        held = self.context.client.open_connections(service.endpoint, OPEN_CONNECTIONS)
         # The director may also be a real server. Connections to that server are lost with it and are not counted.
-        lasting = [sock for sock in held if greet(sock, service.endpoint, close=False) != dying.name]
+        to_other_servers = [sock for sock in held if read_server_name(sock, service.endpoint, close=False) != victim.name]
         time.sleep(SYNC_S)
         with Prober(self.context.client, service.endpoint, PROBE_S).running() as probes:
             time.sleep(BEFORE_S)
-            self.cluster.crash_director(dying)
-            living = [director for director in self.files.directors if director is not dying]
-            took_s = self._await_next_hops(living, NOTICED_S + SLACK_S)
+            self.cluster.crash_director(victim)
+            survivors = [director for director in self.expectations.directors if director is not victim]
+            took_s = self._await_next_hops(survivors, DETECTION_S + SLACK_S)
             time.sleep(AFTER_S)
-        lost = sum(not still_alive(sock, service.endpoint) for sock in lasting)
+        lost = sum(not still_alive(sock, service.endpoint) for sock in to_other_servers)
         for sock in held:
             sock.close()
         if lost:
-            raise StepFailed(f"{lost} of {len(lasting)} connections to healthy servers were lost")
+            raise StepFailed(f"{lost} of {len(to_other_servers)} connections to healthy servers were lost")
         gap_ms = 1000 * probes.longest_gap_s()
         return (
-            f"route removed after {took_s:.2f} s; outage {gap_ms:.0f} ms; 0 of {len(lasting)} connections to other servers lost"
+            f"route removed after {took_s:.2f} s; outage {gap_ms:.0f} ms; 0 of {len(to_other_servers)} connections to other "
+            "servers lost"
         )
 
-    def director_returns(self) -> str:
+    def reboot_director(self) -> str:
         """Restart the first director. It must announce its routes only after its health checks have run."""
-        self.cluster.revive_director(self.files.directors[0])
+        self.cluster.revive_director(self.expectations.directors[0])
         self.context.await_first_checks()
-        return f"route restored after {self._await_next_hops(self.files.directors, NEW_SESSION_S + SLACK_S):.1f} s"
+        return f"route restored after {self._await_next_hops(self.expectations.directors, NEW_SESSION_S + SLACK_S):.1f} s"
 
-    def director_leaves(self, service: VirtualServer) -> str:
+    def drain_director(self, service: VirtualServer) -> str:
         """Run ``relevo failover bgp`` on the last director; no request may fail."""
-        leaving = self.files.directors[-1]
+        leaving = self.expectations.directors[-1]
         with Prober(self.context.client, service.endpoint, PROBE_S).running() as probes:
-            begun = time.monotonic()
-            ask(self.cluster.run_dir(leaving), schema.Failover("bgp"))
-            took_s = time.monotonic() - begun
+            started = time.monotonic()
+            send_request(self.cluster.run_dir(leaving), schema.Failover("bgp"))
+            took_s = time.monotonic() - started
             time.sleep(AFTER_S)
         if leaving in self._next_hops() or probes.failed:
             raise StepFailed(f"{probes.failed} of {probes.sent} requests failed")
         return f"route via {leaving.name} withdrawn within {took_s:.1f} s; 0 of {probes.sent} requests failed"
 
-    def director_comes_back(self, service: VirtualServer) -> str:
+    def undo_drain(self, service: VirtualServer) -> str:
         """Run ``relevo failover bgp --back``."""
-        ask(self.cluster.run_dir(self.files.directors[-1]), schema.Failover("bgp", back=True))
-        took_s = self._await_next_hops(self.files.directors, SLACK_S)
-        answers = self.context.answers(service, REQUESTS)
-        if answers[NOBODY]:
-            raise StepFailed(f"{answers[NOBODY]} of {REQUESTS} requests failed")
+        send_request(self.cluster.run_dir(self.expectations.directors[-1]), schema.Failover("bgp", back=True))
+        took_s = self._await_next_hops(self.expectations.directors, SLACK_S)
+        answers = self.context.count_responses(service, REQUESTS)
+        if answers[NO_RESPONSE]:
+            raise StepFailed(f"{answers[NO_RESPONSE]} of {REQUESTS} requests failed")
         return f"route restored after {took_s:.1f} s"
 
     def _next_hops(self) -> list[Host]:
         """Return the directors that are a next hop for every announced prefix."""
         routes = [self.cluster.next_hops(prefix) for prefix in self.cluster.topology.announced()]
-        return [director for director in self.files.directors if all(director in hops for hops in routes)]
+        return [director for director in self.expectations.directors if all(director in hops for hops in routes)]
 
     def _await_next_hops(self, directors: list[Host], limit_s: float) -> float:
         """Wait until exactly these directors are the router's next hops; return the elapsed seconds."""

@@ -1,7 +1,7 @@
 """Derives from the configuration files what the drill can test, where it is in the lab, and the time limits.
 
 Services and servers come from the model and have their configured addresses. A backend may remap addresses and ports, so an
-endpoint must go through ``Files.in_lab`` before it is compared with a snapshot or passed to the client.
+endpoint must go through ``Expectations.lab_endpoint`` before it is compared with a snapshot or passed to the client.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Final
 
 from relevo.fsm.vrrp.timers import master_down_s
 from relevo.lab.cluster import Cluster
-from relevo.lab.topology import Host, Service, is_by_mark, kind_of
+from relevo.lab.topology import Host, Service, is_fwmark_service, service_kind
 from relevo.model import Check, Endpoint, Forwarding, Protocol, RealServer, VirtualServer, VrrpInstance
 
 SLACK_S: Final = 3.0
@@ -19,7 +19,7 @@ LABELS: Final = {"http": "web", "smtp": "mail"}
 """Labels for services in step names, by application protocol."""
 
 
-class Files:
+class Expectations:
     """Expectations derived from the directors' configurations, which all have the same services. No daemon is queried."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -28,33 +28,33 @@ class Files:
         self.directors = cluster.topology.directors
         self.services = cluster.topology.model.virtual_servers
         self.preferred_master = max(self.directors, key=_highest_priority)
-        self._changes = cluster.stage.changes(cluster.topology, self.directors[0])
+        self._changes = cluster.backend.changes(cluster.topology, self.directors[0])
 
     # -- tested instances and services -------------------------------------------------------------------------
 
     def instances(self, director: Host | None = None) -> list[VrrpInstance]:
         """Return the instances that the drill fails over, as configured on ``director`` (default: the first one)."""
-        staying = {instance.name for instance in self.staying_instances()}
-        return [instance for instance in (director or self.directors[0]).model.vrrp_instances if instance.name not in staying]
+        untested = {instance.name for instance in self.untested_instances()}
+        return [instance for instance in (director or self.directors[0]).model.vrrp_instances if instance.name not in untested]
 
-    def staying_instances(self) -> list[VrrpInstance]:
+    def untested_instances(self) -> list[VrrpInstance]:
         """Return the instances in which another director outranks the preferred master, as in an active-active pair."""
         own = {instance.name: instance.priority for instance in self.preferred_master.model.vrrp_instances}
         declared = (instance for director in self.directors for instance in director.model.vrrp_instances)
         return [instance for instance in declared if instance.name in own and instance.priority > own[instance.name]]
 
-    def drilled_services(self) -> list[VirtualServer]:
+    def tested_services(self) -> list[VirtualServer]:
         """Return the services that the client can test: TCP, with a configured real server, and supported by the lab."""
-        served = (service for service in self.services if not self.why_unserved(service))
-        return [service for service in served if service.protocol is Protocol.TCP and service.real_servers]
+        supported = (service for service in self.services if not self.unsupported_reason(service))
+        return [service for service in supported if service.protocol is Protocol.TCP and service.real_servers]
 
-    def unserved_services(self) -> list[VirtualServer]:
+    def unsupported_services(self) -> list[VirtualServer]:
         """Return the services that the lab does not support. They stay configured on the directors, but no step tests them."""
-        return [service for service in self.services if self.why_unserved(service)]
+        return [service for service in self.services if self.unsupported_reason(service)]
 
-    def why_unserved(self, service: VirtualServer) -> str:
+    def unsupported_reason(self, service: VirtualServer) -> str:
         """Return why the lab does not support a service, or an empty string if it does."""
-        if is_by_mark(service):
+        if is_fwmark_service(service):
             return "the lab does not set firewall marks"
         if not all(server.endpoint.port for server in service.real_servers):  # in a group, it inherits the port of each member
             return "a real server has no port"
@@ -67,41 +67,41 @@ class Files:
 
     def probed_service(self) -> VirtualServer | None:
         """Return the service that is used to measure a failover: the first whose VIP moves."""
-        staying = {virtual.address for instance in self.staying_instances() for virtual in instance.all_addresses}
-        return next((service for service in self.drilled_services() if service.endpoint.address not in staying), None)
+        untested = {virtual.address for instance in self.untested_instances() for virtual in instance.all_addresses}
+        return next((service for service in self.tested_services() if service.endpoint.address not in untested), None)
 
     def label(self, service: VirtualServer) -> str:
         """Return a service's label in step names: ``web``, or ``web 192.0.2.80:443`` if there are several of its kind."""
-        kinds = [kind_of(drilled.endpoint.port, drilled.protocol) for drilled in self.drilled_services()]
-        kind = kind_of(service.endpoint.port, service.protocol)
+        kinds = [service_kind(tested.endpoint.port, tested.protocol) for tested in self.tested_services()]
+        kind = service_kind(service.endpoint.port, service.protocol)
         return LABELS[kind] if kinds.count(kind) == 1 else f"{LABELS[kind]} {service.endpoint}"
 
     # -- addresses and hosts in the lab ------------------------------------------------------------------------
 
-    def in_lab(self, endpoint: Endpoint) -> Endpoint:
+    def lab_endpoint(self, endpoint: Endpoint) -> Endpoint:
         """Return the address and port that a configured endpoint has on the backend."""
         return Endpoint(self._changes.address(endpoint.address), self._changes.port(endpoint.port))
 
-    def in_logs(self, endpoint: Endpoint, service: VirtualServer) -> str:
+    def endpoint_in_logs(self, endpoint: Endpoint, service: VirtualServer) -> str:
         """Return an endpoint of a service as it appears in the directors' logs and emails."""
-        return self.in_lab(endpoint).formatted(service.protocol)
+        return self.lab_endpoint(endpoint).formatted(service.protocol)
 
     def name_in_logs(self, service: VirtualServer) -> str:
         """Return the name of a service as it appears in the directors' logs and emails."""
-        return service.name if service.group or service.mark else self.in_logs(service.endpoint, service)
+        return service.name if service.group or service.mark else self.endpoint_in_logs(service.endpoint, service)
 
-    def machine(self, server: Endpoint) -> Host:
+    def host_of(self, server: Endpoint) -> Host:
         """Return the host of a real or sorry server."""
-        return self._topology.server_at(self.in_lab(server).address)
+        return self._topology.server_at(self.lab_endpoint(server).address)
 
-    def program(self, server: Endpoint) -> Service:
+    def lab_service_of(self, server: Endpoint) -> Service:
         """Return the lab service that listens on the TCP port of a real or sorry server."""
-        port = self.in_lab(server).port
-        return next(program for program in self.machine(server).services if program.port == port and program.kind != "udp")
+        port = self.lab_endpoint(server).port
+        return next(program for program in self.host_of(server).services if program.port == port and program.kind != "udp")
 
-    def machine_names(self, service: VirtualServer) -> list[str]:
+    def host_names(self, service: VirtualServer) -> list[str]:
         """Return the host name of each real server. A host that serves two ports is listed twice."""
-        return [self.machine(server.endpoint).name for server in service.real_servers]
+        return [self.host_of(server.endpoint).name for server in service.real_servers]
 
     # -- time limits -------------------------------------------------------------------------------------------
 

@@ -13,17 +13,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from relevo.lab.steps.expectations import Files, checks_of
+from relevo.lab.steps.expectations import Expectations, checks_of
 from relevo.lab.topology import Host
 from relevo.model import Endpoint, VirtualServer
 
 
-class Expected:
+class ExpectedMail:
     """The emails and log lines that the steps so far must have caused, by director name."""
 
-    def __init__(self, files: Files) -> None:
-        self._files = files
-        self.mails: dict[str, list[Counter[str]]] = {director.name: [] for director in files.directors}
+    def __init__(self, expectations: Expectations) -> None:
+        self._expectations = expectations
+        self.mails: dict[str, list[Counter[str]]] = {director.name: [] for director in expectations.directors}
         self.were_master: set[str] = set()
 
     def group(self, director: Host, subjects: Sequence[str]) -> None:
@@ -31,23 +31,25 @@ class Expected:
         if subjects:
             self.mails[director.name].append(Counter(subjects))
 
-    def transition(self, director: Host, state: str, beside: Sequence[str] = ()) -> None:
-        """Expect the emails of instances that enter ``state``, or ``STOP``. The subjects in ``beside`` join the same group."""
+    def transition(self, director: Host, state: str, together_with: Sequence[str] = ()) -> None:
+        """Expect the emails of instances that enter ``state``, or ``STOP``. The subjects in ``together_with`` join the same
+        group.
+        """
         if state == "MASTER":
             self.were_master.add(director.name)
-        self.group(director, [*self._instance_subjects(director, state), *beside])
+        self.group(director, [*self._instance_subjects(director, state), *together_with])
 
     def start(self, director: Host, *, as_master: bool) -> None:
         """Expect the emails of a director that starts: it becomes backup, possibly master, and its services come up."""
         services = [
-            f"Virtualserver {self._files.name_in_logs(service)} - UP"
-            for service in self._files.services
-            if _mails_at_start(service) and not self._files.why_unserved(service)
+            f"Virtualserver {self._expectations.name_in_logs(service)} - UP"
+            for service in self._expectations.services
+            if _mails_at_start(service) and not self._expectations.unsupported_reason(service)
         ]
         if not as_master:
-            self.transition(director, "BACKUP", beside=services)
+            self.transition(director, "BACKUP", together_with=services)
         elif services:  # these may arrive before, between or after the transitions, so all form one group
-            self.transition(director, "MASTER", beside=[*services, *self._instance_subjects(director, "BACKUP")])
+            self.transition(director, "MASTER", together_with=[*services, *self._instance_subjects(director, "BACKUP")])
         else:
             self.transition(director, "BACKUP")
             self.transition(director, "MASTER")
@@ -56,11 +58,11 @@ class Expected:
         """Return the subjects that are sent when these servers go up or down, including those for quorum changes."""
         state = "UP" if up else "DOWN"
         subjects = []
-        for service in self._files.drilled_services():
-            virtual = self._files.name_in_logs(service)
+        for service in self._expectations.tested_services():
+            virtual = self._expectations.name_in_logs(service)
             for server in service.real_servers:
                 if server.smtp_alert and server.endpoint in endpoints:
-                    real = self._files.in_logs(server.endpoint, service)
+                    real = self._expectations.endpoint_in_logs(server.endpoint, service)
                     subjects.append(f"Realserver {real} of virtual server {virtual} - {state}")
             if service.smtp_alert and _is_down_without(service, endpoints):
                 subjects.append(f"Virtualserver {virtual} - {state}")
@@ -68,14 +70,14 @@ class Expected:
 
     def is_predictable(self, subject: str) -> bool:
         """Whether the drill can predict an email. It cannot for problem alerts, or for untested instances and services."""
-        ignored = [f"VRRP Instance {instance.name}" for instance in self._files.staying_instances()]
-        ignored += [f"server {self._files.name_in_logs(service)}" for service in self._files.unserved_services()]
+        ignored = [f"VRRP Instance {instance.name}" for instance in self._expectations.untested_instances()]
+        ignored += [f"server {self._expectations.name_in_logs(service)}" for service in self._expectations.unsupported_services()]
         about, _, _state = subject.rpartition(" - ")
         return not subject.startswith("Problem ") and not about.endswith(tuple(ignored))
 
     def _instance_subjects(self, director: Host, state: str) -> list[str]:
         transition = "Stopping" if state == "STOP" else f"Entering {state} state"
-        alerting = (instance for instance in self._files.instances(director) if instance.smtp_alert)
+        alerting = (instance for instance in self._expectations.instances(director) if instance.smtp_alert)
         return [f"VRRP Instance {instance.name} - {transition}" for instance in alerting]
 
 

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.fsm.tracker import evaluate
 from relevo.lab.client import PROBE_S, Prober, still_alive
@@ -28,7 +28,7 @@ from relevo.lab.topology import Host
 from relevo.model import Endpoint, VrrpInstance, VrrpScript
 from relevo.model.service_table import SyncRole
 
-HELD: Final = 20
+OPEN_CONNECTIONS: Final = 20
 """Number of connections that each step keeps open, to count how many are lost."""
 SYNC_S: Final = 2.5
 """Time for a new connection to reach the peers. The kernel's sync daemon buffers messages for up to two seconds."""
@@ -46,80 +46,80 @@ class FailoverSteps(Steps):
 
     def steps(self) -> list[Step]:
         """Return the steps; none without VRRP or without a second director."""
-        if len(self.files.directors) < 2 or not self.files.instances():
+        if len(self.expectations.directors) < 2 or not self.expectations.instances():
             return []
         failback = "failback by preemption" if self._preempts() else "nopreempt: manual failback"
         steps = [
-            Step("crash the master", self.master_crashes),
-            Step(f"reboot the crashed director ({failback})", partial(self.master_returns, after_crash=True)),
-            Step("stop the master gracefully", self.master_stops),
-            Step(f"start the stopped director ({failback})", self.master_returns),
-            Step("run a planned failover (relevo failover)", self.master_hands_over),
-            Step(f"undo the planned failover ({failback})", self.master_takes_back),
+            Step("crash the master", self.crash_master),
+            Step(f"reboot the crashed director ({failback})", partial(self.restart_preferred_master, after_crash=True)),
+            Step("stop the master gracefully", self.stop_master),
+            Step(f"start the stopped director ({failback})", self.restart_preferred_master),
+            Step("run a planned failover (relevo failover)", self.planned_failover),
+            Step(f"undo the planned failover ({failback})", self.undo_planned_failover),
         ]
-        if script := self._decisive_script():
-            steps.append(Step(f"make vrrp_script {script.name} fail on the master", partial(self.script_fails, script)))
-            steps.append(Step(f"make vrrp_script {script.name} succeed again", partial(self.script_succeeds, script)))
+        if script := self._script_that_causes_failover():
+            steps.append(Step(f"make vrrp_script {script.name} fail on the master", partial(self.fail_script, script)))
+            steps.append(Step(f"make vrrp_script {script.name} succeed again", partial(self.restore_script, script)))
         return steps
 
     def _preempts(self) -> bool:
         """Whether the preferred master preempts in all its instances."""
-        return all(instance.preempt for instance in self.files.instances(self.files.preferred_master))
+        return all(instance.preempt for instance in self.expectations.instances(self.expectations.preferred_master))
 
-    def _decisive_script(self) -> VrrpScript | None:
+    def _script_that_causes_failover(self) -> VrrpScript | None:
         """Return the first script whose failure alone moves every instance away from the preferred master."""
-        preferred = self.files.preferred_master
-        others = (director for director in self.files.directors if director is not preferred)
-        rivals = [instance for director in others for instance in self.files.instances(director) if instance.preempt]
-        rival_priority = max((instance.priority for instance in rivals), default=0)
-        instances = self.files.instances(preferred)
+        preferred = self.expectations.preferred_master
+        others = (director for director in self.expectations.directors if director is not preferred)
+        peers = [instance for director in others for instance in self.expectations.instances(director) if instance.preempt]
+        peer_priority = max((instance.priority for instance in peers), default=0)
+        instances = self.expectations.instances(preferred)
         for script in preferred.model.trackers.scripts:
-            if instances and all(_yields(instance, script, rival_priority) for instance in instances):
+            if instances and all(_steps_down(instance, script, peer_priority) for instance in instances):
                 return script
         return None
 
     # -- failover ----------------------------------------------------------------------------------------------
 
-    def master_crashes(self) -> str:
+    def crash_master(self) -> str:
         """Crash the master's host, including any real servers on it."""
         master = self.context.require_master()
-        measured = self._measure_takeover(partial(self.cluster.crash_director, master), self.files.takeover_bound_s())
+        measured = self._measure_takeover(partial(self.cluster.crash_director, master), self.expectations.takeover_bound_s())
         servers_down = self._await_servers_on(master, up=False)
-        self._expect_of_all(servers_down, changed=self.context.require_master(), state="MASTER")
+        self._expect_from_all(servers_down, changed=self.context.require_master(), state="MASTER")
         return measured
 
-    def master_stops(self) -> str:
+    def stop_master(self) -> str:
         """Stop the master gracefully. It sends priority 0, so the backup does not wait for the master-down timer."""
         master = self.context.require_master()
-        measured = self._measure_takeover(partial(self.cluster.stop_director, master), self.files.shutdown_bound_s())
+        measured = self._measure_takeover(partial(self.cluster.stop_director, master), self.expectations.shutdown_bound_s())
         self._expect_takeover(master, "STOP")
         return measured
 
-    def master_hands_over(self) -> str:
+    def planned_failover(self) -> str:
         """Run ``relevo failover`` on the master, which must continue as backup."""
         master = self.context.require_master()
-        measured = self._measure_takeover(partial(self._failover, master), self.files.shutdown_bound_s())
+        measured = self._measure_takeover(partial(self._failover, master), self.expectations.shutdown_bound_s())
         self._expect_takeover(master, "BACKUP")
         return measured
 
-    def script_fails(self, script: VrrpScript) -> str:
+    def fail_script(self, script: VrrpScript) -> str:
         """Make a tracked script fail on the master; another director must take over."""
         master = self.context.require_master()
         fail = partial(self.cluster.set_script, master, script.name, passes=False)
-        noticed_s = script.interval_s * (script.fall + 1) + script.timeout_s
-        measured = self._measure_takeover(fail, noticed_s + self.files.preemption_bound_s())
+        detection_s = script.interval_s * (script.fall + 1) + script.timeout_s
+        measured = self._measure_takeover(fail, detection_s + self.expectations.preemption_bound_s())
         self._expect_takeover(master, "FAULT" if self._has_fault(master) else "BACKUP")
         return measured
 
     # -- failback ----------------------------------------------------------------------------------------------
 
-    def master_returns(self, *, after_crash: bool = False) -> str:
+    def restart_preferred_master(self, *, after_crash: bool = False) -> str:
         """Restart the preferred master, which must become master. After a crash its real servers restart too."""
-        preferred, stand_in = self.files.preferred_master, self.context.require_master()
+        preferred, interim_master = self.expectations.preferred_master, self.context.require_master()
 
         def revive() -> str:
-            self._bring_back(partial(self.cluster.revive_director, preferred))
-            bound_s = self.files.preemption_bound_s()
+            self._fail_back(partial(self.cluster.revive_director, preferred))
+            bound_s = self.expectations.preemption_bound_s()
             took_s = self.context.wait(f"{preferred.name} is master", lambda: self.context.master() is preferred, bound_s)
             time.sleep(AFTER_S)
             return f"{preferred.name} is master after {took_s:.1f} s"
@@ -130,45 +130,45 @@ class FailoverSteps(Steps):
             with Prober(self.context.client, service, PROBE_S).running() as probes:
                 measured = revive()
             measured += f"; outage {probes.longest_gap_s() * 1000:.0f} ms"
-        self.expected.start(preferred, as_master=True)
+        self.expected_mail.start(preferred, as_master=True)
         self.context.await_first_checks()
         servers_up = self._await_servers_on(preferred, up=True) if after_crash else []
-        self._expect_of_all(servers_up, changed=stand_in, state="BACKUP", but=preferred)
+        self._expect_from_all(servers_up, changed=interim_master, state="BACKUP", excluding=preferred)
         return measured
 
-    def master_takes_back(self) -> str:
+    def undo_planned_failover(self) -> str:
         """Run ``relevo failover --back`` on the preferred master; it must become master again."""
-        stand_in = self.context.require_master()
-        take_back = partial(self._failover, self.files.preferred_master, back=True)
-        measured = self._measure_takeover(lambda: self._bring_back(take_back), self.files.preemption_bound_s())
-        self._expect_return(stand_in)
+        interim_master = self.context.require_master()
+        take_back = partial(self._failover, self.expectations.preferred_master, back=True)
+        measured = self._measure_takeover(lambda: self._fail_back(take_back), self.expectations.preemption_bound_s())
+        self._expect_failback(interim_master)
         return measured
 
-    def script_succeeds(self, script: VrrpScript) -> str:
+    def restore_script(self, script: VrrpScript) -> str:
         """Make the script succeed again; the preferred master must become master again."""
-        preferred, stand_in = self.files.preferred_master, self.context.require_master()
+        preferred, interim_master = self.expectations.preferred_master, self.context.require_master()
         had_fault = self._has_fault(preferred)
         succeed = partial(self.cluster.set_script, preferred, script.name, passes=True)
-        noticed_s = script.interval_s * (script.rise + 1)
-        bound_s = noticed_s + self.files.preemption_bound_s()
-        measured = self._measure_takeover(lambda: self._bring_back(succeed, noticed_s), bound_s)
+        detection_s = script.interval_s * (script.rise + 1)
+        bound_s = detection_s + self.expectations.preemption_bound_s()
+        measured = self._measure_takeover(lambda: self._fail_back(succeed, detection_s), bound_s)
         if had_fault:
-            self.expected.transition(preferred, "BACKUP")
-        self._expect_return(stand_in)
+            self.expected_mail.transition(preferred, "BACKUP")
+        self._expect_failback(interim_master)
         return measured
 
-    def _bring_back(self, recover: Action, noticed_s: float = 0.0) -> None:
+    def _fail_back(self, recover: Action, detection_s: float = 0.0) -> None:
         """Call ``recover``. With ``nopreempt`` the preferred master must stay backup until a planned failover."""
-        preferred, stand_in = self.files.preferred_master, self.context.require_master()
+        preferred, interim_master = self.expectations.preferred_master, self.context.require_master()
         recover()
         if self._preempts():
             return
-        self.context.wait(f"{preferred.name} is backup", partial(self._is_backup, preferred), noticed_s + SLACK_S)
-        time.sleep(self.files.takeover_bound_s() - SLACK_S)  # a director that preempts would be master by then
+        self.context.wait(f"{preferred.name} is backup", partial(self._is_backup, preferred), detection_s + SLACK_S)
+        time.sleep(self.expectations.takeover_bound_s() - SLACK_S)  # a director that preempts would be master by then
         if not self._is_backup(preferred):
             raise StepFailed(f"{preferred.name} did not stay backup although nopreempt is set")
-        self._failover(stand_in)
-        self._failover(stand_in, back=True)  # otherwise it would not preempt in the following steps
+        self._failover(interim_master)
+        self._failover(interim_master, back=True)  # otherwise it would not preempt in the following steps
 
     # -- measuring ---------------------------------------------------------------------------------------------
 
@@ -181,11 +181,13 @@ class FailoverSteps(Steps):
             return f"{self.context.require_master().name} is master; outage not measured (no testable service)"
 
         is_synchronised = self._sends_connections(master)
-        held = self.context.client.hold(service, HELD)
+        held = self.context.client.open_connections(service, OPEN_CONNECTIONS)
         with Prober(self.context.client, service, PROBE_S).running() as probes:
             time.sleep(SYNC_S if is_synchronised else BEFORE_S)
             self._take_over(master, trigger, bound_s)
-        lost = HELD - sum(still_alive(sock, service) for sock in held)  # ``held`` excludes connections that never got a response
+        lost = OPEN_CONNECTIONS - sum(
+            still_alive(sock, service) for sock in held
+        )  # ``held`` excludes connections that never got a response
         for sock in held:
             sock.close()
 
@@ -194,10 +196,10 @@ class FailoverSteps(Steps):
             raise StepFailed(
                 f"outage {gap_s:.2f} s (limit {bound_s:.1f} s); {len(probes.answers)} probes answered (minimum {MIN_ANSWERS})"
             )
-        successor = self.context.require_master()
+        new_master = self.context.require_master()
         if lost and is_synchronised:
-            raise StepFailed(f"{lost} of {HELD} open connections lost although connection sync is enabled")
-        return f"{successor.name} is master; outage {gap_s * 1000:.0f} ms; {lost} of {HELD} open connections lost"
+            raise StepFailed(f"{lost} of {OPEN_CONNECTIONS} open connections lost although connection sync is enabled")
+        return f"{new_master.name} is master; outage {gap_s * 1000:.0f} ms; {lost} of {OPEN_CONNECTIONS} open connections lost"
 
     def _take_over(self, master: Host, trigger: Action, bound_s: float) -> None:
         """Call ``trigger``, and wait until another director is master."""
@@ -206,15 +208,15 @@ class FailoverSteps(Steps):
         time.sleep(AFTER_S)
 
     def _probed_endpoint(self) -> Endpoint | None:
-        service = self.files.probed_service()
-        return None if service is None else self.files.in_lab(service.endpoint)
+        service = self.expectations.probed_service()
+        return None if service is None else self.expectations.lab_endpoint(service.endpoint)
 
     # -- control socket requests -------------------------------------------------------------------------------
 
     def _failover(self, director: Host, *, back: bool = False) -> None:
-        for instance in self.files.instances():
+        for instance in self.expectations.instances():
             try:
-                ask(self.cluster.run_dir(director), schema.Failover(instance.name, back=back))
+                send_request(self.cluster.run_dir(director), schema.Failover(instance.name, back=back))
             except ControlError as error:
                 raise StepFailed(str(error)) from error
 
@@ -231,38 +233,40 @@ class FailoverSteps(Steps):
 
     # -- expected emails ---------------------------------------------------------------------------------------
 
-    def _expect_takeover(self, former_master: Host, state: str) -> None:
-        self.expected.transition(former_master, state)
-        self.expected.transition(self.context.require_master(), "MASTER")
+    def _expect_takeover(self, previous_master: Host, state: str) -> None:
+        self.expected_mail.transition(previous_master, state)
+        self.expected_mail.transition(self.context.require_master(), "MASTER")
 
-    def _expect_return(self, stand_in: Host) -> None:
-        self.expected.transition(self.files.preferred_master, "MASTER")
-        self.expected.transition(stand_in, "BACKUP")
+    def _expect_failback(self, interim_master: Host) -> None:
+        self.expected_mail.transition(self.expectations.preferred_master, "MASTER")
+        self.expected_mail.transition(interim_master, "BACKUP")
         self.context.await_first_checks()
 
     def _await_servers_on(self, director: Host, *, up: bool) -> list[str]:
         """Wait until the real servers on a director's host are in service, or removed; return the expected email subjects."""
         endpoints = set()
-        for service in self.files.drilled_services():
+        for service in self.expectations.tested_services():
             for server in service.real_servers:
-                if self.files.machine(server.endpoint) is director:
-                    goal = f"{self.files.in_lab(server.endpoint)} is {'in service' if up else 'removed'}"
+                if self.expectations.host_of(server.endpoint) is director:
+                    goal = f"{self.expectations.lab_endpoint(server.endpoint)} is {'in service' if up else 'removed'}"
                     self.context.await_servers(goal, service, [server], up=up)
                     endpoints.add(server.endpoint)
-        return self.expected.server_subjects(endpoints, up=up)
+        return self.expected_mail.server_subjects(endpoints, up=up)
 
-    def _expect_of_all(self, subjects: list[str], *, changed: Host, state: str, but: Host | None = None) -> None:
-        """Expect ``subjects`` from every running director except ``but``. The ``changed`` director also reports its ``state``."""
+    def _expect_from_all(self, subjects: list[str], *, changed: Host, state: str, excluding: Host | None = None) -> None:
+        """Expect ``subjects`` from every running director except ``excluding``. The ``changed`` director also reports its
+        ``state``.
+        """
         for director in self.context.running_directors():
-            if director is but:
+            if director is excluding:
                 continue
             if director is changed:
-                self.expected.transition(director, state, beside=subjects)
+                self.expected_mail.transition(director, state, together_with=subjects)
             else:
-                self.expected.group(director, subjects)
+                self.expected_mail.group(director, subjects)
 
 
-def _yields(instance: VrrpInstance, script: VrrpScript, rival_priority: int) -> bool:
+def _steps_down(instance: VrrpInstance, script: VrrpScript, peer_priority: int) -> bool:
     """Whether an instance leaves the MASTER state when this script fails and all its other trackers are up."""
-    standing = evaluate(instance.priority, instance.tracked, lambda source: int(source.name != script.name))
-    return bool(standing.faults) or standing.priority < rival_priority
+    effective = evaluate(instance.priority, instance.tracked, lambda source: int(source.name != script.name))
+    return bool(effective.faults) or effective.priority < peer_priority

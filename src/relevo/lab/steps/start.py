@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from relevo.compat.ipvsadm.program import listing_of
 from relevo.lab.namespaces import netlink
-from relevo.lab.steps.context import Detailed, Step, StepFailed, Steps
+from relevo.lab.steps.context import DetailedResult, Step, StepFailed, Steps
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
 
@@ -14,51 +14,51 @@ class StartSteps(Steps):
 
     def steps(self) -> list[Step]:
         """Return the start step, and one check each for VRRP and for virtual servers if they are configured."""
-        steps = [Step("start the servers and the directors", self.everything)]
-        if self.files.instances():
-            steps.append(Step("check that only the master has the VIP", self.address_on_master))
-        if self.files.services:
-            steps.append(Step("check the virtual server table (ipvsadm -L -n)", self.table))
+        steps = [Step("start the servers and the directors", self.start_cluster)]
+        if self.expectations.instances():
+            steps.append(Step("check that only the master has the VIP", self.check_vips))
+        if self.expectations.services:
+            steps.append(Step("check the virtual server table (ipvsadm -L -n)", self.check_table))
         return steps
 
-    def everything(self) -> str:
+    def start_cluster(self) -> str:
         """Start all hosts; wait until one director is master of all instances and every health check has run."""
-        directors, preferred = self.files.directors, self.files.preferred_master
+        directors, preferred = self.expectations.directors, self.expectations.preferred_master
         self.cluster.start_servers()
         # Start the preferred master first. Otherwise another director would become master briefly and send an email.
         for director in sorted(directors, key=lambda director: director is not preferred):
             self.cluster.start_director(director)
-        took_s = self.context.wait("a director is master", self.context.master, self.files.takeover_bound_s())
+        took_s = self.context.wait("a director is master", self.context.master, self.expectations.takeover_bound_s())
         for director in directors:
-            self.expected.start(director, as_master=director is preferred)
+            self.expected_mail.start(director, as_master=director is preferred)
         self.context.await_first_checks()
 
         measured = f"{len(self.cluster.topology.servers)} servers, {len(directors)} directors"
         if plane := self.cluster.snapshot(self.context.require_master()).balancer.plane:
             measured += f", data plane {plane}"
-        if self.files.instances():
+        if self.expectations.instances():
             measured += f"; master elected after {took_s:.1f} s"
-        return "; ".join([measured, *self._left_out()])
+        return "; ".join([measured, *self._untested_notes()])
 
-    def _left_out(self) -> list[str]:
+    def _untested_notes(self) -> list[str]:
         """List the instances and services that the drill does not test, with the reasons."""
         names_by_reason: dict[str, list[str]] = {}
-        if staying := dict.fromkeys(instance.name for instance in self.files.staying_instances()):
-            names_by_reason["another director is preferred"] = list(staying)
-        for service in self.files.unserved_services():
-            names_by_reason.setdefault(self.files.why_unserved(service), []).append(service.name)
-        if self.cluster.topology.router is not None and self.files.probed_service() is None:
+        if untested := dict.fromkeys(instance.name for instance in self.expectations.untested_instances()):
+            names_by_reason["another director is preferred"] = list(untested)
+        for service in self.expectations.unsupported_services():
+            names_by_reason.setdefault(self.expectations.unsupported_reason(service), []).append(service.name)
+        if self.cluster.topology.router is not None and self.expectations.probed_service() is None:
             names_by_reason["there is no testable TCP service"] = ["director failure"]
         return [f"not tested because {reason}: {' '.join(names)}" for reason, names in names_by_reason.items()]
 
-    def address_on_master(self) -> str:
+    def check_vips(self) -> str:
         """Check that the preferred master, and no other director, has the VIPs."""
-        master, preferred = self.context.master(), self.files.preferred_master
+        master, preferred = self.context.master(), self.expectations.preferred_master
         if master is not preferred:
             raise StepFailed(f"the master is {master.name if master else 'none'}, expected {preferred.name}")
-        declared = [virtual.address for instance in self.files.instances() for virtual in instance.addresses]
-        addresses = [self.files.in_lab(Endpoint(address)).address for address in declared]
-        for director in self.files.directors:
+        declared = [virtual.address for instance in self.expectations.instances() for virtual in instance.addresses]
+        addresses = [self.expectations.lab_endpoint(Endpoint(address)).address for address in declared]
+        for director in self.expectations.directors:
             present = self._addresses_of(director)
             if wrong := [address for address in addresses if (address in present) is not (director is master)]:
                 state = "missing on the master" if director is master else "present on the backup"
@@ -67,24 +67,24 @@ class StartSteps(Steps):
 
     def _addresses_of(self, director: Host) -> set[str]:
         """Return a host's addresses from the kernel. On the loopback backend all hosts share them, so query the daemon."""
-        if self.cluster.stage.name == "loopback":
+        if self.cluster.backend.name == "loopback":
             instances = self.cluster.snapshot(director).director.instances
             masters = (instance for instance in instances if instance.state == "MASTER")
             return {address.partition("/")[0] for instance in masters for address in instance.addresses}
-        with self.cluster.stage.inside(director), netlink() as ip:
+        with self.cluster.backend.inside(director), netlink() as ip:
             return {entry.get_attr("IFA_LOCAL") for entry in ip.get_addr()}
 
-    def table(self) -> Detailed:
+    def check_table(self) -> DetailedResult:
         """Check that the master's table contains every real server that is up."""
         master = self.context.require_master()
         pools = self.cluster.snapshot(master).balancer.services
-        unserved = [self.files.name_in_logs(service) for service in self.files.unserved_services()]
-        lacking = [
+        unsupported = [self.expectations.name_in_logs(service) for service in self.expectations.unsupported_services()]
+        incomplete = [
             pool.endpoint
             for pool in pools
-            if pool.name not in unserved and any(server.up and not server.in_plane for server in pool.real_servers)
+            if pool.name not in unsupported and any(server.up and not server.in_plane for server in pool.real_servers)
         ]
-        if lacking:
-            raise StepFailed(f"real servers of {', '.join(lacking)} are up but missing from the table")
+        if incomplete:
+            raise StepFailed(f"real servers of {', '.join(incomplete)} are up but missing from the table")
         servers = sum(len(pool.servers) for pool in pools)
-        return Detailed(f"{len(pools)} virtual servers, {servers} real servers", listing_of(self.cluster.run_dir(master)))
+        return DetailedResult(f"{len(pools)} virtual servers, {servers} real servers", listing_of(self.cluster.run_dir(master)))

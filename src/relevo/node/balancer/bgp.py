@@ -1,6 +1,6 @@
 """Decides which BGP routes a node announces: only those for prefixes that it can serve. ``speakers`` applies the decision.
 
-``BgpRoutes.judge`` compares each ``announce`` line with the node's state and emits a ``RouteChanged`` for each difference. A
+``BgpRoutes.evaluate`` compares each ``announce`` line with the node's state and emits a ``RouteChanged`` for each difference. A
 starting node announces its routes last, when its data plane is ready and every check has a result. A stopping node drains first::
 
     announced ── Leave ──▶ marked ── quiet ──▶ withdrawn ── quiet ──▶ Drained: the node may stop
@@ -21,23 +21,23 @@ from msgspec.structs import replace
 
 from relevo.fsm.events import Log
 from relevo.fsm.pool import PoolMachine, State
-from relevo.fsm.reporting import Symptom
+from relevo.fsm.reporting import ProblemLog
 from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.problems import Kind
 
 QUIET_S: Final = 1.0
 """Seconds without a packet after which a draining node's traffic is considered to have moved."""
-LOOK_S: Final = 0.25
+DRAIN_POLL_S: Final = 0.25
 """Seconds between two readings of the traffic counters while draining."""
-REMEMBERED_S: Final = 600.0
+FLAP_WINDOW_S: Final = 600.0
 """Flap damping: a route that was withdrawn more than once in this time must wait before it is announced again."""
-LONGEST_WAIT_S: Final = 60.0
-REMEMBERED: Final = 16
-"""Number of withdrawals stored per route: more than enough to reach ``LONGEST_WAIT_S``."""
+MAX_SUPPRESS_S: Final = 60.0
+MAX_WITHDRAWALS: Final = 16
+"""Number of withdrawals stored per route: more than enough to reach ``MAX_SUPPRESS_S``."""
 
 
-class Withheld(enum.StrEnum):
+class WithholdReason(enum.StrEnum):
     """Why a route is not announced. The values appear in status output and metrics and must not change."""
 
     STARTING = "starting"
@@ -57,16 +57,16 @@ class Withheld(enum.StrEnum):
     """The node is stopping, or an operator is draining it."""
 
 
-UNDECIDED: Final = frozenset((Withheld.STARTING, Withheld.FIRST_CHECKS))
+UNDECIDED: Final = frozenset((WithholdReason.STARTING, WithholdReason.FIRST_CHECKS))
 """These reasons withdraw no route: a restarted balancer keeps its predecessor's routes until it has enough information."""
-CAUSES: Final = {Withheld.QUORUM: Kind.SERVICE_DOWN, Withheld.DATA_PLANE: Kind.PLANE_FAILED}
+CAUSES: Final = {WithholdReason.QUORUM: Kind.SERVICE_DOWN, WithholdReason.DATA_PLANE: Kind.PLANE_FAILED}
 """The underlying problem for each reason. For the other reasons, the withheld route itself is the problem."""
 
 
-class Withholding(msgspec.Struct, frozen=True):
+class WithholdDecision(msgspec.Struct, frozen=True):
     """Why a route is withheld, as a value and as text for the log."""
 
-    why: Withheld
+    why: WithholdReason
     text: str
 
 
@@ -86,15 +86,15 @@ class Drained(msgspec.Struct, frozen=True, tag=True):
 Effect = Log | RouteChanged | Drained
 
 
-class Serving(msgspec.Struct, frozen=True):
+class ServingState(msgspec.Struct, frozen=True):
     """The node state on which route announcements depend."""
 
     ready: bool
     """Whether the desired table has been applied to the data plane."""
     plane_error: str
-    elsewhere: AddressIndex[str]
+    remote_vips: AddressIndex[str]
     """The VIPs that VRRP has placed on another node."""
-    awaited: Collection[str]
+    pending: Collection[str]
     """The services whose first checks have not finished."""
     undiscovered: Collection[str]
     """The services whose discovery sources have not listed any server yet."""
@@ -104,53 +104,53 @@ class Serving(msgspec.Struct, frozen=True):
     different: str = ""
     """How this node differs from most peers; empty if it does not."""
 
-    def judge(self, announcement: Announcement) -> Withholding | BgpRoute:
+    def evaluate(self, announcement: Announcement) -> WithholdDecision | BgpRoute:
         """Return the route to announce, or the reason to withhold it."""
         services = announcement.services
         # Before the ``UNDECIDED`` reasons: if the data plane never responds to a restarted balancer, old routes must be
         # withdrawn.
         if self.plane_error:
-            return Withholding(Withheld.DATA_PLANE, self.plane_error)
+            return WithholdDecision(WithholdReason.DATA_PLANE, self.plane_error)
         if not self.ready:
-            return Withholding(Withheld.STARTING, "the data plane is not ready")
-        if addresses := sorted(self.elsewhere.within(announcement.route.prefix)):
-            return Withholding(Withheld.ELSEWHERE, f"{addresses[0]} is on another node")
-        if waiting := [name for name in services if name in self.awaited]:
-            return Withholding(Withheld.FIRST_CHECKS, f"the first health checks of {waiting[0]} have not finished")
+            return WithholdDecision(WithholdReason.STARTING, "the data plane is not ready")
+        if addresses := sorted(self.remote_vips.within(announcement.route.prefix)):
+            return WithholdDecision(WithholdReason.ELSEWHERE, f"{addresses[0]} is on another node")
+        if waiting := [name for name in services if name in self.pending]:
+            return WithholdDecision(WithholdReason.FIRST_CHECKS, f"the first health checks of {waiting[0]} have not finished")
         if self.different:
-            return Withholding(Withheld.DIFFERENT, self.different)
+            return WithholdDecision(WithholdReason.DIFFERENT, self.different)
         refused = [name for name in services if name in self.refused]
         if refused and not (announcement.any_service and len(refused) < len(services)):
-            return Withholding(Withheld.DATA_PLANE, f"{refused[0]}: {self.refused[refused[0]]}")
+            return WithholdDecision(WithholdReason.DATA_PLANE, f"{refused[0]}: {self.refused[refused[0]]}")
         down = [name for name in services if name in self.refused or self.pools[name].state is not State.UP]
         if not down or (announcement.any_service and len(down) < len(services)):
             return announcement.route
         failed = [name for name in down if name not in self.undiscovered]
         if not failed:  # a source that has not responded yet withdraws no route
-            return Withholding(Withheld.FIRST_CHECKS, f"{down[0]} has no servers yet")
+            return WithholdDecision(WithholdReason.FIRST_CHECKS, f"{down[0]} has no servers yet")
         if all(self.pools[name].uses_sorry for name in down):  # neighbours should prefer a node that has real servers
-            return announcement.route.marked()
-        return Withholding(Withheld.QUORUM, f"{failed[0]} has no quorum")
+            return announcement.route.with_graceful_shutdown()
+        return WithholdDecision(WithholdReason.QUORUM, f"{failed[0]} has no quorum")
 
 
 class RouteState(msgspec.Struct, frozen=True):
     """The last decision for a prefix: the announced ``route``, or ``why`` there is none."""
 
     route: BgpRoute | None = None
-    why: Withheld | None = Withheld.STARTING
+    why: WithholdReason | None = WithholdReason.STARTING
     withdrawn_at: tuple[float, ...] = ()
     """Times at which failures withdrew the route, oldest first."""
 
     def recent_withdrawals(self, now: float) -> int:
-        """Return how often the route was withdrawn in the last ``REMEMBERED_S``."""
-        return sum(at > now - REMEMBERED_S for at in self.withdrawn_at)
+        """Return how often the route was withdrawn in the last ``FLAP_WINDOW_S``."""
+        return sum(at > now - FLAP_WINDOW_S for at in self.withdrawn_at)
 
-    def waits_until(self, now: float) -> float:
+    def suppressed_until(self, now: float) -> float:
         """Return when the route may be announced again: immediately after one withdrawal, then after 2, 4, 8 … seconds."""
         withdrawals = self.recent_withdrawals(now)
         if withdrawals <= 1:
             return now
-        return self.withdrawn_at[-1] + min(LONGEST_WAIT_S, 2.0 ** (withdrawals - 1))
+        return self.withdrawn_at[-1] + min(MAX_SUPPRESS_S, 2.0 ** (withdrawals - 1))
 
 
 class _Draining(msgspec.Struct, frozen=True):
@@ -175,13 +175,13 @@ class BgpRoutes:
         self._declared: Bgp | None = None
         self._draining: _Draining | None = None
         self._due_at: float | None = None
-        self._in_speaker: frozenset[BgpRoute] = frozenset()
+        self._installed: frozenset[BgpRoute] = frozenset()
 
     def copy(self) -> BgpRoutes:
         """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
-        twin = copy(self)
-        twin.states = dict(self.states)
-        return twin
+        clone = copy(self)
+        clone.states = dict(self.states)
+        return clone
 
     def configure(self, declared: Bgp | None) -> list[Effect]:
         """Apply a ``bgp`` block. A prefix that stays keeps its state; one that was removed is withdrawn."""
@@ -192,38 +192,38 @@ class BgpRoutes:
         self.states = {prefix: self.states.get(prefix, RouteState()) for prefix in self._announcements}
         return [RouteChanged(prefix, None) for prefix in removed]
 
-    def judge(self, serving: Serving, now: float) -> list[Effect]:
+    def evaluate(self, serving: ServingState, now: float) -> list[Effect]:
         """Evaluate every route; return the changes."""
         effects: list[Effect] = []
         waits = []
         for prefix in self._announcements:
             decision = self._decide(prefix, serving, now)
-            if isinstance(decision, Withholding) and decision.why is Withheld.FLAPPING:
-                waits.append(self.states[prefix].waits_until(now))
+            if isinstance(decision, WithholdDecision) and decision.why is WithholdReason.FLAPPING:
+                waits.append(self.states[prefix].suppressed_until(now))
             effects += self._change(prefix, decision, now)
         if self._draining is not None and not self._draining.done:
-            waits.append(now + LOOK_S)
+            waits.append(now + DRAIN_POLL_S)
         self._due_at = min(waits, default=None)
         return effects
 
-    def _decide(self, prefix: str, serving: Serving, now: float) -> Withholding | BgpRoute:
+    def _decide(self, prefix: str, serving: ServingState, now: float) -> WithholdDecision | BgpRoute:
         if self._draining is not None and not self._draining.marked:
-            return Withholding(Withheld.DRAINED, "this node is draining")
-        decision = serving.judge(self._announcements[prefix])
-        if isinstance(decision, Withholding):
+            return WithholdDecision(WithholdReason.DRAINED, "this node is draining")
+        decision = serving.evaluate(self._announcements[prefix])
+        if isinstance(decision, WithholdDecision):
             return decision
         if self._draining is not None:
-            return decision.marked()
+            return decision.with_graceful_shutdown()
         state = self.states[prefix]
-        if state.route is None and state.waits_until(now) > now:
+        if state.route is None and state.suppressed_until(now) > now:
             text = (
-                f"flap damping after {state.recent_withdrawals(now)} recent withdrawals, {state.waits_until(now) - now:.0f} "
+                f"flap damping after {state.recent_withdrawals(now)} recent withdrawals, {state.suppressed_until(now) - now:.0f} "
                 "s left"
             )
-            return Withholding(Withheld.FLAPPING, text)
+            return WithholdDecision(WithholdReason.FLAPPING, text)
         return decision
 
-    def _change(self, prefix: str, decision: Withholding | BgpRoute, now: float) -> list[Effect]:
+    def _change(self, prefix: str, decision: WithholdDecision | BgpRoute, now: float) -> list[Effect]:
         """Record a decision; return its effects if it differs from the last one."""
         state = self.states[prefix]
         was_announced = state.route is not None
@@ -235,12 +235,12 @@ class BgpRoutes:
             return [Log(text), RouteChanged(prefix, decision)]
         if decision.why in UNDECIDED or decision.why is state.why:
             return []
-        is_planned = decision.why in (Withheld.DRAINED, Withheld.ELSEWHERE)
+        is_planned = decision.why in (WithholdReason.DRAINED, WithholdReason.ELSEWHERE)
         if was_announced and not is_planned:  # only failures count as flapping
-            state = replace(state, withdrawn_at=(*state.withdrawn_at, now)[-REMEMBERED:])
+            state = replace(state, withdrawn_at=(*state.withdrawn_at, now)[-MAX_WITHDRAWALS:])
         self.states[prefix] = replace(state, route=None, why=decision.why)
         text = f"{'Withdrawing' if was_announced else 'Not announcing'} {prefix}: {decision.text}"
-        line = Log(text) if is_planned else Symptom(text, kind=CAUSES.get(decision.why, Kind.ROUTE_UNHEARD))
+        line = Log(text) if is_planned else ProblemLog(text, kind=CAUSES.get(decision.why, Kind.ROUTE_NOT_ANNOUNCED))
         return [line, RouteChanged(prefix, None, decision.why, decision.text)]
 
     def announced(self) -> list[str]:
@@ -248,11 +248,11 @@ class BgpRoutes:
         return [prefix for prefix, state in self.states.items() if state.route is not None]
 
     def deadline(self) -> float | None:
-        """Return when ``judge`` must be called again."""
+        """Return when ``evaluate`` must be called again."""
         return self._due_at
 
     def expire(self, now: float) -> bool:
-        """Return whether ``judge`` is due. It sets the next deadline."""
+        """Return whether ``evaluate`` is due. It sets the next deadline."""
         due = self._due_at is not None and self._due_at <= now
         if due:
             self._due_at = None
@@ -260,7 +260,7 @@ class BgpRoutes:
 
     # -- draining ----------------------------------------------------------------------------------------------
 
-    def leave(self, now: float, *, gone: bool = False) -> list[Effect]:
+    def start_drain(self, now: float, *, gone: bool = False) -> list[Effect]:
         """Start draining, which ends with ``Drained``. ``gone``: a previous balancer has done the first step already."""
         if self._draining is not None:
             return [Drained()] if self._draining.done else []
@@ -272,13 +272,13 @@ class BgpRoutes:
         self._draining = _Draining(now + self._declared.drain_time_s)
         return [Log("Marking BGP routes for graceful shutdown, so that neighbours prefer other nodes")]
 
-    def come_back(self) -> None:
-        """Stop draining: the next ``judge`` announces the routes again."""
+    def cancel_drain(self) -> None:
+        """Stop draining: the next ``evaluate`` announces the routes again."""
         self._draining = None
 
-    def observe_present(self, routes: frozenset[BgpRoute]) -> None:
+    def observe_installed(self, routes: frozenset[BgpRoute]) -> None:
         """Record which of this node's routes are installed in the routing daemon."""
-        self._in_speaker = routes
+        self._installed = routes
 
     def observe_traffic(self, traffic: int, now: float) -> list[Effect]:
         """Advance the draining, given the sum of the traffic counters."""
@@ -287,7 +287,7 @@ class BgpRoutes:
             return []
         # The quiet time starts only when the routing daemon has the marked routes: until then neighbours do not move traffic.
         routes = (state.route for state in self.states.values() if state.route)
-        mark_pending = draining.marked and not self._in_speaker.issuperset(routes)
+        mark_pending = draining.marked and not self._installed.issuperset(routes)
         if traffic != draining.traffic or mark_pending:
             draining = replace(draining, traffic=traffic, quiet_since=now)
         step_is_over = now >= draining.until or now - draining.quiet_since >= QUIET_S

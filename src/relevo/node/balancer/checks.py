@@ -11,7 +11,7 @@ several services have an equal check of the same server, only one of these check
     service B   10.0.0.1 TCP_CHECK ◀── result ─────┤    follower
     service C   10.0.0.1 TCP_CHECK ◀── result ─────┘    follower
 
-FILE_CHECK and BFD_CHECK (``ObservedCheck``) have no probes: ``observe`` gives them the value of their tracker.
+FILE_CHECK and BFD_CHECK (``TrackerCheck``) have no probes: ``observe`` gives them the value of their tracker.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from relevo.fsm import check as checking
 from relevo.fsm.check import CheckMachine, Failure, Result, Weight
 from relevo.model import Check, Endpoint, RealServer, TrackerKind, VirtualServer
-from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, MiscCheck, ObservedCheck
+from relevo.model.checks import FAULT_WEIGHT, AgentCheck, BfdCheck, MiscCheck, TrackerCheck
 from relevo.model.diff import CheckName, check_names
 from relevo.model.reason import Reason, Why
 
@@ -76,13 +76,13 @@ class CheckRunner(msgspec.Struct, eq=False):
     followers: list[CheckRunner] | None = None
 
     @property
-    def is_awaited(self) -> bool:
+    def is_pending(self) -> bool:
         """Whether its first result is pending and its probe is able to run."""
-        held_back = self.suspended or self.machine.hindrance is not None
-        return self.machine.is_unproven and not held_back and not isinstance(self.check, ObservedCheck)
+        blocked = self.suspended or self.machine.not_run_result is not None
+        return self.machine.is_unproven and not blocked and not isinstance(self.check, TrackerCheck)
 
     @property
-    def why_down(self) -> Reason:
+    def down_reason(self) -> Reason:
         last = self.machine.last
         return (last.reason if last is not None else None) or Reason(Why.NOT_CHECKED)
 
@@ -95,7 +95,7 @@ class Checks:
         self._draw = draw
         self._slots: dict[int, list[tuple[float, CheckRunner]]] = {}  # slot number → checks, with their exact times
         self._next: list[int] = []  # the keys of ``_slots``, as a heap
-        self.numbers: dict[tuple[TrackerKind, str], int] = {}  # the last value of each tracker
+        self.tracker_values: dict[tuple[TrackerKind, str], int] = {}  # the last value of each tracker
         self._by_source: dict[tuple[TrackerKind, str], list[CheckRunner]] = {}
         self._late: deque[float] = deque(maxlen=LATE_SAMPLES)
 
@@ -107,11 +107,11 @@ class Checks:
 
     def copy(self) -> Checks:
         """Return a copy for ``relevo plan``: it can be reconfigured without affecting this one, and has nothing scheduled."""
-        twin = copy(self)
-        twin.runners = {key: replace(runner, machine=runner.machine.copy()) for key, runner in self.runners.items()}
-        twin._slots, twin._next = {}, []
-        twin.numbers = dict(self.numbers)
-        return twin
+        clone = copy(self)
+        clone.runners = {key: replace(runner, machine=runner.machine.copy()) for key, runner in self.runners.items()}
+        clone._slots, clone._next = {}, []
+        clone.tracker_values = dict(self.tracker_values)
+        return clone
 
     # -- probes and their results ------------------------------------------------------------------------------
 
@@ -142,19 +142,19 @@ class Checks:
         runner.running = False
         if isinstance(runner.check, AgentCheck) and result.asked:
             result = _agent_result(runner.machine, result)
-        verdicts = [(runner, runner.machine.receive(result, now))]
+        changes = [(runner, runner.machine.receive(result, now))]
         runner.has_result = True
         for follower in runner.followers or ():
             if not follower.running:  # otherwise its own probe, started before it had a leader, is still running
                 follower.has_result = True
-                verdicts.append((follower, follower.machine.receive(result, now)))
+                changes.append((follower, follower.machine.receive(result, now)))
         self._schedule(runner)
-        for judged, effects in verdicts:
-            if effects and judged.machine.state is checking.UP and isinstance(judged.check, MiscCheck):
-                self._ask_former_primary(judged, now)
-        return verdicts
+        for affected, effects in changes:
+            if effects and affected.machine.state is checking.UP and isinstance(affected.check, MiscCheck):
+                self._recheck_previous_primary(affected, now)
+        return changes
 
-    def _ask_former_primary(self, risen: CheckRunner, now: float) -> None:
+    def _recheck_previous_primary(self, recovered: CheckRunner, now: float) -> None:
         """After a script has brought its server up, rerun the scripts of the only other passing server, if there is just one.
 
         Such scripts often pass only for the primary of a database. Until the previous primary is checked again, both would
@@ -163,20 +163,22 @@ class Checks:
         passing = [
             runner
             for key, runner in self.runners.items()
-            if key.service == risen.key.service and key.server != risen.key.server
+            if key.service == recovered.key.service and key.server != recovered.key.server
             if isinstance(runner.check, MiscCheck) and runner.machine.up
         ]
         if len({runner.key.server for runner in passing}) == 1:
             for runner in passing:
-                self._advance(runner.leader or runner, now)
+                self._probe_early(runner.leader or runner, now)
 
     def observe(self, source: tuple[TrackerKind, str], number: int | None) -> list[tuple[CheckRunner, Result]]:
         """Process the value of a tracker; return the checks that use it, with their results. An unreadable file counts as 0."""
-        self.numbers[source] = number or 0
+        self.tracker_values[source] = number or 0
         runners = self._by_source.get(source, ())
-        return [(runner, weigh(runner.check, number or 0)) for runner in runners if isinstance(runner.check, ObservedCheck)]
+        return [
+            (runner, tracker_result(runner.check, number or 0)) for runner in runners if isinstance(runner.check, TrackerCheck)
+        ]
 
-    def _advance(self, runner: CheckRunner, at: float) -> None:
+    def _probe_early(self, runner: CheckRunner, at: float) -> None:
         """Schedule the next probe of a check no later than ``at``, unless one is running."""
         if not runner.running:
             runner.machine.reconfigure(runner.check.timing, at)
@@ -212,56 +214,56 @@ class Checks:
         An existing check keeps its state; if its settings have changed, it is probed again soon. A new check starts with its
         server's status in ``passing``, so that editing the configuration does not move a server in or out of service.
         """
-        former, self.runners = self.runners, {}
+        previous, self.runners = self.runners, {}
         self._by_source = {}
-        abandoned: list[CheckKey] = []
-        turns = count(now, 1 / EDITED_PER_S)
+        cancelled: list[CheckKey] = []
+        start_times = count(now, 1 / EDITED_PER_S)
         for service in services:
             for server in service.real_servers:
-                verdict = passing.get((service.name, server.endpoint))
+                initial_up = passing.get((service.name, server.endpoint))
                 for name, check in check_names(server):
                     key = CheckKey(service.name, server.endpoint, name)
-                    existing = former.get(key)
+                    existing = previous.get(key)
                     if existing is None:
-                        self._add(key, server, check, verdict, now)
-                    elif self._keep(existing, server, check, now, turns):
-                        abandoned.append(key)
-        removed = [key for key, runner in former.items() if key not in self.runners and runner.running]
-        self._assign_leaders(now, added=self.runners.keys() - former.keys())
-        return [*removed, *abandoned]
+                        self._add(key, server, check, initial_up, now)
+                    elif self._keep(existing, server, check, now, start_times):
+                        cancelled.append(key)
+        removed = [key for key, runner in previous.items() if key not in self.runners and runner.running]
+        self._assign_leaders(now, added=self.runners.keys() - previous.keys())
+        return [*removed, *cancelled]
 
-    def _add(self, key: CheckKey, server: RealServer, check: Check, verdict: bool | None, now: float) -> None:
-        machine = CheckMachine(check.timing, self._first_at(check, now), up=verdict)
+    def _add(self, key: CheckKey, server: RealServer, check: Check, initial_up: bool | None, now: float) -> None:
+        machine = CheckMachine(check.timing, self._first_at(check, now), up=initial_up)
         runner = self.runners[key] = CheckRunner(key, server, check, machine)
         self._start(runner, now)
 
-    def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float, turns: Iterator[float]) -> bool:
+    def _keep(self, runner: CheckRunner, server: RealServer, check: Check, now: float, start_times: Iterator[float]) -> bool:
         """Preserve a check across a reload; return whether a probe with its old settings is running and must be cancelled."""
         self.runners[runner.key] = runner
         runner.server = server
         if runner.check == check:
-            if isinstance(check, ObservedCheck):
+            if isinstance(check, TrackerCheck):
                 self._by_source.setdefault(check.source, []).append(runner)
             return False
         runner.check, runner.has_result = check, False
-        runner.machine.reconfigure(check.timing, next(turns) + min(FIRST_CHECK_S, check.timing.delay_loop_s))
-        abandoned, runner.running = runner.running, False
+        runner.machine.reconfigure(check.timing, next(start_times) + min(FIRST_CHECK_S, check.timing.delay_loop_s))
+        cancelled, runner.running = runner.running, False
         self._start(runner, now)
-        return abandoned
+        return cancelled
 
     def _start(self, runner: CheckRunner, now: float) -> None:
-        """Schedule the first probe of a check. An ``ObservedCheck`` takes the current value of its tracker instead."""
-        if not isinstance(runner.check, ObservedCheck):
+        """Schedule the first probe of a check. An ``TrackerCheck`` takes the current value of its tracker instead."""
+        if not isinstance(runner.check, TrackerCheck):
             self._schedule(runner)
             return
         self._by_source.setdefault(runner.check.source, []).append(runner)
-        number = self.numbers.get(runner.check.source)
+        number = self.tracker_values.get(runner.check.source)
         if number is not None:
-            result = weigh(runner.check, number)
+            result = tracker_result(runner.check, number)
             runner.machine.receive(result, now)
             runner.weight = result.weight
 
-    def recall(self, key: CheckKey, result: Result, now: float) -> None:
+    def restore(self, key: CheckKey, result: Result, now: float) -> None:
         """Initialise a check with a result from the previous balancer process. Its first probe is not postponed."""
         runner = self.runners.get(key)
         if runner is None or (first_at := runner.machine.deadline()) is None:
@@ -283,12 +285,12 @@ class Checks:
         resumed: dict[str, None] = {}
         for (service, *_), runner in self.runners.items():
             suspended = service in services
-            if suspended is runner.suspended or isinstance(runner.check, ObservedCheck):
+            if suspended is runner.suspended or isinstance(runner.check, TrackerCheck):
                 continue
             runner.suspended = suspended
             (newly_suspended if suspended else resumed)[service] = None
             if not suspended:
-                self._advance(runner, self._first_at(runner.check, now))
+                self._probe_early(runner, self._first_at(runner.check, now))
         if newly_suspended or resumed:
             self._assign_leaders(now)
         return list(newly_suspended), list(resumed)
@@ -312,7 +314,7 @@ class Checks:
         leaders: dict[Check, CheckRunner] = {}
         for runner in self.runners.values():
             runner.followers = None
-            if not isinstance(runner.check, ObservedCheck) and not runner.suspended:
+            if not isinstance(runner.check, TrackerCheck) and not runner.suspended:
                 leader = leaders.setdefault(runner.check, runner)
                 if leader is not runner and _is_better_leader(runner, leader):
                     leaders[runner.check] = runner
@@ -345,7 +347,7 @@ class Checks:
             return
         due = runner.machine.deadline()
         if due is not None:
-            self._advance(leader, max(due, now))
+            self._probe_early(leader, max(due, now))
 
 
 def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:
@@ -353,7 +355,7 @@ def _is_better_leader(candidate: CheckRunner, leader: CheckRunner) -> bool:
     return (candidate.running, candidate.has_result) > (leader.running, leader.has_result)
 
 
-def weigh(check: ObservedCheck, number: int) -> Result:
+def tracker_result(check: TrackerCheck, number: int) -> Result:
     """Turn the value of a tracker into the result of a check (keepalived.conf(5), "FILE_CHECK", "BFD_CHECK")."""
     if isinstance(check, BfdCheck):
         return Result() if number else Result(Failure.SESSION, f"BFD session {check.session} is down")
@@ -377,6 +379,6 @@ def _agent_result(machine: CheckMachine, result: Result) -> Result:
     if result.failure in (None, Failure.AGENT) or not (last or machine.up):
         return result
     before = "" if last is None else last.detail
-    if isinstance(before, Reason) and before.kind == Why.SILENT:  # do not nest the reason deeper at every failure
+    if isinstance(before, Reason) and before.kind == Why.AGENT_STALE:  # do not nest the reason deeper at every failure
         before = before.values[0]
-    return replace(last or Result(), detail=Reason(Why.SILENT, (before, result.reason or "")))
+    return replace(last or Result(), detail=Reason(Why.AGENT_STALE, (before, result.reason or "")))

@@ -23,63 +23,63 @@ from relevo.model import Configuration
 from relevo.model.service_table import ServiceState
 from relevo.wire.hello import Hello
 
-FILE_PATIENCE_S: Final = 5.0
+CONFIG_GRACE_S: Final = 5.0
 """Seconds for which a different configuration is tolerated, because nodes are reloaded one after the other."""
-TABLE_PATIENCE_S: Final = 30.0
+TABLE_GRACE_S: Final = 30.0
 """Seconds for which a different table is tolerated (longer with slow checks): nodes detect a failure at different times."""
 
 
-class Agreement:
+class ConsistencyCheck:
     """This node's two digests, and whether a majority of the nodes has different ones."""
 
     def __init__(self) -> None:
-        self.services = Vote("different virtual servers in their configuration", FILE_PATIENCE_S)
-        self.table = Vote("different real servers in their table", TABLE_PATIENCE_S)
+        self.services = DigestVote("different virtual servers in their configuration", CONFIG_GRACE_S)
+        self.table = DigestVote("different real servers in their table", TABLE_GRACE_S)
 
-    def copy(self) -> Agreement:
+    def copy(self) -> ConsistencyCheck:
         """Return a copy that can be reconfigured without affecting this object."""
-        twin = copy(self)
-        twin.services, twin.table = copy(self.services), copy(self.table)
-        return twin
+        clone = copy(self)
+        clone.services, clone.table = copy(self.services), copy(self.table)
+        return clone
 
     def configure(self, configuration: Configuration) -> None:
         """Update the digest of the configuration."""
         self.services.digest = declared_digest(configuration)
-        self.table.patience_s = max(TABLE_PATIENCE_S, slowest_notice_s(configuration) + FILE_PATIENCE_S)
+        self.table.grace_s = max(TABLE_GRACE_S, max_detection_time_s(configuration) + CONFIG_GRACE_S)
 
     def observe(self, table: Iterable[ServiceState]) -> None:
         """Update the digest of the data plane's table."""
         self.table.digest = table_digest(table)
 
-    def differing(self, hellos: Iterable[Hello], now: float) -> str:
+    def mismatch(self, hellos: Iterable[Hello], now: float) -> str:
         """Return how this node differs from the majority, given the peers' last hellos; empty if it does not."""
         voters = [hello for hello in hellos if hello.routes and hello.table]
         # The configuration is compared first: a different one also causes a different table, and the message should name the
         # cause.
-        difference = self.services.judge([hello.services for hello in voters], now)
-        return difference or self.table.judge([hello.table for hello in voters], now)
+        difference = self.services.evaluate([hello.services for hello in voters], now)
+        return difference or self.table.evaluate([hello.table for hello in voters], now)
 
 
-class Vote(msgspec.Struct):
+class DigestVote(msgspec.Struct):
     """Compares one ``digest`` of this node with those of its peers."""
 
     subject: str
     """Describes the majority's state in the message."""
-    patience_s: float
+    grace_s: float
     digest: str = ""
     outvoted_since: float | None = None
 
-    def judge(self, others: list[str], now: float) -> str:
-        """Return a message if a majority has had a different digest for ``patience_s``; otherwise an empty string."""
-        commonest, count = Counter(others).most_common(1)[0] if others else (self.digest, 0)
-        directors = len(others) + 1
-        outvoted = bool(self.digest) and commonest != self.digest and 2 * count > directors
+    def evaluate(self, peer_digests: list[str], now: float) -> str:
+        """Return a message if a majority has had a different digest for ``grace_s``; otherwise an empty string."""
+        most_common, count = Counter(peer_digests).most_common(1)[0] if peer_digests else (self.digest, 0)
+        node_count = len(peer_digests) + 1
+        outvoted = bool(self.digest) and most_common != self.digest and 2 * count > node_count
         if not outvoted:
             self.outvoted_since = None
             return ""
         if self.outvoted_since is None:
             self.outvoted_since = now
-        return f"{count} of {directors} nodes have {self.subject}" if now - self.outvoted_since >= self.patience_s else ""
+        return f"{count} of {node_count} nodes have {self.subject}" if now - self.outvoted_since >= self.grace_s else ""
 
 
 def table_digest(table: Iterable[ServiceState]) -> str:
@@ -114,7 +114,7 @@ def _hash(rows: Iterable[tuple[Any, ...]]) -> str:
     return hashlib.blake2b(msgspec.msgpack.encode(sorted(rows)), digest_size=4).hexdigest()
 
 
-def slowest_notice_s(configuration: Configuration) -> float:
+def max_detection_time_s(configuration: Configuration) -> float:
     """Return the longest time that any check needs to detect an unresponsive server."""
     checks = (check for server in configuration.possible_servers() for check in server.checks)
-    return max((check.timing.silent_s(check.limit_s) for check in checks), default=0.0)
+    return max((check.timing.detection_time_s(check.limit_s) for check in checks), default=0.0)

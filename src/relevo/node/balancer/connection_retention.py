@@ -25,39 +25,39 @@ from relevo.fsm.pool import PoolMachine
 from relevo.fsm.pool_entries import at_port
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Protocol, ServerMode
-from relevo.model.service_table import Spared
+from relevo.model.service_table import RetainedServers
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 
-SILENT: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
+LINK_FAILURES: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
 """The failures that a broken link can also cause. A failed script is excluded: it may mean that a database is no longer the
 primary, and clients must not keep writing to it for another round of checks.
 """
 
 
-class Absence(msgspec.Struct):
+class FailedProbe(msgspec.Struct):
     """The last failed probe of a server whose connections are retained."""
 
     at: float
-    is_silent: bool
+    may_be_link: bool
 
 
 class Outage(msgspec.Struct):
     """The servers of a pool whose connections are retained, and the latest probe results of its other servers."""
 
-    absent: dict[Endpoint, Absence] = {}
+    failed: dict[Endpoint, FailedProbe] = {}
     passed_at: float = 0.0
     """When a server that accepts connections last passed a probe."""
-    shaken_at: float = 0.0
+    changed_at: float = 0.0
     """When a server last went down or came up. The link state may have changed at that time."""
 
 
-class Outages:
+class ConnectionRetention:
     """The outages of all pools, by service name."""
 
     def __init__(self) -> None:
         self._outages: dict[str, Outage] = {}
 
-    def note(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
+    def record_result(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
         """Process a result after the pool has; return whether it ends the retention. ``was_up`` is the check's previous state."""
         if result.passed and not self._outages:  # nearly every probe
             return False
@@ -65,11 +65,11 @@ class Outages:
         has_just_failed = was_up and health.failing.keys() == {key.check}
         if has_just_failed:
             outage = self._outages.setdefault(key.service, Outage())
-            outage.absent[key.server] = Absence(now, result.failure in SILENT)
+            outage.failed[key.server] = FailedProbe(now, result.failure in LINK_FAILURES)
         if outage is None:
             return False
         if result.passed is not was_up:
-            outage.shaken_at = now
+            outage.changed_at = now
         if result.passed:
             if health.live_weight:
                 outage.passed_at = now
@@ -77,53 +77,55 @@ class Outages:
                 self._forget(key.service, key.server)
             return False
         first_failing_check = next(iter(health.failing), None)  # of several failing checks, only this one counts rounds
-        absence = outage.absent.get(key.server)
-        if absence is None or key.check != first_failing_check:
+        last_failure = outage.failed.get(key.server)
+        if last_failure is None or key.check != first_failing_check:
             return False
-        link_has_worked = outage.shaken_at <= absence.at < outage.passed_at  # since this server's previous failure
+        link_has_worked = outage.changed_at <= last_failure.at < outage.passed_at  # since this server's previous failure
         if link_has_worked:
             self._forget(key.service, key.server)
             return True
-        absence.at, absence.is_silent = now, result.failure in SILENT
+        last_failure.at, last_failure.may_be_link = now, result.failure in LINK_FAILURES
         return False
 
     def configure(self, pools: Mapping[str, PoolMachine]) -> None:
         """Forget the servers that a reload has removed, and those whose failing checks it has removed."""
         for name, outage in list(self._outages.items()):
             servers = pools[name].servers if name in pools else {}
-            for endpoint in [endpoint for endpoint in outage.absent if endpoint not in servers or servers[endpoint].passes]:
+            for endpoint in [endpoint for endpoint in outage.failed if endpoint not in servers or servers[endpoint].passes]:
                 self._forget(name, endpoint)
 
     def _forget(self, service: str, server: Endpoint) -> None:
-        absent = self._outages[service].absent
-        absent.pop(server, None)
-        if not absent:
+        failed = self._outages[service].failed
+        failed.pop(server, None)
+        if not failed:
             del self._outages[service]
 
-    def spared(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> Spared:
+    def retained(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> RetainedServers:
         """Return the servers whose connections are currently retained."""
         return frozenset(
             (key, at_port(endpoint, key))
             for name, pool in pools.items()
-            for endpoint in _spared_of(pool, self._outages.get(name), runners)
+            for endpoint in _retained_in_pool(pool, self._outages.get(name), runners)
             for key in pool.service.keys
             if key.protocol is Protocol.TCP  # datagrams can move to another server without loss
         )
 
 
-def _spared_of(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
+def _retained_in_pool(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
     """Return the servers of one pool whose connections are retained."""
-    spared = [
+    retained = [
         endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
     ]
     if outage is not None:
         has_alternative = pool.live_weight() or pool.uses_sorry
-        spared += [endpoint for endpoint, absence in outage.absent.items() if absence.is_silent or not has_alternative]
-    spared = [endpoint for endpoint in spared if not _is_in_maintenance(pool.servers[endpoint])]
+        retained += [
+            endpoint for endpoint, last_failure in outage.failed.items() if last_failure.may_be_link or not has_alternative
+        ]
+    retained = [endpoint for endpoint in retained if not _is_in_maintenance(pool.servers[endpoint])]
     # The sorry server also replaces servers that have not failed yet, or have recovered before the others.
-    if spared and pool.uses_sorry:
-        spared += [endpoint for endpoint, health in pool.servers.items() if health.up]
-    return spared
+    if retained and pool.uses_sorry:
+        retained += [endpoint for endpoint, health in pool.servers.items() if health.up]
+    return retained
 
 
 def _only_started_as_down(pool: PoolMachine, server: Endpoint, runners: Mapping[CheckKey, CheckRunner]) -> bool:
@@ -133,4 +135,4 @@ def _only_started_as_down(pool: PoolMachine, server: Endpoint, runners: Mapping[
 
 
 def _is_in_maintenance(health: ServerHealth) -> bool:
-    return health.order is not None and health.order.mode is ServerMode.MAINT
+    return health.override is not None and health.override.mode is ServerMode.MAINT

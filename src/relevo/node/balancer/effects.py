@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.model import Check
 from relevo.node.balancer.bgp import Drained, RouteChanged
 from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.flood_protection import ShieldChanged
 from relevo.node.balancer.hello_exchange import SendHello
-from relevo.node.vrrp.effects import DirectorChanged
+from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import PlaneReady
 
 
@@ -22,13 +22,13 @@ class StartProbe(msgspec.Struct, frozen=True):
     check: Check
 
 
-class AbandonProbe(msgspec.Struct, frozen=True):
+class CancelProbe(msgspec.Struct, frozen=True):
     """Cancel this probe; its result is not needed."""
 
     key: CheckKey
 
 
-class MatchTable(msgspec.Struct, frozen=True):
+class ReconcileTable(msgspec.Struct, frozen=True):
     """Reconcile the data plane's table with the desired one now. The worker responds with ``TableMatched`` or ``PlaneFailed``."""
 
 
@@ -47,10 +47,10 @@ class ServiceFound(msgspec.Struct, frozen=True, tag=True):
 
 
 Effect = (
-    Said
+    Reportable
     | StartProbe
-    | AbandonProbe
-    | MatchTable
+    | CancelProbe
+    | ReconcileTable
     | ServerChanged
     | ServerFound
     | QuorumChanged
@@ -59,6 +59,6 @@ Effect = (
     | RouteChanged
     | Drained
     | SendHello
-    | DirectorChanged
+    | PeerChanged
     | ShieldChanged
 )

@@ -1,8 +1,8 @@
 """Reports the activity of SYN flood protection: the data plane's SYN challenge and its per-source limits.
 
-The data plane turns the protection on and off by itself and shows its state in the table. ``ShieldWatch`` compares each table
-with the previous one. Every difference becomes a ``ShieldChanged``, but at most one line per minute is logged, which summarises
-all services.
+The data plane turns the protection on and off by itself and shows its state in the table. ``FloodProtectionMonitor`` compares
+each table with the previous one. Every difference becomes a ``ShieldChanged``, but at most one line per minute is logged, which
+summarises all services.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from typing import Final
 import msgspec
 
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Symptom
+from relevo.fsm.reporting import ProblemLog
 from relevo.model.problems import Kind
 from relevo.model.service_table import ServiceState
 
-SAID_EVERY_S: Final = 60.0
+LOG_INTERVAL_S: Final = 60.0
 MAX_NAMED: Final = 3
 """Maximum number of services named in one log line."""
 
 
-class ShieldEvent(enum.StrEnum):
+class FloodProtectionEvent(enum.StrEnum):
     """The start or end of a protective measure."""
 
     UP = "UP"
@@ -35,15 +35,18 @@ class ShieldEvent(enum.StrEnum):
     LIMITS_NOBODY = "LIMITS NOBODY"
 
 
-Activity = tuple[str, ShieldEvent]
+Activity = tuple[str, FloodProtectionEvent]
 """The name of a service and one of its active measures."""
 
-ENDS: Final = {ShieldEvent.UP: ShieldEvent.DOWN, ShieldEvent.LIMITS: ShieldEvent.LIMITS_NOBODY}
-WORDS: Final = {
-    ShieldEvent.UP: "SYN challenge enabled for {}",
-    ShieldEvent.DOWN: "SYN challenge disabled for {}",
-    ShieldEvent.LIMITS: "rejecting sources that exceed the limits of {}",
-    ShieldEvent.LIMITS_NOBODY: "no longer rejecting sources for {}",
+END_EVENTS: Final = {
+    FloodProtectionEvent.UP: FloodProtectionEvent.DOWN,
+    FloodProtectionEvent.LIMITS: FloodProtectionEvent.LIMITS_NOBODY,
+}
+MESSAGES: Final = {
+    FloodProtectionEvent.UP: "SYN challenge enabled for {}",
+    FloodProtectionEvent.DOWN: "SYN challenge disabled for {}",
+    FloodProtectionEvent.LIMITS: "rejecting sources that exceed the limits of {}",
+    FloodProtectionEvent.LIMITS_NOBODY: "no longer rejecting sources for {}",
 }
 
 
@@ -51,39 +54,39 @@ class ShieldChanged(msgspec.Struct, frozen=True, tag=True):
     """A protective measure of a virtual server has started or ended."""
 
     service: str
-    state: ShieldEvent
+    state: FloodProtectionEvent
     reason: str = ""
 
 
-class ShieldWatch:
+class FloodProtectionMonitor:
     """Tracks automatic changes of the protection. A SYN challenge that is configured as always on is not reported."""
 
     def __init__(self) -> None:
-        self._present: dict[Activity, str] = {}  # with the reasons
+        self._active: dict[Activity, str] = {}  # with the reasons
         self._logged: frozenset[Activity] = frozenset()
         self._logged_at = -math.inf
 
-    def follow(self, observed: Iterable[ServiceState], now: float) -> list[ShieldChanged | Log]:
+    def update(self, observed: Iterable[ServiceState], now: float) -> list[ShieldChanged | Log]:
         """Return the changes since the last call."""
-        former, self._present = self._present, _events(observed)
+        previous, self._active = self._active, _active_measures(observed)
         effects: list[ShieldChanged | Log] = [
-            ShieldChanged(name, state, reason) for (name, state), reason in self._present.items() if (name, state) not in former
+            ShieldChanged(name, state, reason) for (name, state), reason in self._active.items() if (name, state) not in previous
         ]
-        effects += [ShieldChanged(name, ENDS[state]) for name, state in former if (name, state) not in self._present]
+        effects += [ShieldChanged(name, END_EVENTS[state]) for name, state in previous if (name, state) not in self._active]
         return effects + self._log_changes(now)
 
     def _log_changes(self, now: float) -> list[Log]:
         """Log the changes since the last log line. A measure that started and ended in between is not logged."""
-        present = frozenset(self._present)
-        if present == self._logged or now - self._logged_at < SAID_EVERY_S:
+        active = frozenset(self._active)
+        if active == self._logged or now - self._logged_at < LOG_INTERVAL_S:
             return []
-        begun = present - self._logged
-        ended = [(name, ENDS[state]) for name, state in self._logged - present]
-        self._logged, self._logged_at = present, now
-        return [Symptom(_line([*begun, *ended]), kind=Kind.UNDER_ATTACK)]
+        started = active - self._logged
+        ended = [(name, END_EVENTS[state]) for name, state in self._logged - active]
+        self._logged, self._logged_at = active, now
+        return [ProblemLog(_log_line([*started, *ended]), kind=Kind.UNDER_ATTACK)]
 
 
-def _events(observed: Iterable[ServiceState]) -> dict[Activity, str]:
+def _active_measures(observed: Iterable[ServiceState]) -> dict[Activity, str]:
     """Return the active measures, each with its reason."""
     events = {}
     for state in observed:
@@ -91,17 +94,17 @@ def _events(observed: Iterable[ServiceState]) -> dict[Activity, str]:
         if shield is None:
             continue
         if shield.up and shield.above:
-            events[name, ShieldEvent.UP] = f"{shield.strangers_per_s} SYNs per second from unverified clients"
+            events[name, FloodProtectionEvent.UP] = f"{shield.strangers_per_s} SYNs per second from unverified clients"
         if shield.offenders:
-            events[name, ShieldEvent.LIMITS] = _first_names([offender.source for offender in shield.offenders])
+            events[name, FloodProtectionEvent.LIMITS] = _first_names([offender.source for offender in shield.offenders])
     return events
 
 
-def _line(changes: Iterable[Activity]) -> str:
-    names: dict[ShieldEvent, list[str]] = {}
+def _log_line(changes: Iterable[Activity]) -> str:
+    names: dict[FloodProtectionEvent, list[str]] = {}
     for name, state in sorted(changes):
         names.setdefault(state, []).append(name)
-    clauses = (WORDS[state].format(_first_names(names[state])) for state in ShieldEvent if state in names)
+    clauses = (MESSAGES[state].format(_first_names(names[state])) for state in FloodProtectionEvent if state in names)
     return "SYN flood protection: " + "; ".join(clauses)
 
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import msgspec
 
 from relevo.fsm.check import Result
-from relevo.model import Configuration, ServerOrder
+from relevo.model import Configuration, ServerOverride
 from relevo.model.bgp import BgpRoute
 from relevo.model.service_table import Operation, ServiceState
 from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.hello_exchange import Parting, Standing
+from relevo.node.balancer.hello_exchange import NodeHealth, StepDownReasons
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
 from relevo.wire.hello import Hello
@@ -24,19 +24,19 @@ class UseConfiguration(msgspec.Struct, frozen=True, tag="UseConfiguration"):
     configuration: Configuration
 
 
-class Masters(msgspec.Struct, frozen=True, tag="Masters"):
+class MasterInstances(msgspec.Struct, frozen=True, tag="Masters"):
     """The VRRP instances that are master on this node now."""
 
     instances: frozenset[str]
 
 
-class Orders(msgspec.Struct, frozen=True, tag="Orders"):
+class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
     """The complete set of current server overrides."""
 
-    orders: tuple[ServerOrder, ...] = ()
+    orders: tuple[ServerOverride, ...] = ()
 
 
-class Recalled(msgspec.Struct, frozen=True, tag="Recalled"):
+class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
     """State from this daemon's previous balancer process: its ``Services.results``, and the services that had quorum."""
 
     results: tuple[tuple[CheckKey, Result], ...]
@@ -50,7 +50,7 @@ class ProbeFinished(msgspec.Struct, frozen=True, tag="ProbeFinished"):
     result: Result
 
 
-class TableMatched(msgspec.Struct, frozen=True, tag="TableMatched"):
+class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
     """The data plane has applied ``operations``, except the ``refused`` ones (with reasons); ``observed`` is its table now.
 
     ``problem`` is the reason why connection sync fails. The table is not ``current`` if a reload happened in the meantime: the
@@ -70,7 +70,7 @@ class PlaneFailed(msgspec.Struct, frozen=True, tag="PlaneFailed"):
     reason: str
 
 
-class Leave(msgspec.Struct, frozen=True, tag="Leave"):
+class DrainRoutes(msgspec.Struct, frozen=True, tag="Leave"):
     """Withdraw this node's routes gracefully; the balancer responds with ``Drained``. ``back`` cancels the drain.
 
     ``gone``: a previous balancer process has already drained the node.
@@ -80,19 +80,19 @@ class Leave(msgspec.Struct, frozen=True, tag="Leave"):
     gone: bool = False
 
 
-class RoutesPresent(msgspec.Struct, frozen=True, tag="RoutesPresent"):
+class RoutesInstalled(msgspec.Struct, frozen=True, tag="RoutesPresent"):
     """This node's routes that are installed in the BGP speaker."""
 
     routes: frozenset[BgpRoute]
 
 
-class OthersKnown(msgspec.Struct, frozen=True, tag="OthersKnown"):
+class PeersConfigured(msgspec.Struct, frozen=True, tag="OthersKnown"):
     """The peers from which hellos are expected: all configured nodes except this one."""
 
     addresses: tuple[str, ...]
 
 
-class HelloHeard(msgspec.Struct, frozen=True, tag="HelloHeard"):
+class HelloReceived(msgspec.Struct, frozen=True, tag="HelloHeard"):
     """A peer's hello, or the reason why it was rejected."""
 
     address: str
@@ -101,18 +101,18 @@ class HelloHeard(msgspec.Struct, frozen=True, tag="HelloHeard"):
 
 Input = (
     UseConfiguration
-    | Masters
-    | Orders
-    | Recalled
+    | MasterInstances
+    | UseOverrides
+    | RestoredState
     | LocalAddresses
     | Observation
     | ProbeFinished
-    | TableMatched
+    | TableReconciled
     | PlaneFailed
-    | Leave
-    | RoutesPresent
-    | OthersKnown
-    | HelloHeard
-    | Standing
-    | Parting
+    | DrainRoutes
+    | RoutesInstalled
+    | PeersConfigured
+    | HelloReceived
+    | NodeHealth
+    | StepDownReasons
 )

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import AddService, DeleteServer, DeleteService, Operation, ServiceState, Traffic
 
-Place = tuple[ServiceKey, Endpoint | None]
+CounterKey = tuple[ServiceKey, Endpoint | None]
 """Identifies the counters of a server of a service, or with ``None`` those of the service itself."""
 
 
@@ -21,9 +21,9 @@ class ManualChanges(msgspec.Struct):
     """The manually added ``services``, and the counter values at the last reset."""
 
     services: set[ServiceKey] = set()
-    _zeros: dict[Place, Traffic] = {}
+    _zeros: dict[CounterKey, Traffic] = {}
 
-    def note(self, operation: Operation, refused: str) -> None:
+    def record(self, operation: Operation, refused: str) -> None:
         """Record a manual operation; ``refused`` is the data plane's error, empty if it succeeded."""
         if refused:
             return
@@ -59,8 +59,8 @@ class ManualChanges(msgspec.Struct):
         )
         return replace(state, traffic=self._since(state.traffic, (key, None)), servers=tuple(servers))
 
-    def _since(self, traffic: Traffic, place: Place) -> Traffic:
-        zero = self._zeros.get(place)
+    def _since(self, traffic: Traffic, counter_key: CounterKey) -> Traffic:
+        zero = self._zeros.get(counter_key)
         if zero is None:
             return traffic
         # At least 0: the counters of a server that was removed and added again have restarted.

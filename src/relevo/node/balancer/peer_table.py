@@ -1,11 +1,11 @@
 """The peer table, built from hellos: which peers are up, which are silent, and which hellos were rejected.
 
     time since its last hello    the peer
-    ``SILENT_S``                 is reported as silent (``DirectorChanged``), once
+    ``SILENT_S``                 is reported as silent (``PeerChanged``), once
     ``LOST_S``                   is removed from ``peers``, and so loses its vote
-    ``REMEMBERED_S``             is forgotten; until then a replay of one of its hellos is rejected
+    ``REPLAY_MEMORY_S``             is forgotten; until then a replay of one of its hellos is rejected
 
-A configured peer that has never sent a hello is silent from the moment at which it is passed to ``await_others``.
+A configured peer that has never sent a hello is silent from the moment at which it is passed to ``expect_peers``.
 """
 
 from __future__ import annotations
@@ -17,48 +17,48 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold, Incident, Symptom
-from relevo.model.problems import Kind, Mishap
-from relevo.node.vrrp.effects import DirectorChanged
+from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem
+from relevo.model.problems import IncidentKind, Kind
+from relevo.node.vrrp.effects import PeerChanged
 from relevo.wire.hello import Hello
 
-HELLO_S: Final = 1.0
+HELLO_INTERVAL_S: Final = 1.0
 """Seconds between two hellos."""
 SILENT_S: Final = 3.0
 """About as long as a backup waits for its master."""
 LOST_S: Final = 5.0
-REMEMBERED_S: Final = 600.0
+REPLAY_MEMORY_S: Final = 600.0
 
-Effect = Log | Hold | DirectorChanged
+Effect = Log | RaiseProblem | PeerChanged
 
 
 class Peer(NamedTuple):
     """A peer's last hello. ``rate`` is its number of new connections per second."""
 
     hello: Hello
-    heard_at: float
+    received_at: float
     rate: float = 0.0
 
 
-class Silence(NamedTuple):
+class SilentPeer(NamedTuple):
     """A peer that sends no hellos. Its ``name`` is empty if it has never sent one."""
 
     name: str
     since: float
 
 
-class Roster(msgspec.Struct):
+class PeerTable(msgspec.Struct):
     """The peers, by address."""
 
     peers: dict[str, Peer] = {}
-    silent: dict[str, Silence] = {}
+    silent: dict[str, SilentPeer] = {}
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     """The number of rejected hellos, by reason."""
     _lost: dict[str, Peer] = {}
     _reported: set[str] = set()  # the ``silent`` peers that have been reported
-    _refusal_due: dict[str, float] = {}  # when a peer's invalid hellos may be reported again
+    _next_report_at: dict[str, float] = {}  # when a peer's invalid hellos may be reported again
 
-    def limited_to(self, addresses: Collection[str]) -> Roster:
+    def limited_to(self, addresses: Collection[str]) -> PeerTable:
         """Return a new peer table for a configuration that lists these addresses. This table is not modified."""
         return msgspec.structs.replace(
             self,
@@ -67,13 +67,13 @@ class Roster(msgspec.Struct):
             _reported=self._reported.intersection(addresses),
         )
 
-    def await_others(self, addresses: Iterable[str], now: float) -> None:
+    def expect_peers(self, addresses: Iterable[str], now: float) -> None:
         """Expect hellos from these addresses: the configured nodes other than this one."""
-        self.silent |= {address: Silence("", now) for address in addresses if address not in self.peers}
+        self.silent |= {address: SilentPeer("", now) for address in addresses if address not in self.peers}
 
     # -- hellos ------------------------------------------------------------------------------------------------
 
-    def hear(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
+    def receive(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
         """Process a hello. ``own_services`` is the digest of this node's configuration."""
         previous = self.peers.get(address) or self._lost.get(address)
         # Reject replays. The start time is compared first, because a restarted daemon counts from 1 again.
@@ -83,7 +83,7 @@ class Roster(msgspec.Struct):
         effects = self._store(address, hello, own_services, now)
         if self.silent.pop(address, None) is not None and address in self._reported:
             self._reported.remove(address)
-            effects.append(DirectorChanged(address, hello.name, heard=True))
+            effects.append(PeerChanged(address, hello.name, heard=True))
         return effects
 
     def _store(self, address: str, hello: Hello, own_services: str, now: float) -> list[Effect]:
@@ -93,25 +93,30 @@ class Roster(msgspec.Struct):
             self._lost.pop(address, None)
             self.peers[address] = Peer(hello, now)
             return [Log(f"Peer {hello.name} ({address}) is up")]
-        elapsed = now - previous.heard_at
+        elapsed = now - previous.received_at
         rate = max(0, hello.connections - previous.hello.connections) / elapsed if elapsed > 0 else previous.rate
         self.peers[address] = Peer(hello, now, rate)
         if hello.services == previous.hello.services:
             return []
-        verdict = "match" if hello.services == own_services else "differ from"
-        return [Log(f"Peer {hello.name} ({address}) changed its configuration: its virtual servers {verdict} this node's")]
+        comparison = "match" if hello.services == own_services else "differ from"
+        return [Log(f"Peer {hello.name} ({address}) changed its configuration: its virtual servers {comparison} this node's")]
 
-    def refuse(self, address: str, why: str, now: float) -> list[Effect]:
+    def reject(self, address: str, why: str, now: float) -> list[Effect]:
         """Count a hello that could not be decoded. If its sender is reported as silent, this is the cause: often a wrong key."""
         self.refused[why] += 1
-        if address in self._reported and now >= self._refusal_due.get(address, now):
-            self._refusal_due[address] = now + HELLO_S  # rate-limited: any host can send such packets by the thousand
+        if address in self._reported and now >= self._next_report_at.get(address, now):
+            self._next_report_at[address] = now + HELLO_INTERVAL_S  # rate-limited: any host can send such packets by the thousand
             name = self.silent[address].name if address in self.silent else ""
             return [
-                Hold(Kind.DIRECTOR_SILENT, f"director {name or address}", f"its hellos are rejected: {why}", lasts_s=SILENT_S)
+                RaiseProblem(
+                    Kind.PEER_UNREACHABLE,
+                    f"director {name or address}",
+                    f"its hellos are rejected: {why}",
+                    expires_after_s=SILENT_S,
+                )
             ]
         if self.refused[why] == 1:
-            return [Incident(f"Rejected a hello from peer {address}: {why}", kind=Mishap.LEFT_OUT)]
+            return [Incident(f"Rejected a hello from peer {address}: {why}", kind=IncidentKind.IGNORED)]
         return []
 
     # -- silence -----------------------------------------------------------------------------------------------
@@ -120,24 +125,24 @@ class Roster(msgspec.Struct):
         """Detect the peers whose hellos have stopped."""
         return [*self._report_silent(now), *self._forget_lost(now)]
 
-    def _report_silent(self, now: float) -> list[DirectorChanged]:
+    def _report_silent(self, now: float) -> list[PeerChanged]:
         for address, peer in self.peers.items():
-            if now - peer.heard_at > SILENT_S:
-                self.silent[address] = Silence(peer.hello.name, peer.heard_at)
+            if now - peer.received_at > SILENT_S:
+                self.silent[address] = SilentPeer(peer.hello.name, peer.received_at)
         reports = []
         for address, silence in self.silent.items():
             if now - silence.since > SILENT_S and address not in self._reported:
                 self._reported.add(address)
-                reports.append(DirectorChanged(address, silence.name, heard=False))
+                reports.append(PeerChanged(address, silence.name, heard=False))
         return reports
 
     def _forget_lost(self, now: float) -> list[Log]:
-        self._lost = {address: peer for address, peer in self._lost.items() if now - peer.heard_at <= REMEMBERED_S}
+        self._lost = {address: peer for address, peer in self._lost.items() if now - peer.received_at <= REPLAY_MEMORY_S}
         lines: list[Log] = []
         for address, peer in list(self.peers.items()):
-            if now - peer.heard_at > LOST_S:
+            if now - peer.received_at > LOST_S:
                 self._lost[address] = self.peers.pop(address)
                 lines.append(
-                    Symptom(f"Peer {peer.hello.name} ({address}) is down: no hellos received", kind=Kind.DIRECTOR_SILENT)
+                    ProblemLog(f"Peer {peer.hello.name} ({address}) is down: no hellos received", kind=Kind.PEER_UNREACHABLE)
                 )
         return lines

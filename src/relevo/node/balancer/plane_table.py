@@ -4,7 +4,7 @@ After every change, and every few seconds, the worker runs::
 
     observed = await plane.observe()
     operations = table.operations(observed, shared=...)
-    ...  # it applies them, and reports the result as ``TableMatched`` or ``PlaneFailed``
+    ...  # it applies them, and reports the result as ``TableReconciled`` or ``PlaneFailed``
 
 Services that this daemon has never declared are not touched. An administrator may have added them with ``relevo ipvsadm``, and
 the kernel's IPVS table is shared with other programs.
@@ -19,14 +19,14 @@ from typing import ClassVar, Final
 from msgspec.structs import replace
 
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Symptom, hold_if
+from relevo.fsm.reporting import ProblemLog, raise_or_clear
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
 from relevo.model.problems import Kind
-from relevo.model.service_table import Desired, Operation, ServiceState, Spared, SyncRole, SyncTask
-from relevo.model.sysctls import DRAINS
-from relevo.node.balancer.effects import Effect, MatchTable
-from relevo.node.balancer.flood_protection import ShieldWatch
-from relevo.node.balancer.inputs import Input, Masters, PlaneFailed, TableMatched
+from relevo.model.service_table import Desired, Operation, RetainedServers, ServiceState, SyncRole, SyncTask
+from relevo.model.sysctls import EXPIRE_QUIESCENT
+from relevo.node.balancer.effects import Effect, ReconcileTable
+from relevo.node.balancer.flood_protection import FloodProtectionMonitor
+from relevo.node.balancer.inputs import Input, MasterInstances, PlaneFailed, TableReconciled
 from relevo.node.balancer.ipvsadm_changes import ManualChanges
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.node.balancer.services import Services
@@ -34,14 +34,14 @@ from relevo.node.vrrp.inputs import PlaneReady
 
 MAX_NAMED: Final = 3
 """Maximum number of rejected operations that a problem lists."""
-EXPIRES: Final = Sysctl("expire_nodest_conn", (1,))
+EXPIRE_NODEST_CONN: Final = Sysctl("expire_nodest_conn", (1,))
 """With this sysctl the connections of a removed server are reset immediately, whatever the reason for its removal."""
 
 
 class PlaneTable:
     """The balancer component that reconciles the data plane's table with the pools of ``services``."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (Masters, TableMatched, PlaneFailed)
+    INPUTS: ClassVar[tuple[type, ...]] = (MasterInstances, TableReconciled, PlaneFailed)
 
     def __init__(self, services: Services) -> None:
         self.masters: frozenset[str] = frozenset()
@@ -52,38 +52,38 @@ class PlaneTable:
         self.ready = False
         """Whether the desired table has been applied to the data plane at least once."""
         self._services = services
-        self._ours: set[ServiceKey] | None = None  # for a shared table: all services ever declared; initially ``None``
+        self._owned: set[ServiceKey] | None = None  # for a shared table: all services ever declared; initially ``None``
         self._problems: set[str] = set()  # already logged
         self._refused = ""  # already reported
-        self._shields = ShieldWatch()
+        self._flood_monitor = FloodProtectionMonitor()
         self._timeouts: PlaneTimeouts | None = None  # as last set in the data plane
         self._sysctls: tuple[Sysctl, ...] = ()  # likewise
 
     def copy(self, services: Services) -> PlaneTable:
         """Return a copy for ``relevo plan``, which can be reconfigured without affecting this table."""
-        twin = copy(self)
-        twin._services = services
-        twin.manual = replace(self.manual, services=set(self.manual.services))
-        twin._ours = None if self._ours is None else set(self._ours)
-        return twin
+        clone = copy(self)
+        clone._services = services
+        clone.manual = replace(self.manual, services=set(self.manual.services))
+        clone._owned = None if self._owned is None else set(self._owned)
+        return clone
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         """Process the result of a reconciliation, or a change of the VRRP masters."""
         match observed:
-            case Masters(instances=instances):
+            case MasterInstances(instances=instances):
                 if instances == self.masters:
                     return []
                 self.masters = instances
-                return [MatchTable()]
+                return [ReconcileTable()]
             case PlaneFailed(reason=reason):
                 if reason == self.error:
                     return []
                 self.error = reason
-                return [Symptom(reason, kind=Kind.PLANE_FAILED)]
-            case TableMatched():
-                return [*self._note_match(observed), *self._shields.follow(observed.observed, now)]
+                return [ProblemLog(reason, kind=Kind.PLANE_FAILED)]
+            case TableReconciled():
+                return [*self._record_reconciliation(observed), *self._flood_monitor.update(observed.observed, now)]
         raise AssertionError(observed)
 
     def deadline(self) -> float | None:
@@ -94,23 +94,23 @@ class PlaneTable:
         """Do nothing."""
         return []
 
-    def _note_match(self, matched: TableMatched) -> list[Effect]:
+    def _record_reconciliation(self, reconciled: TableReconciled) -> list[Effect]:
         """Process a finished reconciliation. Each problem is reported only when it is new."""
-        for operation in matched.operations:
+        for operation in reconciled.operations:
             self.manual.forget(operation)
         effects: list[Effect] = [Log("The data plane is responding again")] if self.error else []
         self.error = ""
-        refused = [f"{type(operation).__name__} was rejected: {reason}" for operation, reason in matched.refused]
+        refused = [f"{type(operation).__name__} was rejected: {reason}" for operation, reason in reconciled.refused]
         refusals = "; ".join(sorted(set(refused))[:MAX_NAMED])
         if refusals != self._refused:
             self._refused = refusals
-            effects.append(hold_if(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
-        symptoms = {state.listening: Kind.SERVICE_DOWN for state in matched.observed if state.cannot_listen}
-        if matched.problem:
-            symptoms[f"connection sync failed: {matched.problem}"] = Kind.SYNC_FAILS
-        effects += [Symptom(text, kind=kind) for text, kind in sorted(symptoms.items()) if text not in self._problems]
-        self._problems = set(symptoms)
-        if not self.ready and not self._services.first_round.awaited:
+            effects.append(raise_or_clear(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
+        problems = {state.listening: Kind.SERVICE_DOWN for state in reconciled.observed if state.cannot_listen}
+        if reconciled.problem:
+            problems[f"connection sync failed: {reconciled.problem}"] = Kind.SYNC_FAILS
+        effects += [ProblemLog(text, kind=kind) for text, kind in sorted(problems.items()) if text not in self._problems]
+        self._problems = set(problems)
+        if not self.ready and not self._services.initial_checks.pending:
             self.ready = True
             effects.append(PlaneReady())  # from now on this node may take over VIPs
         return effects
@@ -124,21 +124,21 @@ class PlaneTable:
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations that turn the observed table into the desired one. ``shared``: other programs use it too."""
         desired = self.desired()
-        ours = self.ours(observed, desired, shared=shared)
+        owned = self.owned(observed, desired, shared=shared)
         # A service that waits for its first checks keeps its state from the previous run: exclude it from the comparison.
-        if awaited := self._services.first_round.awaited:
+        if awaited := self._services.initial_checks.pending:
             waiting = {key for name in awaited for key in self._services.pools[name].service.keys}
             desired = [item for item in desired if item.service.key not in waiting]
-            ours = [state for state in ours if state.service.key not in waiting]
-        return reconcile(desired, ours)
+            owned = [state for state in owned if state.service.key not in waiting]
+        return reconcile(desired, owned)
 
-    def spared(self, sysctls: frozenset[str]) -> Spared:
+    def retained(self, sysctls: frozenset[str]) -> RetainedServers:
         """Return the removed servers that keep their connections. ``sysctls`` are those that the data plane supports."""
-        if EXPIRES.name in sysctls and EXPIRES in self._services.configuration.global_defs.lvs_sysctls:
+        if EXPIRE_NODEST_CONN.name in sysctls and EXPIRE_NODEST_CONN in self._services.configuration.global_defs.lvs_sysctls:
             return frozenset()
-        return self._services.outages.spared(self._services.pools, self._services.checks.runners)
+        return self._services.retention.retained(self._services.pools, self._services.checks.runners)
 
-    def ours(self, observed: Iterable[ServiceState], desired: Sequence[Desired], *, shared: bool) -> list[ServiceState]:
+    def owned(self, observed: Iterable[ServiceState], desired: Sequence[Desired], *, shared: bool) -> list[ServiceState]:
         """Return the observed services that this daemon may change or remove.
 
         With ``lvs_flush``, all services of the first call are owned, because keepalived clears the table at its start.
@@ -148,29 +148,29 @@ class PlaneTable:
             self.manual.services -= declared  # from now on they are removed with their configuration blocks
             return [state for state in observed if state.service.key not in self.manual.services]
         observed = list(observed)
-        if self._ours is None:
+        if self._owned is None:
             flushes = self._services.configuration.global_defs.lvs_flush
-            self._ours = {state.service.key for state in observed} if flushes else set()
-        self._ours |= declared
-        return [state for state in observed if state.service.key in self._ours]
+            self._owned = {state.service.key for state in observed} if flushes else set()
+        self._owned |= declared
+        return [state for state in observed if state.service.key in self._owned]
 
-    def others(self, keys: Iterable[ServiceKey], *, shared: bool) -> list[ServiceKey]:
+    def unmanaged(self, keys: Iterable[ServiceKey], *, shared: bool) -> list[ServiceKey]:
         """Return the observed services that this daemon does not manage."""
         if shared:
-            return [] if self._ours is None else [key for key in keys if key not in self._ours]
+            return [] if self._owned is None else [key for key in keys if key not in self._owned]
         if not self.manual.services:
             return []
         declared = {key for pool in self._services.pools.values() for key in pool.service.keys}
         return [key for key in keys if key in self.manual.services and key not in declared]
 
-    def recall(self, removed: frozenset[ServiceKey]) -> None:
+    def adopt(self, removed: frozenset[ServiceKey]) -> None:
         """After a crash of the balancer: adopt the services that a reload has removed, but that may still be in the table."""
-        self._ours = set(removed)
+        self._owned = set(removed)
 
     def removals(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations that remove the owned services at shutdown, or all services with ``lvs_flush_on_stop``."""
         everything = self._services.configuration.global_defs.lvs_flush_on_stop
-        return reconcile([], observed if everything else self.ours(observed, (), shared=shared))
+        return reconcile([], observed if everything else self.owned(observed, (), shared=shared))
 
     # -- settings ----------------------------------------------------------------------------------------------
 
@@ -181,19 +181,19 @@ class PlaneTable:
             self._timeouts = configuration.global_defs.lvs_timeouts
         return first
 
-    def wanted_timeouts(self, usual: PlaneTimeouts) -> PlaneTimeouts | None:
-        """Return the timeouts to set now; ``None`` if they are already set. ``usual`` are the data plane's defaults."""
-        declared, former = self._services.configuration.global_defs.lvs_timeouts, self._timeouts
-        if former is None or declared == former:
+    def pending_timeouts(self, defaults: PlaneTimeouts) -> PlaneTimeouts | None:
+        """Return the timeouts to set now; ``None`` if they are already set. ``defaults`` are the data plane's defaults."""
+        declared, previous = self._services.configuration.global_defs.lvs_timeouts, self._timeouts
+        if previous is None or declared == previous:
             return None
         self._timeouts = declared
-        return declared.in_place_of(former, usual)
+        return declared.replacing(previous, defaults)
 
-    def wanted_sysctls(self) -> tuple[Sysctl, ...] | None:
+    def pending_sysctls(self) -> tuple[Sysctl, ...] | None:
         """Return the IPVS sysctls to set now; ``None`` if they are unchanged since the last call."""
         declared = self._services.configuration.global_defs.lvs_sysctls
-        if DRAINS.name not in {sysctl.name for sysctl in declared}:
-            declared = (*declared, DRAINS)
+        if EXPIRE_QUIESCENT.name not in {sysctl.name for sysctl in declared}:
+            declared = (*declared, EXPIRE_QUIESCENT)
         if declared == self._sysctls:
             return None
         self._sysctls = declared

@@ -13,22 +13,22 @@ def key_of(operation: Operation) -> ServiceKey:
     return operation.service.key if isinstance(operation, AddService | EditService) else operation.key
 
 
-class Drift:
+class DriftDetector:
     """Stores each service's state after the last reconciliation, as a hash because there may be 100 000 servers."""
 
     def __init__(self) -> None:
-        self._left: dict[ServiceKey, int] = {}
+        self._hashes: dict[ServiceKey, int] = {}
 
-    def note(self, observed: Iterable[ServiceState]) -> None:
+    def record(self, observed: Iterable[ServiceState]) -> None:
         """Record the table after a reconciliation."""
-        self._left = {state.service.key: _hash(state) for state in observed}
+        self._hashes = {state.service.key: _hash(state) for state in observed}
 
-    def undoing(self, operations: Sequence[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
+    def corrections(self, operations: Sequence[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
         """Return the operations on services that were changed externally since the last reconciliation."""
-        known = {key_of(operation) for operation in operations} & self._left.keys()
+        known = {key_of(operation) for operation in operations} & self._hashes.keys()
         states = (state for state in observed if state.service.key in known)
-        moved = known - {state.service.key for state in states if _hash(state) == self._left[state.service.key]}
-        return [operation for operation in operations if key_of(operation) in moved]
+        drifted = known - {state.service.key for state in states if _hash(state) == self._hashes[state.service.key]}
+        return [operation for operation in operations if key_of(operation) in drifted]
 
 
 def _hash(state: ServiceState) -> int:

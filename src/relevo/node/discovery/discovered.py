@@ -1,11 +1,11 @@
 """The discovered servers of all virtual servers, and how they are preserved across reloads and restarts.
 
     discovered.configure(configuration, now)
-    discovered.take(source, answer, now)  # for every answer of DNS, Consul, etcd, …
+    discovered.receive(source, answer, now)  # for every answer of DNS, Consul, etcd, …
     configuration = discovered.applied(configuration)
 
 Neither a reload nor a restart empties a pool. A source starts with the servers that it had before, and the servers of a removed
-source stay until the sources that replace it have answered. ``Service`` decides what an answer does.
+source stay until the sources that replace it have answered. ``ServiceDiscovery`` decides what an answer does.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from relevo.fsm.events import Log
 from relevo.model import Configuration, VirtualServer
 from relevo.model.discovery import Answer, FoundServer, Source
 from relevo.node.discovery.found_servers import validated
-from relevo.node.discovery.service import Service, SourceState
+from relevo.node.discovery.service import ServiceDiscovery, SourceState
 
 
-class Discovered:
+class DiscoveredServers:
     """Passes each answer to the services that use its source. ``known`` is the result of ``remembered`` before a restart."""
 
     def __init__(self, known: Mapping[str, Mapping[str, Sequence[FoundServer]]] | None = None) -> None:
         self._known = known or {}
-        self._services: dict[str, Service] = {}  # by name
+        self._services: dict[str, ServiceDiscovery] = {}  # by name
         self._last_answers: dict[Source, Answer] = {}
 
-    def take(self, source: Source, answer: Answer, now: float) -> list[Log]:
+    def receive(self, source: Source, answer: Answer, now: float) -> list[Log]:
         """Process an answer of a source."""
         self._last_answers[source] = answer
         log: list[Log] = []
         for service in self._services.values():
             if source in service.sources:
-                log += service.consider(source, answer, now) + service.log_remark(source, answer)
+                log += service.receive(source, answer, now) + service.log_remark(source, answer)
         return log
 
     def deadline(self) -> float | None:
@@ -67,7 +67,7 @@ class Discovered:
         )
         return replace(configuration, virtual_servers=virtual_servers)
 
-    def lacks(self) -> bool:
+    def is_waiting_for_servers(self) -> bool:
         """Whether a service has no servers only because a source has not responded yet."""
         for service in self._services.values():
             states = service.sources.values()
@@ -82,7 +82,7 @@ class Discovered:
             for source, state in service.sources.items():
                 yield name, source, state
 
-    def remembered(self) -> dict[str, dict[str, tuple[FoundServer, ...]]]:
+    def saved_state(self) -> dict[str, dict[str, tuple[FoundServer, ...]]]:
         """Return the servers by virtual server and source, to be stored for the next start."""
         return {name: _by_text(service.sources) for name, service in self._services.items()}
 
@@ -90,14 +90,14 @@ class Discovered:
 
     def configure(self, configuration: Configuration, now: float, running: Configuration | None = None) -> list[Log]:
         """Replace the ``running`` configuration. This confirms the answers that were deferred shortly before."""
-        written = {declared.name: declared for declared in running.virtual_servers} if running else {}
+        configured = {declared.name: declared for declared in running.virtual_servers} if running else {}
         previous, self._services = self._services, {}
         log: list[Log] = []
         for declared in configuration.virtual_servers:
             if declared.discovery is None:
                 continue
             is_new = declared.name not in previous
-            before = _without_sources(declared, written.get(declared.name)) if is_new else previous[declared.name]
+            before = _without_sources(declared, configured.get(declared.name)) if is_new else previous[declared.name]
             servers_before = before.servers()
             service = self._services[declared.name] = self._carried_over(declared, before, is_new=is_new)
             log += self._catch_up(service, now)
@@ -107,60 +107,60 @@ class Discovered:
         self._last_answers = {source: answer for source, answer in self._last_answers.items() if source in in_use}
         return log
 
-    def rehearsed(self, configuration: Configuration, now: float, running: Configuration | None = None) -> Configuration:
+    def dry_run(self, configuration: Configuration, now: float, running: Configuration | None = None) -> Configuration:
         """Return the result of ``applied`` after a reload with this configuration, without changing anything."""
         copy = deepcopy(self)
         copy.configure(configuration, now, running)
         return copy.applied(configuration)
 
-    def _carried_over(self, declared: VirtualServer, before: Service, *, is_new: bool) -> Service:
+    def _carried_over(self, declared: VirtualServer, before: ServiceDiscovery, *, is_new: bool) -> ServiceDiscovery:
         """Return a service whose sources start with their servers from before the reload, or from before the restart."""
         assert declared.discovery is not None
         sources = declared.discovery.sources
         removed = {source: state for source, state in before.sources.items() if source not in sources}
-        remembered = self._known.get(declared.name, {}) if is_new else _by_text(removed)
+        saved = self._known.get(declared.name, {}) if is_new else _by_text(removed)
         # Of several commands with the same text, the last one inherits the servers.
-        heirs = {str(source): source for source in sources}
+        source_by_text = {str(source): source for source in sources}
 
-        service = Service(declared, leaving=before.leaving)
+        service = ServiceDiscovery(declared, draining=before.draining)
         for source in sources:
             if source in before.sources:
                 service.sources[source] = before.sources[source]
             else:
-                inherited = remembered.get(str(source), ()) if heirs[str(source)] == source else ()
-                servers, _ = validated(remembered.get(_exact_text(source), inherited))
+                inherited = saved.get(str(source), ()) if source_by_text[str(source)] == source else ()
+                servers, _ = validated(saved.get(_exact_text(source), inherited))
                 service.sources[source] = SourceState(servers)
-            if source in before.awaited or not (is_new or source in before.sources):
-                service.awaited.add(source)
+            if source in before.pending_sources or not (is_new or source in before.sources):
+                service.pending_sources.add(source)
         kept = {key for state in service.sources.values() for key in state.servers}
-        service.former = {key: server for key, server in before.servers().items() if key not in kept}
+        service.previous = {key: server for key, server in before.servers().items() if key not in kept}
         return service
 
-    def _catch_up(self, service: Service, now: float) -> list[Log]:
+    def _catch_up(self, service: ServiceDiscovery, now: float) -> list[Log]:
         """Confirm the deferred answers of a service, and pass to its new sources the answers already received for other
         services.
         """
         log: list[Log] = []
         for source, state in service.sources.items():
-            if state.held_back is not None:
-                log += service.confirm(source, state.held_back, now)
+            if state.deferred is not None:
+                log += service.confirm(source, state.deferred, now)
             elif state.changed_at is None and source in self._last_answers:
-                log += service.consider(source, self._last_answers[source], now)
+                log += service.receive(source, self._last_answers[source], now)
         return log
 
 
-def _without_sources(declared: VirtualServer, previous: VirtualServer | None) -> Service:
+def _without_sources(declared: VirtualServer, previous: VirtualServer | None) -> ServiceDiscovery:
     """Return the state of a service before its first sources are added. The static servers stay until those respond."""
     assert declared.discovery is not None
-    service = Service(declared)
+    service = ServiceDiscovery(declared)
     kept = {server.endpoint for server in declared.real_servers}
     default_port = 0 if declared.group else declared.endpoint.port
     for server in previous.real_servers if previous else ():
         if server.endpoint not in kept:
             address, port = server.endpoint.address, server.endpoint.port or default_port
-            service.former[address, port] = FoundServer(address, port, server.weight)
-    if service.former:
-        service.awaited.update(declared.discovery.sources)
+            service.previous[address, port] = FoundServer(address, port, server.weight)
+    if service.previous:
+        service.pending_sources.update(declared.discovery.sources)
     return service
 
 

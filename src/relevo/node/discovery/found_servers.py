@@ -2,7 +2,7 @@
 
     10.0.0.1 port 8081  +  real_server * 80 { weight 7 … }  =  real_server 10.0.0.1 8081 { weight 7 … }
 
-A source is another program, so nothing that it lists is trusted before ``normal`` has accepted it.
+A source is another program, so nothing that it lists is trusted before ``normalise`` has accepted it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from relevo.model import Endpoint, Forwarding, RealServer, VirtualServer
 from relevo.model.checks import Check, NetworkCheck
 from relevo.model.discovery import ANY, FoundServer
 
-MAX_FOUND: Final = 16_384
+MAX_DISCOVERED: Final = 16_384
 """Maximum number of servers that a source may list; the eBPF data plane has room for 4096 per service."""
 MAX_PORT: Final = 65_535
 MAX_WEIGHT: Final = 65_535
-LONGEST_ADDRESS: Final = 45
+MAX_ADDRESS_LENGTH: Final = 45
 """Characters of the longest IPv6 address, which ends in IPv4 notation (``INET6_ADDRSTRLEN``)."""
 
 Key = tuple[str, int]
@@ -31,19 +31,19 @@ Key = tuple[str, int]
 Servers = dict[Key, FoundServer]
 
 
-def normal(server: FoundServer) -> FoundServer | None:
+def normalise(server: FoundServer) -> FoundServer | None:
     """Return the server with its address in canonical form; ``None`` if its address, port or weight is invalid."""
     port, weight = server.port, 0 if server.weight is None else server.weight
     # The values come from an untrusted JSON document and may have any type.
     if not (isinstance(server.address, str) and type(port) is int and type(weight) is int):
         return None
-    address = _address(server.address) if len(server.address) <= LONGEST_ADDRESS else ""
+    address = _address(server.address) if len(server.address) <= MAX_ADDRESS_LENGTH else ""
     if not address or not (0 <= port <= MAX_PORT and 0 <= weight <= MAX_WEIGHT):
         return None
     return server if address == server.address else FoundServer(address, port, server.weight)
 
 
-@lru_cache(MAX_FOUND)  # a busy source lists the same addresses several times a second
+@lru_cache(MAX_DISCOVERED)  # a busy source lists the same addresses several times a second
 def _address(text: str) -> str:
     """Return an IP address in canonical form; empty if it is invalid or has a zone."""
     try:
@@ -58,7 +58,7 @@ def validated(listed: Iterable[FoundServer]) -> tuple[Servers, FoundServer | Non
     servers: Servers = {}
     invalid: FoundServer | None = None
     for candidate in listed:
-        server = normal(candidate)
+        server = normalise(candidate)
         if server is not None:
             servers[server.address, server.port] = server
         elif invalid is None:
@@ -66,9 +66,9 @@ def validated(listed: Iterable[FoundServer]) -> tuple[Servers, FoundServer | Non
     return servers, invalid
 
 
-def too_many(count: int) -> str:
-    """Return the error text for an answer with more than ``MAX_FOUND`` servers."""
-    return f"the source lists {count} servers, but the maximum is {MAX_FOUND}"
+def too_many_servers_error(count: int) -> str:
+    """Return the error text for an answer with more than ``MAX_DISCOVERED`` servers."""
+    return f"the source lists {count} servers, but the maximum is {MAX_DISCOVERED}"
 
 
 def real_server(service: VirtualServer, listed: FoundServer) -> RealServer | None:
@@ -98,7 +98,7 @@ def _check_of(server: Endpoint, check: Check) -> Check:
     return msgspec.structs.replace(check, connect=Endpoint(server.address, check.connect.port or server.port))
 
 
-def useful(service: VirtualServer, servers: Iterable[FoundServer]) -> set[Endpoint]:
+def usable_endpoints(service: VirtualServer, servers: Iterable[FoundServer]) -> set[Endpoint]:
     """Return the servers that can receive connections."""
     real_servers = (real_server(service, listed) for listed in servers)
     return {server.endpoint for server in real_servers if server is not None and server.weight > 0}
@@ -109,6 +109,6 @@ def count_same(known: set[Endpoint], listed: set[Endpoint]) -> int:
 
     A server that has only changed its port is treated as the same server: it is a restarted container.
     """
-    arrived = Counter(server.address for server in listed - known)
-    departed = Counter(server.address for server in known - listed)
-    return len(known & listed) + (arrived & departed).total()
+    added = Counter(server.address for server in listed - known)
+    removed = Counter(server.address for server in known - listed)
+    return len(known & listed) + (added & removed).total()

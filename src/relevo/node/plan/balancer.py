@@ -1,6 +1,6 @@
 """Describes the effect of a reload on a balancer, as steps: its table, its checks, and the quorums of its services.
 
-``relevo plan`` calls ``rehearse_balancer``. A real reload takes a ``BalancerBefore`` first, and calls ``balancer_steps`` after.
+``relevo plan`` calls ``dry_run_balancer``. A real reload takes a ``BalancerBefore`` first, and calls ``balancer_steps`` after.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from relevo.fsm.events import QuorumChanged
 from relevo.model import Check, Configuration
-from relevo.model.plan import Do, Step
+from relevo.model.plan import Step, StepAction
 from relevo.model.service_table import Operation, ServiceState
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks import CheckKey
@@ -24,10 +24,10 @@ class BalancerBefore:
 
     def __init__(self, balancer: Balancer) -> None:
         self.checks: Mapping[CheckKey, Check] = {key: runner.check for key, runner in balancer.services.checks.runners.items()}
-        self.awaited = frozenset(balancer.services.first_round.awaited)
+        self.pending = frozenset(balancer.services.initial_checks.pending)
 
 
-def rehearse_balancer(
+def dry_run_balancer(
     balancer: Balancer, configuration: Configuration, observed: Sequence[ServiceState], now: float, *, shared: bool
 ) -> list[Step]:
     """Return the steps that ``balancer`` would take to apply a configuration, given the ``observed`` table.
@@ -51,23 +51,23 @@ def balancer_steps(
 ) -> list[Step]:
     """Describe a reload: its ``effects``, and ``operations`` on the ``observed`` table; ``balancer`` is in its new state."""
     steps = table_steps(operations, observed)
-    for name in sorted(balancer.services.first_round.awaited.keys() - before.awaited):
-        steps += [Step(Do.ADD_SERVICE, str(key), "after the first checks") for key in balancer.pools[name].service.keys]
+    for name in sorted(balancer.services.initial_checks.pending.keys() - before.pending):
+        steps += [Step(StepAction.ADD_SERVICE, str(key), "after the first checks") for key in balancer.pools[name].service.keys]
     steps += _check_steps(before.checks, BalancerBefore(balancer).checks)
     for effect in effects:
         if isinstance(effect, QuorumChanged):
             change, breaks = ("gained", "") if effect.up else ("lost", "its servers no longer receive clients")
-            steps.append(Step(Do.CHANGE_QUORUM, effect.service, f"{change} with weight {effect.weight}", breaks))
+            steps.append(Step(StepAction.CHANGE_QUORUM, effect.service, f"{change} with weight {effect.weight}", breaks))
     return steps
 
 
 def _check_steps(before: Mapping[CheckKey, Check], after: Mapping[CheckKey, Check]) -> list[Step]:
-    steps = [Step(Do.DELETE_CHECK, _check_text(key)) for key in before if key not in after]
+    steps = [Step(StepAction.DELETE_CHECK, _check_text(key)) for key in before if key not in after]
     for key, check in after.items():
         if key not in before:
-            steps.append(Step(Do.ADD_CHECK, _check_text(key)))
+            steps.append(Step(StepAction.ADD_CHECK, _check_text(key)))
         elif before[key] != check:
-            steps.append(Step(Do.EDIT_CHECK, _check_text(key), changed_settings(before[key], check)))
+            steps.append(Step(StepAction.EDIT_CHECK, _check_text(key), changed_settings(before[key], check)))
     return steps
 
 

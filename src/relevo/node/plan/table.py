@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from relevo.model import ServiceKey
-from relevo.model.plan import Do, Step
+from relevo.model.plan import Step, StepAction
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -26,7 +26,7 @@ from relevo.model.service_table import (
 from relevo.node.plan.settings import changed_settings
 from relevo.schedulers.remap_estimate import HASHING, moved_share
 
-LEAST_MOVE: Final = 0.0005
+MIN_MOVED_SHARE: Final = 0.0005
 """The plan omits a smaller share of remapped clients, because it would be shown as 0.0 %."""
 
 
@@ -39,20 +39,22 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
     for operation in operations:
         match operation:
             case AddService(service=service):
-                steps.append(Step(Do.ADD_SERVICE, str(service.key), service.scheduler))
+                steps.append(Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler))
             case EditService(service=service):
-                steps.append(Step(Do.EDIT_SERVICE, str(service.key), changed_settings(observed[service.key].service, service)))
+                steps.append(
+                    Step(StepAction.EDIT_SERVICE, str(service.key), changed_settings(observed[service.key].service, service))
+                )
             case DeleteService(key=key):
                 broken = sum(map(_connections, observed[key].servers))
-                steps.append(Step(Do.DELETE_SERVICE, str(key), "", _breaks(broken)))
+                steps.append(Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken)))
             case AddServer(key=key, server=server):
-                steps.append(Step(Do.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}"))
+                steps.append(Step(StepAction.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}"))
             case EditServer(key=key, server=server):
-                former = servers[key][server.endpoint].server
-                steps.append(Step(Do.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(former, server)))
+                previous = servers[key][server.endpoint].server
+                steps.append(Step(StepAction.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(previous, server)))
             case DeleteServer(key=key, endpoint=endpoint):
                 broken = _connections(servers[key][endpoint])
-                steps.append(Step(Do.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
+                steps.append(Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
     return [*steps, *_rehash_steps(operations, observed)]
 
 
@@ -75,8 +77,10 @@ def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey,
         if scheduler in HASHING:
             before = [state.server for state in observed[key].servers]
             share = moved_share(scheduler, before, _servers_after(server_operations, before))
-            if share >= LEAST_MOVE:
-                yield Step(Do.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients move to another server")
+            if share >= MIN_MOVED_SHARE:
+                yield Step(
+                    StepAction.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients move to another server"
+                )
 
 
 def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry]) -> list[ServerEntry]:

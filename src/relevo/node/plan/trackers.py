@@ -7,28 +7,28 @@ from typing import TypeVar
 
 from relevo.model import Trackers, TrackFile, TrackProcess, VrrpScript
 from relevo.model.diff import Changes, changes
-from relevo.model.plan import Do, Step
+from relevo.model.plan import Step, StepAction
 from relevo.node.plan.settings import changed_settings
 
 NamedTracker = TypeVar("NamedTracker", VrrpScript, TrackFile, TrackProcess)
 
 
-def tracker_steps(former: Trackers, new: Trackers) -> list[Step]:
+def tracker_steps(previous: Trackers, new: Trackers) -> list[Step]:
     """Return the trackers that a reload removes, adds and changes."""
     return [
-        *_steps_of_keyword("vrrp_script", former.scripts, new.scripts),
-        *_steps_of_keyword("track_file", former.files, new.files),
-        *_steps_of_keyword("vrrp_track_process", former.processes, new.processes),
+        *_steps_of_keyword("vrrp_script", previous.scripts, new.scripts),
+        *_steps_of_keyword("track_file", previous.files, new.files),
+        *_steps_of_keyword("vrrp_track_process", previous.processes, new.processes),
     ]
 
 
-def _steps_of_keyword(keyword: str, former: Iterable[NamedTracker], new: Iterable[NamedTracker]) -> list[Step]:
-    trackers: Changes[NamedTracker] = changes(former, new)
+def _steps_of_keyword(keyword: str, previous: Iterable[NamedTracker], new: Iterable[NamedTracker]) -> list[Step]:
+    trackers: Changes[NamedTracker] = changes(previous, new)
     return [
-        *(Step(Do.DELETE_TRACKER, f"{keyword} {tracker.name}") for tracker in trackers.removed),
-        *(Step(Do.ADD_TRACKER, f"{keyword} {tracker.name}") for tracker in trackers.added),
+        *(Step(StepAction.DELETE_TRACKER, f"{keyword} {tracker.name}") for tracker in trackers.removed),
+        *(Step(StepAction.ADD_TRACKER, f"{keyword} {tracker.name}") for tracker in trackers.added),
         *(
-            Step(Do.EDIT_TRACKER, f"{keyword} {after.name}", changed_settings(before, after))
+            Step(StepAction.EDIT_TRACKER, f"{keyword} {after.name}", changed_settings(before, after))
             for before, after in trackers.changed
         ),
     ]

@@ -12,91 +12,91 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from copy import deepcopy
 
-from relevo.model.plan import Do, Step
+from relevo.model.plan import Step, StepAction
 from relevo.node.vrrp.effects import (
     AddAddress,
     AddLink,
     AddRoute,
-    ClosePort,
+    CloseSocket,
     Effect,
     GroupChanged,
     InstanceChanged,
-    OpenPort,
-    PortSpec,
+    OpenSocket,
     RemoveAddress,
     RemoveLink,
     RemoveRoute,
+    SocketSpec,
 )
-from relevo.node.vrrp.engine import Director, assume_success
-from relevo.node.vrrp.inputs import Configure, SetAddress, World
+from relevo.node.vrrp.engine import VrrpEngine, assume_success
+from relevo.node.vrrp.inputs import Configure, InterfaceAddress, NetworkState
 
 
-class DirectorBefore:
+class EngineBefore:
     """The VRRP engine's state before a reload: the master instances, and the priorities."""
 
-    def __init__(self, director: Director) -> None:
-        self.masters = {name for name, router in director.routers.items() if router.machine.has_addresses}
-        self.priorities = {name: router.machine.priority for name, router in director.routers.items()}
-        self.world = director.world
+    def __init__(self, engine: VrrpEngine) -> None:
+        self.masters = {name for name, router in engine.routers.items() if router.machine.has_addresses}
+        self.priorities = {name: router.machine.priority for name, router in engine.routers.items()}
+        self.network = engine.network
 
 
-def rehearse_director(director: Director, reload: Configure, now: float) -> list[Step]:
-    """Return the steps that ``director`` would take to apply a configuration, without modifying it."""
-    shared = {id(value): value for value in (director.world, director.configuration)}  # large, and never changed
-    copy = deepcopy(director, shared)
+def dry_run_vrrp(engine: VrrpEngine, reload: Configure, now: float) -> list[Step]:
+    """Return the steps that ``engine`` would take to apply a configuration, without modifying it."""
+    shared = {id(value): value for value in (engine.network, engine.configuration)}  # large, and never changed
+    copy = deepcopy(engine, shared)
     effects = assume_success(copy, copy.receive(reload, now), now)
-    return director_steps(DirectorBefore(director), effects, copy)
+    return vrrp_steps(EngineBefore(engine), effects, copy)
 
 
-def director_steps(before: DirectorBefore, effects: Sequence[Effect], director: Director) -> list[Step]:
-    """Describe the ``effects`` of a reload; ``director`` is in its new state."""
+def vrrp_steps(before: EngineBefore, effects: Sequence[Effect], engine: VrrpEngine) -> list[Step]:
+    """Describe the ``effects`` of a reload; ``engine`` is in its new state."""
     added = {effect.address.address for effect in effects if isinstance(effect, AddAddress)}
-    described = (_director_step(before, effect, added, director.world) for effect in effects)
+    described = (_vrrp_step(before, effect, added, engine.network) for effect in effects)
     steps = [step for step in described if step is not None]
-    for name, router in director.routers.items():
-        former, present = before.priorities.get(name), router.machine.priority
-        if former not in (None, present):  # a new instance has no previous priority
-            steps.append(Step(Do.CHANGE_PRIORITY, name, f"{former} → {present}"))
+    for name, router in engine.routers.items():
+        previous, current = before.priorities.get(name), router.machine.priority
+        if previous not in (None, current):  # a new instance has no previous priority
+            steps.append(Step(StepAction.CHANGE_PRIORITY, name, f"{previous} → {current}"))
     return steps
 
 
-def _director_step(before: DirectorBefore, effect: Effect, added: set[str], world: World) -> Step | None:
-    """Describe one effect. ``added`` are the addresses that the same reload adds, and ``world`` is the network after it."""
+def _vrrp_step(before: EngineBefore, effect: Effect, added: set[str], network: NetworkState) -> Step | None:
+    """Describe one effect. ``added`` are the addresses that the same reload adds, and ``network`` is the network after it."""
     match effect:
-        case OpenPort(router=name, spec=spec):
-            return Step(Do.OPEN_SOCKET, name, _spec_text(spec))
-        case ClosePort(router=name):
-            return Step(Do.CLOSE_SOCKET, name)
+        case OpenSocket(router=name, spec=spec):
+            return Step(StepAction.OPEN_SOCKET, name, _spec_text(spec))
+        case CloseSocket(router=name):
+            return Step(StepAction.CLOSE_SOCKET, name)
         case AddLink(link=link):
-            return Step(Do.ADD_LINK, link.name, f"{link.kind} on {link.base}")
+            return Step(StepAction.ADD_LINK, link.name, f"{link.kind} on {link.base}")
         case RemoveLink(name=name):
-            return Step(Do.REMOVE_LINK, name)
+            return Step(StepAction.REMOVE_LINK, name)
         case AddAddress(address=address):
-            return Step(Do.ADD_ADDRESS, _address_text(address, (world, before.world)))
+            return Step(StepAction.ADD_ADDRESS, _address_text(address, (network, before.network)))
         case RemoveAddress(address=address):
             moves = address.address in added  # to another interface, or with different attributes
             breaks = "" if moves else "it becomes unreachable unless another node takes it over"
-            return Step(Do.REMOVE_ADDRESS, _address_text(address, (before.world, world)), "", breaks)
+            return Step(StepAction.REMOVE_ADDRESS, _address_text(address, (before.network, network)), "", breaks)
         case AddRoute(entry=entry):
-            return Step(Do.ADD_ROUTE, str(entry))
+            return Step(StepAction.ADD_ROUTE, str(entry))
         case RemoveRoute(entry=entry):
-            return Step(Do.REMOVE_ROUTE, str(entry))
+            return Step(StepAction.REMOVE_ROUTE, str(entry))
         case InstanceChanged(name=name, state=state, reason=reason):
-            gives_up = name in before.masters and state != "MASTER"
-            breaks = "no node is master until another takes over" if gives_up else ""
-            return Step(Do.CHANGE_STATE, name, f"{state}: {reason}", breaks)
+            steps_down = name in before.masters and state != "MASTER"
+            breaks = "no node is master until another takes over" if steps_down else ""
+            return Step(StepAction.CHANGE_STATE, name, f"{state}: {reason}", breaks)
         case GroupChanged(name=name, state=state):
-            return Step(Do.CHANGE_GROUP, name, state)
+            return Step(StepAction.CHANGE_GROUP, name, state)
     return None
 
 
-def _spec_text(spec: PortSpec) -> str:
+def _spec_text(spec: SocketSpec) -> str:
     if spec.udp_port:
         return f"UDP port {spec.udp_port} at {spec.source}"
     to = f"multicast {spec.group}" if spec.group else "unicast"
     return f"{to} from {spec.source}" + (f" on {spec.link.name}" if spec.link is not None else "")
 
 
-def _address_text(address: SetAddress, worlds: Iterable[World]) -> str:
-    names = (link.name for world in worlds for link in world.links.values() if link.index == address.index)
+def _address_text(address: InterfaceAddress, networks: Iterable[NetworkState]) -> str:
+    names = (link.name for network in networks for link in network.links.values() if link.index == address.index)
     return f"{address.address}/{address.prefix_length} dev {next(names, f'index {address.index}')}"

@@ -16,23 +16,23 @@ from relevo.fsm import check
 from relevo.fsm.check import CheckMachine, Result
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.pool import State
-from relevo.model import Configuration, ServerOrder, ServiceKey
-from relevo.model.checks import ObservedCheck
+from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model.checks import TrackerCheck
 from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.bgp import RouteChanged, RouteState
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 from relevo.node.balancer.effects import Effect
-from relevo.node.balancer.hello_exchange import Parting
-from relevo.node.balancer.inputs import HelloHeard, Input, Leave, ProbeFinished, TableMatched, UseConfiguration
+from relevo.node.balancer.hello_exchange import StepDownReasons
+from relevo.node.balancer.inputs import DrainRoutes, HelloReceived, Input, ProbeFinished, TableReconciled, UseConfiguration
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.node.balancer.table_drift import key_of
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.recorder.ring_buffer import Memory
-from relevo.node.vrrp.effects import DirectorChanged
+from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import Observation
 
-Decision = ServerChanged | QuorumChanged | RouteChanged | DirectorChanged | Operation
+Decision = ServerChanged | QuorumChanged | RouteChanged | PeerChanged | Operation
 
 
 class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
@@ -42,7 +42,7 @@ class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
     shared: bool
 
 
-class Checked(msgspec.Struct, frozen=True):
+class CheckSnapshot(msgspec.Struct, frozen=True):
     """The state of a check in a snapshot. ``failures`` is the number of consecutive failures."""
 
     key: CheckKey
@@ -65,9 +65,9 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStar
     configuration: Configuration = Configuration()
     masters: frozenset[str] = frozenset()
     local: frozenset[str] | None = None
-    orders: tuple[ServerOrder, ...] = ()
+    orders: tuple[ServerOverride, ...] = ()
     observed: tuple[Observation, ...] = ()
-    checks: tuple[Checked, ...] = ()
+    checks: tuple[CheckSnapshot, ...] = ()
     without_quorum: frozenset[str] = frozenset()
     silent: tuple[str, ...] = ()
     drained: bool = False
@@ -85,9 +85,9 @@ class BalancerRecorder(Recorder):
         super().__init__(memory, utc)
         self._start = start
         self._has_run = False
-        self.balancer = Balancer(self.noting(draw), start.name, start.started_at)
+        self.balancer = Balancer(self.recorded_source(draw), start.name, start.started_at)
         if start.removed is not None:
-            self.balancer.table.recall(start.removed)
+            self.balancer.table.adopt(start.removed)
         self._now = 0.0
         self._draining = False  # while BGP routes are drained, decisions depend on the traffic counters, so they are recorded
         self._configuration: Configuration | None = None  # at the last recorded ``TableRead``
@@ -97,19 +97,19 @@ class BalancerRecorder(Recorder):
         """Process an input."""
         self._now = now
         if isinstance(observed, UseConfiguration):
-            self._note_call((observed,), now, configures=True)
-        elif (noted := self._reduced(observed)) is not None:
-            self._note_call((noted,), now)
+            self._record_call((observed,), now, configures=True)
+        elif (recorded := self._reduced(observed)) is not None:
+            self._record_call((recorded,), now)
         else:
             return self.balancer.receive(observed, now)
         self._has_run = True
-        return self._note_outcome(self.balancer.receive(observed, now))
+        return self._record_outcome(self.balancer.receive(observed, now))
 
     def expire(self, now: float) -> list[Effect]:
         """Process every timer that is due."""
         self._now = now
-        self._note_call((), now)
-        return self._note_outcome(self.balancer.expire(now))
+        self._record_call((), now)
+        return self._record_outcome(self.balancer.expire(now))
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
         """Return the operations from the observed to the desired table; record them if they differ from the last ones."""
@@ -119,8 +119,8 @@ class BalancerRecorder(Recorder):
         if configuration is not self._configuration or operations != self._operations:
             self._configuration, self._operations = configuration, operations
             deviation = _deviation(table.desired(), operations, observed) if operations else ()
-            self._note_call((TableRead(tuple(deviation), shared),), self._now)
-            self._note_outcome(operations)
+            self._record_call((TableRead(tuple(deviation), shared),), self._now)
+            self._record_outcome(operations)
         return operations
 
     # -- filtering the inputs ----------------------------------------------------------------------------------
@@ -130,13 +130,13 @@ class BalancerRecorder(Recorder):
         match observed:
             case ProbeFinished():
                 return None if self._changes_nothing(observed) else observed
-            case TableMatched():
-                return self._reduced_match(observed)
-            case HelloHeard(said=msgspec.Struct() as hello):  # without its counters, it is the same every second
+            case TableReconciled():
+                return self._reduced_reconciliation(observed)
+            case HelloReceived(said=msgspec.Struct() as hello):  # without its counters, it is the same every second
                 return replace(observed, said=replace(hello, number=0, connections=0, departures=()))
-            case Parting():  # it is only forwarded to the peers
+            case StepDownReasons():  # it is only forwarded to the peers
                 return None
-            case Leave(back=back):
+            case DrainRoutes(back=back):
                 self._draining = not back
         return observed
 
@@ -147,12 +147,12 @@ class BalancerRecorder(Recorder):
             return True  # the probe was cancelled
         return all(_repeats(affected.machine, finished.result) for affected in (runner, *(runner.followers or ())))
 
-    def _reduced_match(self, matched: TableMatched) -> TableMatched:
+    def _reduced_reconciliation(self, reconciled: TableReconciled) -> TableReconciled:
         """Return a reconciliation without counters, and without the servers unless the nodes compare their tables."""
         configuration = self.balancer.configuration
         compares_tables = configuration.bgp is not None and bool(configuration.directors.addresses)
         observed = []
-        for state in matched.observed:
+        for state in reconciled.observed:
             servers = state.servers if compares_tables else state.servers[:1]  # ``cannot_listen`` needs to see one
             observed.append(
                 ServiceState(
@@ -162,19 +162,19 @@ class BalancerRecorder(Recorder):
                     listening=state.listening,
                 )
             )
-        return replace(matched, observed=tuple(observed), operations=())
+        return replace(reconciled, observed=tuple(observed), operations=())
 
     # -- the state ---------------------------------------------------------------------------------------------
 
-    def state(self, now: float) -> BalancerStart:
+    def snapshot_state(self, now: float) -> BalancerStart:
         """Return the snapshot for a new segment."""
         return replace(snapshot(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
 
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:
     """Whether a result leaves the state of a check unchanged. During retries every result is significant."""
-    if machine.hindrance is not None:
-        return machine.hindrance == result
+    if machine.not_run_result is not None:
+        return machine.not_run_result == result
     last = machine.last
     if last is None or machine.state not in (check.State.UP, check.State.DOWN):
         return False
@@ -207,12 +207,12 @@ def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
         resumed=True,
         configuration=balancer.configuration,
         masters=balancer.table.masters,
-        local=services.local,
-        orders=services.orders,
-        observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.numbers.items()),
-        checks=tuple(_checked(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
+        local=services.local_vips,
+        orders=services.overrides,
+        observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.tracker_values.items()),
+        checks=tuple(_check_snapshot(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
-        silent=tuple(balancer.cluster.roster.silent),
+        silent=tuple(balancer.cluster.peer_table.silent),
         routes=dict(balancer.routes.states),
         slow_starts_end_at=_slow_starts_end_at(balancer),
     )
@@ -220,16 +220,18 @@ def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
 
 def _slow_starts_end_at(balancer: Balancer) -> float:
     servers = (health for pool in balancer.pools.values() for health in pool.servers.values())
-    return max((health.since + health.server.slow_start_s for health in servers if health.grows_at() is not None), default=0.0)
+    return max(
+        (health.since + health.server.slow_start_s for health in servers if health.next_step_at() is not None), default=0.0
+    )
 
 
 def _is_simply_up(runner: CheckRunner) -> bool:
     """Whether a fresh check would be in the same state: up without a weight, or following a tracker."""
-    if isinstance(runner.check, ObservedCheck):
+    if isinstance(runner.check, TrackerCheck):
         return True
     last = runner.machine.last
     return runner.machine.state is check.State.UP and (last is None or last.weight is None)
 
 
-def _checked(runner: CheckRunner) -> Checked:
-    return Checked(runner.key, runner.machine.state, runner.machine.failures, runner.machine.last)
+def _check_snapshot(runner: CheckRunner) -> CheckSnapshot:
+    return CheckSnapshot(runner.key, runner.machine.state, runner.machine.failures, runner.machine.last)

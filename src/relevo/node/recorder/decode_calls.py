@@ -16,7 +16,7 @@ import msgspec
 from relevo.model.routes import Route, Rule
 from relevo.node.balancer.inputs import Input as BalancerInput
 from relevo.node.recorder import balancer, vrrp
-from relevo.node.recorder.records import Called, Decided, Gap, Input, Note, Value
+from relevo.node.recorder.records import Called, Decided, Gap, Input, Record, Value
 from relevo.node.vrrp.inputs import Input as DirectorInput
 from relevo.node.vrrp.inputs import RouteFailed
 
@@ -26,7 +26,7 @@ INPUTS: Final = {
     for kind in (
         *get_args(DirectorInput),
         *get_args(BalancerInput),
-        vrrp.DirectorStart,
+        vrrp.VrrpStart,
         balancer.BalancerStart,
         balancer.TableRead,
     )
@@ -34,7 +34,7 @@ INPUTS: Final = {
 """The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format and must not change."""
 
 
-class Unreadable(ValueError):
+class InvalidRecord(ValueError):
     """A record has a field of the wrong type, or refers to a value that no record defines."""
 
 
@@ -50,7 +50,7 @@ class Call(msgspec.Struct, kw_only=True):
     decisions: tuple[Decision, ...] = ()
     taken: tuple[float, ...] = ()
     gap: Gap | None = None
-    meanwhile: list[Call] = []
+    during_gap: list[Call] = []
     """The calls within the ``gap`` that made decisions. Only their ``clock`` and ``decisions`` are known."""
 
 
@@ -62,28 +62,28 @@ class Segment(msgspec.Struct, frozen=True):
     calls: Sequence[Call]
 
 
-def calls(notes: Iterable[Note]) -> list[Call]:
-    """Return the calls of a segment. Raise ``Unreadable`` if its records are inconsistent."""
+def calls(records: Iterable[Record]) -> list[Call]:
+    """Return the calls of a segment. Raise ``InvalidRecord`` if its records are inconsistent."""
     values: dict[int, Any] = {}
-    made: list[Call] = []
+    decoded: list[Call] = []
     try:
-        for note in notes:
-            match note:
+        for record in records:
+            match record:
                 case Value(number=number, value=value):
                     values[number] = value
                 case Input(number=number):
-                    values[number] = _observed(note, values)
+                    values[number] = _decode_input(record, values)
                 case Called(at=at, inputs=numbers):
-                    made.append(Call(at=at, inputs=tuple(values[number] for number in numbers)))
-                case Decided() if made:
-                    _add_outcome(made[-1], note)
-                case Gap(since=since) if made and made[-1].gap is not None and made[-1].at == since:
-                    made[-1].gap = note  # the closing record, which has the number of inputs
+                    decoded.append(Call(at=at, inputs=tuple(values[number] for number in numbers)))
+                case Decided() if decoded:
+                    _add_outcome(decoded[-1], record)
+                case Gap(since=since) if decoded and decoded[-1].gap is not None and decoded[-1].at == since:
+                    decoded[-1].gap = record  # the closing record, which has the number of inputs
                 case Gap(since=since):
-                    made.append(Call(at=since, gap=note))
+                    decoded.append(Call(at=since, gap=record))
     except (KeyError, msgspec.ValidationError) as error:
-        raise Unreadable(f"{type(error).__name__}: {error}") from error
-    return made
+        raise InvalidRecord(f"{type(error).__name__}: {error}") from error
+    return decoded
 
 
 def _add_outcome(call: Call, outcome: Decided) -> None:
@@ -93,14 +93,14 @@ def _add_outcome(call: Call, outcome: Decided) -> None:
         call.decisions += decisions
         call.taken += tuple(outcome.taken)
     elif decisions:
-        call.meanwhile.append(Call(at=call.at, clock=outcome.clock, decisions=decisions))
+        call.during_gap.append(Call(at=call.at, clock=outcome.clock, decisions=decisions))
 
 
-def _observed(note: Input, values: Mapping[int, Any]) -> Any:
+def _decode_input(record: Input, values: Mapping[int, Any]) -> Any:
     """Return an input as a value of its type."""
-    fields = note.fields | {name: values[number] for name, number in note.shared.items()}
-    if INPUTS[note.kind] is RouteFailed:  # msgspec cannot decode a union of two structs without tags
+    fields = record.fields | {name: values[number] for name, number in record.shared.items()}
+    if INPUTS[record.kind] is RouteFailed:  # msgspec cannot decode a union of two structs without tags
         entry = fields["entry"]
         fields["entry"] = msgspec.convert(entry, Route if "next_hops" in entry else Rule)
         return RouteFailed(**fields)
-    return msgspec.convert(fields, INPUTS[note.kind], str_keys=True)
+    return msgspec.convert(fields, INPUTS[record.kind], str_keys=True)

@@ -22,10 +22,10 @@ import msgspec
 
 from relevo.errors import RecordingError
 from relevo.node.recorder import ring_buffer
-from relevo.node.recorder.decode_calls import Segment, Unreadable, calls
-from relevo.node.recorder.records import Called, Decided, Gap, Input, Note, Noter, Value, unpacked
-from relevo.node.recorder.redaction import StandIns
-from relevo.node.recorder.vrrp import DirectorStart
+from relevo.node.recorder.decode_calls import InvalidRecord, Segment, calls
+from relevo.node.recorder.records import Called, Decided, Gap, Input, InputInterner, Record, Value, unpack
+from relevo.node.recorder.redaction import Redactor
+from relevo.node.recorder.vrrp import VrrpStart
 from relevo.node.vrrp.inputs import Configure, PacketReceived
 
 FORMAT: Final = 1
@@ -34,7 +34,7 @@ MAX_SIZE: Final = 64 << 20
 """Maximum file size in bytes. A recorder's memory has room for a fifth of that."""
 
 
-class Recording(Note, frozen=True, tag="recording"):
+class Recording(Record, frozen=True, tag="recording"):
     """The first line: the file format, the node and the recorded period."""
 
     format: int
@@ -44,58 +44,58 @@ class Recording(Note, frozen=True, tag="recording"):
     until: str
 
 
-class Begun(Note, frozen=True, tag="segment"):
+class SegmentStart(Record, frozen=True, tag="segment"):
     """Marks the start of a segment."""
 
     process: str
     number: int
 
 
-class End(Note, frozen=True, tag="end"):
+class End(Record, frozen=True, tag="end"):
     """The last line: the number of preceding lines, and their digest."""
 
     notes: int
     sha256: str
 
 
-_decode: Final = msgspec.json.Decoder(Recording | Begun | Value | Input | Called | Decided | Gap | End).decode
+_decode: Final = msgspec.json.Decoder(Recording | SegmentStart | Value | Input | Called | Decided | Gap | End).decode
 
 
 # -- writing ------------------------------------------------------------------------------------------------------------
 
 
-def written(memories: Mapping[str, ring_buffer.Memory], release: str, node: str, now: float) -> bytes:
+def encode_recording(memories: Mapping[str, ring_buffer.Memory], release: str, node: str, now: float) -> bytes:
     """Return the contents of these processes' recorders as a file, without secrets. ``now`` is in Unix seconds."""
-    stand_ins, since, lines = StandIns(), now, list[bytes]()
+    redactor, since, lines = Redactor(), now, list[bytes]()
     for process, memory in memories.items():
-        for note in _notes(process, memory, stand_ins):
-            if isinstance(note, Decided) and note.clock:
-                since = min(since, note.clock)
-            lines.append(_line(stand_ins.masked(msgspec.to_builtins(note, builtin_types=(bytes,)))))
+        for record in _records(process, memory, redactor):
+            if isinstance(record, Decided) and record.clock:
+                since = min(since, record.clock)
+            lines.append(_line(redactor.redact(msgspec.to_builtins(record, builtin_types=(bytes,)))))
     text = _line(Recording(FORMAT, release, node, _date(since), _date(now))) + b"".join(lines)
     return text + _line(End(len(lines) + 1, hashlib.sha256(text).hexdigest()))
 
 
-def _notes(process: str, memory: ring_buffer.Memory, stand_ins: StandIns) -> Iterator[Note]:
+def _records(process: str, memory: ring_buffer.Memory, redactor: Redactor) -> Iterator[Record]:
     for segment in ring_buffer.segments(memory):
-        yield Begun(process, segment.number)
-        inputs: list[Note] = []  # an input is written once, before the first call that names it by its number
-        noter = Noter(inputs.append)
-        for call in calls(unpacked(segment.notes)):
-            numbers = tuple(noter.number(_without_secrets(observed, stand_ins)) for observed in call.inputs)
+        yield SegmentStart(process, segment.number)
+        inputs: list[Record] = []  # an input is written once, before the first call that names it by its number
+        interner = InputInterner(inputs.append)
+        for call in calls(unpack(segment.records)):
+            numbers = tuple(interner.intern(_without_secrets(observed, redactor)) for observed in call.inputs)
             yield from inputs
             inputs.clear()
             yield Called(call.at, numbers) if call.gap is None else call.gap
-            for made in (call, *call.meanwhile):
-                if made.clock or made.decisions or made.taken:
-                    yield Decided(made.clock, list(made.decisions), list(made.taken))
+            for part in (call, *call.during_gap):
+                if part.clock or part.decisions or part.taken:
+                    yield Decided(part.clock, list(part.decisions), list(part.taken))
 
 
-def _without_secrets(observed: Any, stand_ins: StandIns) -> Any:
-    """Return an input with placeholders in its packet. A configuration is redacted later, by ``StandIns.masked``."""
-    if isinstance(observed, DirectorStart | Configure):
-        stand_ins.learn(observed.configuration)
-    return stand_ins.packet(observed) if isinstance(observed, PacketReceived) else observed
+def _without_secrets(observed: Any, redactor: Redactor) -> Any:
+    """Return an input with placeholders in its packet. A configuration is redacted later, by ``Redactor.redact``."""
+    if isinstance(observed, VrrpStart | Configure):
+        redactor.add_secrets(observed.configuration)
+    return redactor.redact_packet(observed) if isinstance(observed, PacketReceived) else observed
 
 
 def _line(value: Any) -> bytes:
@@ -113,7 +113,7 @@ def header(content: bytes) -> Recording:
     """Return the first line of a recording. Raise ``RecordingError`` if it is invalid or has an unsupported format."""
     if not content:
         raise RecordingError("the file is empty", hint="create a recording with relevo record")
-    head = _note(content.partition(b"\n")[0])
+    head = _decode_record(content.partition(b"\n")[0])
     if not isinstance(head, Recording):
         raise RecordingError("the file is not a Relevo recording", hint="create a recording with relevo record")
     if head.format != FORMAT:
@@ -125,7 +125,7 @@ def read(content: bytes) -> list[Segment]:
     """Return the calls of a recording. Raise ``RecordingError`` if the file is invalid or damaged."""
     header(content)  # first, because another format may have a different last line
     *lines, last = content.splitlines(keepends=True)
-    end = _note(last)
+    end = _decode_record(last)
     if not isinstance(end, End):
         raise RecordingError("the file is truncated", hint="copy the file again")
     if (end.notes, end.sha256) != (len(lines), hashlib.sha256(b"".join(lines)).hexdigest()):
@@ -133,33 +133,33 @@ def read(content: bytes) -> list[Segment]:
     return list(_segments(lines[1:]))
 
 
-def _note(line: bytes) -> Note | None:
+def _decode_record(line: bytes) -> Record | None:
     try:
-        note: Note = _decode(line)
+        record: Record = _decode(line)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
         return None
-    return note
+    return record
 
 
 def _segments(lines: Iterable[bytes]) -> Iterator[Segment]:
-    begun: Begun | None = None
-    notes: list[Note] = []
+    start: SegmentStart | None = None
+    records: list[Record] = []
     for number, line in enumerate(lines, 2):  # line 1 of the file is its header
-        note = _note(line)
-        if isinstance(note, Begun):
-            if begun is not None:
-                yield _segment(begun, notes)
-            begun, notes = note, []
-        elif note is None or begun is None:
+        record = _decode_record(line)
+        if isinstance(record, SegmentStart):
+            if start is not None:
+                yield _segment(start, records)
+            start, records = record, []
+        elif record is None or start is None:
             raise RecordingError(f"line {number} is not a valid record", hint="use the unedited original file")
         else:
-            notes.append(note)
-    if begun is not None:
-        yield _segment(begun, notes)
+            records.append(record)
+    if start is not None:
+        yield _segment(start, records)
 
 
-def _segment(begun: Begun, notes: Iterable[Note]) -> Segment:
+def _segment(start: SegmentStart, records: Iterable[Record]) -> Segment:
     try:
-        return Segment(begun.process, begun.number, calls(notes))
-    except Unreadable as error:
-        raise RecordingError(f"cannot decode segment {begun.number} of process '{begun.process}': {error}") from error
+        return Segment(start.process, start.number, calls(records))
+    except InvalidRecord as error:
+        raise RecordingError(f"cannot decode segment {start.number} of process '{start.process}': {error}") from error

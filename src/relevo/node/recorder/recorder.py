@@ -1,4 +1,4 @@
-"""The flight recorder: it sits between a worker and its node, and writes every call to a ``Tape`` for later replay.
+"""The flight recorder: it sits between a worker and its node, and writes every call to a ``RingBuffer`` for later replay.
 
 A node is pure: the same calls give the same results. A recording therefore needs only these records::
 
@@ -19,18 +19,18 @@ from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
-from relevo.node.recorder.records import Called, Decided, Gap, Note, Noter, packed, packed_call
-from relevo.node.recorder.ring_buffer import MAX_STATE, Memory, Tape
+from relevo.node.recorder.records import Called, Decided, Gap, InputInterner, Record, pack, pack_call
+from relevo.node.recorder.ring_buffer import MAX_STATE, Memory, RingBuffer
 
 E = TypeVar("E")
 
-PAGE_S: Final = 0.25
+MIN_PAGE_FILL_S: Final = 0.25
 """A page that fills faster than this, in seconds, means a flood. It holds a thousand repeated adverts, or a hundred new ones."""
 PAUSE_S: Final = 3.0
 """Seconds for which recording pauses in a flood."""
 LONG_PAUSE_S: Final = 3600.0
 """Seconds for which it pauses if the snapshot is too large or cannot be encoded: building one is expensive."""
-CALM_PER_S: Final = 2000
+RESUME_RATE_PER_S: Final = 2000
 """Recording resumes at or below this input rate: twenty routers with adverts every 10 ms."""
 
 
@@ -44,18 +44,18 @@ class Recorder:
     """The types of effects that are recorded."""
 
     def __init__(self, memory: Memory, utc: Callable[[], float]) -> None:
-        self._tape = Tape(memory)
+        self._buffer = RingBuffer(memory)
         self._utc = utc
-        self._noter = Noter(self._write)
+        self._interner = InputInterner(self._write)
         self._consumed: list[float] = []  # the random numbers and clock readings of the current call
-        self._turned_at = -math.inf  # when the current page was started
+        self._page_started_at = -math.inf  # when the current page was started
         self._pause: _Pause | None = None
 
-    def state(self, now: float) -> Any:
+    def snapshot_state(self, now: float) -> Any:
         """Return the snapshot from which a fresh node can continue: the first input of each segment."""
         raise NotImplementedError
 
-    def noting(self, source: Callable[[], float]) -> Callable[[], float]:
+    def recorded_source(self, source: Callable[[], float]) -> Callable[[], float]:
         """Wrap a source of random numbers or times, so that its values are recorded.
 
         ``relevo plan`` draws from it too, on a copy of the node. That happens between calls, and the next call discards the
@@ -71,63 +71,63 @@ class Recorder:
 
     # -- calls -------------------------------------------------------------------------------------------------
 
-    def _note_call(self, inputs: Sequence[Any], now: float, *, configures: bool = False) -> None:
+    def _record_call(self, inputs: Sequence[Any], now: float, *, configures: bool = False) -> None:
         """Record a call before it is made. ``configures``: its input is a whole configuration, too large to keep."""
         self._consumed.clear()
-        if (self._tape.turned or self._pause is not None) and not self._may_note(len(inputs), now):
+        if (self._buffer.page_started or self._pause is not None) and not self._should_record(len(inputs), now):
             return
         try:
-            number = self._noter.note if configures else self._noter.number
-            self._tape.write(packed_call(now, [*map(number, inputs)]))
+            number = self._interner.write_input if configures else self._interner.intern
+            self._buffer.write(pack_call(now, [*map(number, inputs)]))
         except Exception as error:  # such as a name that cannot be encoded
             self._start_pause(repr(error), now, LONG_PAUSE_S)
         if configures:
-            self._tape.make_room()
+            self._buffer.extend_limit()
 
-    def _note_outcome(self, effects: list[E]) -> list[E]:
+    def _record_outcome(self, effects: list[E]) -> list[E]:
         """Record the decisions among a call's effects, and return the effects unchanged."""
         decisions = [effect for effect in effects if type(effect) in self.DECISIONS]
         if decisions:
-            self._tape.mark()
+            self._buffer.mark_decided()
         if decisions or (self._consumed and self._pause is None):
             with suppress(Exception):  # the worker also fails to send such a decision, and reports the error
                 self._write(Decided(self._utc() if decisions else 0.0, decisions, self._consumed))
         return effects
 
-    def _write(self, note: Note) -> None:
-        self._tape.write(packed(note))
+    def _write(self, record: Record) -> None:
+        self._buffer.write(pack(record))
 
     # -- segments ----------------------------------------------------------------------------------------------
 
     def begin(self, now: float) -> bool:
         """Begin a segment with a snapshot of the node; return whether that succeeded."""
-        notes: list[bytes] = []
-        self._turned_at = now
-        self._noter = Noter(lambda note: notes.append(packed(note)))
+        records: list[bytes] = []
+        self._page_started_at = now
+        self._interner = InputInterner(lambda record: records.append(pack(record)))
         try:
-            snapshot = self._noter.note(self.state(now))  # this appends to ``notes``
-            notes += [packed(Called(now, (snapshot,))), packed(Decided(self._utc()))]
-            size = sum(map(len, notes))
+            snapshot = self._interner.write_input(self.snapshot_state(now))  # this appends to ``records``
+            records += [pack(Called(now, (snapshot,))), pack(Decided(self._utc()))]
+            size = sum(map(len, records))
             problem = f"the node's state is too large ({size >> 10} KB)" if size > MAX_STATE else ""
         except Exception as error:
             problem = repr(error)
-        self._noter.write = self._write
-        self._tape.begin(b"" if problem else b"".join(notes))
+        self._interner.write = self._write
+        self._buffer.begin(b"" if problem else b"".join(records))
         if problem:
             self._start_pause(problem, now, LONG_PAUSE_S)
         return not problem
 
-    def _may_note(self, count: int, now: float) -> bool:
+    def _should_record(self, count: int, now: float) -> bool:
         """On a new page or in a pause: detect a flood, and end a full segment. Return whether to record the inputs."""
         if self._pause is not None:
             return self._try_resume(self._pause, count, now)
-        self._tape.turned = False
-        lasted_s = now - self._turned_at
-        self._turned_at = now
-        if lasted_s < PAGE_S:
+        self._buffer.page_started = False
+        lasted_s = now - self._page_started_at
+        self._page_started_at = now
+        if lasted_s < MIN_PAGE_FILL_S:
             self._start_pause("the input rate was too high", now, PAUSE_S, count)
             return False
-        return not self._tape.is_long or self.begin(now)
+        return not self._buffer.is_full or self.begin(now)
 
     def _start_pause(self, reason: str, now: float, pause_s: float, count: int = 0) -> None:
         self._write(Gap(reason, now))
@@ -137,13 +137,13 @@ class Recorder:
     def _try_resume(self, pause: _Pause, count: int, now: float) -> bool:
         """End the pause if it is over and the inputs have slowed down; otherwise count them. Return whether recording resumes."""
         if now >= pause.ends_at:
-            if pause.recent_inputs <= CALM_PER_S * (now - pause.window_start):
+            if pause.recent_inputs <= RESUME_RATE_PER_S * (now - pause.window_start):
                 self._write(Gap(pause.reason, pause.since, now, pause.inputs))
                 self._pause = None
                 return self.begin(now)  # a new snapshot, since the calls that led here are missing
             pause.window_start, pause.ends_at, pause.recent_inputs = now, now + PAUSE_S, 0
-        if self._tape.is_long:  # decisions are recorded even in a pause, and have filled the segment
-            self._tape.begin(packed(Gap(pause.reason, pause.since)))
+        if self._buffer.is_full:  # decisions are recorded even in a pause, and have filled the segment
+            self._buffer.begin(pack(Gap(pause.reason, pause.since)))
         pause.inputs += count
         pause.recent_inputs += count
         return False

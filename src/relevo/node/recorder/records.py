@@ -6,8 +6,8 @@
     called   at 86404.7 s                        without inputs: a call of the timers
     decided  InstanceChanged VI_1 MASTER …
 
-An input is written once, and calls refer to it by its number (``Noter``). A call is recorded before it is made, so that the input
-that crashes a process is in the recording.
+An input is written once, and calls refer to it by its number (``InputInterner``). A call is recorded before it is made, so that
+the input that crashes a process is in the recording.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ LENGTH_BYTES: Final = 4
 """The size of a long record's length field."""
 
 
-class Note(msgspec.Struct, frozen=True, tag_field="note", omit_defaults=True):
+class Record(msgspec.Struct, frozen=True, tag_field="note", omit_defaults=True):
     """Base class of all records. In JSON, the field ``note`` contains the tag of the class."""
 
 
-class Value(Note, frozen=True, tag="value"):
+class Value(Record, frozen=True, tag="value"):
     """A value that several inputs share."""
 
     number: int
     value: Any
 
 
-class Input(Note, frozen=True, tag="input"):
+class Input(Record, frozen=True, tag="input"):
     """An input of the node, identified by the tag of its type. Its ``shared`` fields are the values with these numbers."""
 
     number: int
@@ -48,14 +48,14 @@ class Input(Note, frozen=True, tag="input"):
     shared: dict[str, int] = {}
 
 
-class Called(Note, frozen=True, tag="called"):
+class Called(Record, frozen=True, tag="called"):
     """A call of the node at the monotonic time ``at``: with the inputs of these numbers, or without any for its timers."""
 
     at: float
     inputs: tuple[int, ...] = ()
 
 
-class Decided(Note, frozen=True, tag="decided"):
+class Decided(Record, frozen=True, tag="decided"):
     """The outcome of the last call, at ``clock`` (Unix seconds).
 
     ``taken`` lists the random numbers and clock readings that the node consumed during the call, in order.
@@ -66,7 +66,7 @@ class Decided(Note, frozen=True, tag="decided"):
     taken: list[float] = []
 
 
-class Gap(Note, frozen=True, tag="gap"):
+class Gap(Record, frozen=True, tag="gap"):
     """A period whose inputs were only counted. It is recorded at its start, with ``until`` 0, and again at its end."""
 
     reason: str
@@ -83,17 +83,17 @@ _CALLED: Final = KINDS.index(Called)
 _SHORT_LENGTHS: Final = tuple(bytes((length,)) for length in range(LONG))
 
 
-def packed(note: Note) -> bytes:
+def pack(record: Record) -> bytes:
     """Encode a record for the ring buffer."""
-    return _framed(_encode((KINDS.index(type(note)), *msgspec.structs.astuple(note))))
+    return _frame(_encode((KINDS.index(type(record)), *msgspec.structs.astuple(record))))
 
 
-def packed_call(at: float, inputs: list[int]) -> bytes:
+def pack_call(at: float, inputs: list[int]) -> bytes:
     """Encode a ``Called`` without building the object: this runs for every advert."""
-    return _framed(_encode((_CALLED, at, inputs) if inputs else (_CALLED, at)))
+    return _frame(_encode((_CALLED, at, inputs) if inputs else (_CALLED, at)))
 
 
-def _framed(data: bytes) -> bytes:
+def _frame(data: bytes) -> bytes:
     if len(data) < LONG:
         return _SHORT_LENGTHS[len(data)] + data
     # A small window: with the default, zlib takes a quarter of a megabyte, which the process then keeps.
@@ -102,7 +102,7 @@ def _framed(data: bytes) -> bytes:
     return bytes((LONG,)) + len(data).to_bytes(LENGTH_BYTES, "little") + data
 
 
-def unpacked(data: bytes) -> Iterator[Note]:
+def unpack(data: bytes) -> Iterator[Record]:
     """Decode the records of a segment. The last one may be incomplete, because the writer may still be writing it."""
     at = 0
     while at < len(data):
@@ -110,40 +110,44 @@ def unpacked(data: bytes) -> Iterator[Note]:
         is_long = length == LONG
         if is_long:
             length, at = int.from_bytes(data[at : at + LENGTH_BYTES], "little"), at + LENGTH_BYTES
-        note, at = data[at : at + length], at + length
+        record, at = data[at : at + length], at + length
         try:
-            kind, *fields = msgspec.msgpack.decode(zlib.decompress(note) if is_long else note)
+            kind, *fields = msgspec.msgpack.decode(zlib.decompress(record) if is_long else record)
         except (zlib.error, msgspec.DecodeError):
             return
         yield KINDS[kind](*fields)
 
 
-class Noter:
+class InputInterner:
     """Assigns numbers to inputs. A new input is passed to ``write``, preceded by those of its shared values that are also new."""
 
-    def __init__(self, write: Callable[[Note], None]) -> None:
+    def __init__(self, write: Callable[[Record], None]) -> None:
         self.write = write
         self._known: dict[Any, int] = {}
         self._last = 0
 
-    def number(self, observed: Any) -> int:
+    def intern(self, observed: Any) -> int:
         """Return the number of an input; a repeated input keeps its number."""
         try:
             number = self._known.get(observed)
         except TypeError:  # the network state contains a dictionary, so it is not hashable
             return self._number_by_content(observed)
-        return self._remember(observed, self.note(observed)) if number is None else number
+        return self._remember(observed, self.write_input(observed)) if number is None else number
 
-    def note(self, observed: Any) -> int:
+    def write_input(self, observed: Any) -> int:
         """Write an input without interning it, and return its number. This is for configurations, which do not repeat."""
         fields: dict[str, Any] = {}
         shared: dict[str, int] = {}
         for name in observed.__struct_fields__:
-            part = getattr(observed, name)
-            if part and isinstance(part, msgspec.Struct | frozenset | tuple) and (number := self._share(part)):
+            field_value = getattr(observed, name)
+            if (
+                field_value
+                and isinstance(field_value, msgspec.Struct | frozenset | tuple)
+                and (number := self._share(field_value))
+            ):
                 shared[name] = number
             else:
-                fields[name] = part
+                fields[name] = field_value
         self._last += 1
         self.write(Input(self._last, observed.__struct_config__.tag, fields, shared))
         return self._last
@@ -151,20 +155,20 @@ class Noter:
     def _number_by_content(self, observed: Any) -> int:
         content = hash(msgspec.msgpack.encode(observed))
         number = self._known.get(content)
-        return self._remember(content, self.note(observed)) if number is None else number
+        return self._remember(content, self.write_input(observed)) if number is None else number
 
-    def _share(self, part: Any) -> int:
+    def _share(self, field_value: Any) -> int:
         """Return the number of a shared value; 0 if it is stored inline in its input."""
-        if isinstance(part, Configuration):  # if it were interned, it would stay in memory after a reload
+        if isinstance(field_value, Configuration):  # if it were interned, it would stay in memory after a reload
             return 0
         try:
-            number = self._known.get(part)
+            number = self._known.get(field_value)
         except TypeError:
             return 0
         if number is None:
             self._last += 1
-            self.write(Value(self._last, part))
-            number = self._remember(part, self._last)
+            self.write(Value(self._last, field_value))
+            number = self._remember(field_value, self._last)
         return number
 
     def _remember(self, value: Any, number: int) -> int:

@@ -17,11 +17,11 @@ from msgspec.structs import replace
 from relevo.model import Configuration
 from relevo.model.secret import MASK, SECRETS
 from relevo.node.vrrp.inputs import PacketReceived
-from relevo.non_utf8 import bytes_of
+from relevo.non_utf8 import encode_lossless
 from relevo.wire import ah, auth_hmac
 from relevo.wire import vrrp as wire
 from relevo.wire.checksum import internet_checksum
-from relevo.wire.vrrp import AdvertRefusal, Envelope
+from relevo.wire.vrrp import AdvertDropReason, Envelope
 
 PASSWORD_BYTES: Final = wire.AUTH_LENGTH
 KEY_BYTES: Final = 32
@@ -32,10 +32,10 @@ _CHECKSUM: Final = slice(6, 8)
 _DIGEST_BYTES: Final = 16
 """The digest is the end of an ``auth_hmac`` trailer."""
 _WRONG_PASSWORD: Final = b"that of nobody here"
-_MALFORMED: Final = (AdvertRefusal.TRUNCATED, AdvertRefusal.VERSION, AdvertRefusal.TYPE, AdvertRefusal.LENGTH)
+_MALFORMED: Final = (AdvertDropReason.TRUNCATED, AdvertDropReason.VERSION, AdvertDropReason.TYPE, AdvertDropReason.LENGTH)
 
 
-class StandIns:
+class Redactor:
     """The secrets of one recording, with their placeholders."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class StandIns:
         self._passwords: dict[bytes, None] = {}  # of all configurations so far; an ordered set, like ``_keys``
         self._keys: dict[bytes, None] = {}
 
-    def of(self, secret: bytes, length: int) -> bytes:
+    def placeholder(self, secret: bytes, length: int) -> bytes:
         """Return the placeholder for a secret, with this length. An empty secret is returned unchanged."""
         if not secret.strip(b"\0"):
             return secret
@@ -53,34 +53,36 @@ class StandIns:
 
     # -- configurations ----------------------------------------------------------------------------------------
 
-    def learn(self, configuration: Configuration) -> None:
+    def add_secrets(self, configuration: Configuration) -> None:
         """Add the secrets of a configuration, with which later adverts may be signed."""
         for instance in configuration.vrrp_instances:
             self._passwords[wire.secret_of(instance)] = None
             if instance.auth_hmac is not None:
                 self._keys.update(dict.fromkeys(key.secret for key in instance.auth_hmac.keys))
 
-    def masked(self, value: Any) -> Any:
+    def redact(self, value: Any) -> Any:
         """Return a tree of dicts and lists, such as a configuration, with placeholders for the fields in ``SECRETS``."""
         if isinstance(value, list | tuple):
-            return [self.masked(item) for item in value]
+            return [self.redact(item) for item in value]
         if not isinstance(value, dict):
             return value
-        return {name: self._field(name, item) if name in SECRETS and item else self.masked(item) for name, item in value.items()}
+        return {name: self._field(name, item) if name in SECRETS and item else self.redact(item) for name, item in value.items()}
 
     def _field(self, name: str, secret: Any) -> Any:
         match name, secret:
             case "password", str():
-                return self.of(bytes_of(secret)[:PASSWORD_BYTES].ljust(PASSWORD_BYTES, b"\0"), PASSWORD_BYTES).decode()
+                return self.placeholder(
+                    encode_lossless(secret)[:PASSWORD_BYTES].ljust(PASSWORD_BYTES, b"\0"), PASSWORD_BYTES
+                ).decode()
             case "secret", bytes():
-                return self.of(secret, KEY_BYTES)
+                return self.placeholder(secret, KEY_BYTES)
             case _, str() | bytes():
                 return MASK  # no decision depends on this secret
-        return self.masked(secret)
+        return self.redact(secret)
 
     # -- adverts -----------------------------------------------------------------------------------------------
 
-    def packet(self, packet: PacketReceived) -> PacketReceived:
+    def redact_packet(self, packet: PacketReceived) -> PacketReceived:
         """Return a redacted packet. A malformed one keeps only its header and length, which determine why it is rejected."""
         original, envelope = packet.payload, packet.envelope
         if envelope is None:
@@ -95,7 +97,7 @@ class StandIns:
             return _header_only(payload)
         advert, version = original, original[0] >> 4
         if version == 2:  # it ends with the password
-            advert = original[:-PASSWORD_BYTES] + self.of(original[-PASSWORD_BYTES:], PASSWORD_BYTES)
+            advert = original[:-PASSWORD_BYTES] + self.placeholder(original[-PASSWORD_BYTES:], PASSWORD_BYTES)
         trailer = self._sign(original, advert, trailer, envelope.source)
         if ":" in envelope.source:  # in IPv6 the checksum covers the trailer too
             return _with_checksum(advert + trailer, payload)
@@ -106,8 +108,8 @@ class StandIns:
         signature = auth_hmac.decode(trailer) if trailer else None
         if signature is not None:
             for key in self._keys:
-                if auth_hmac.is_genuine(signature, original, source, key):
-                    return auth_hmac.sign(advert, source, signature.key, self.of(key, KEY_BYTES), signature.sequence)
+                if auth_hmac.is_authentic(signature, original, source, key):
+                    return auth_hmac.sign(advert, source, signature.key, self.placeholder(key, KEY_BYTES), signature.sequence)
         return trailer[:-_DIGEST_BYTES].ljust(len(trailer), b"\0")
 
     def _authenticate(self, original: bytes, payload: bytes, envelope: Envelope) -> Envelope:
@@ -116,7 +118,7 @@ class StandIns:
             return envelope
         genuine = (password for password in self._passwords if isinstance(ah.verify(original, envelope, password), int))
         password = next(genuine, _WRONG_PASSWORD)
-        return ah.signed_again(envelope, payload, self.of(password, PASSWORD_BYTES))
+        return ah.with_new_digest(envelope, payload, self.placeholder(password, PASSWORD_BYTES))
 
 
 def _header_only(payload: bytes) -> bytes:

@@ -25,67 +25,69 @@ from relevo.node.recorder.balancer import BalancerStart
 from relevo.node.recorder.decode_calls import Call, Decision, Segment
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay_balancer import ReplayedBalancer
-from relevo.node.recorder.replay_vrrp import ReplayedDirector
-from relevo.node.recorder.vrrp import DirectorStart
+from relevo.node.recorder.replay_vrrp import ReplayedEngine
+from relevo.node.recorder.vrrp import VrrpStart
 from relevo.node.vrrp.effects import InstanceChanged
 
 _DECISIONS: Final = frozenset(get_args(Decision))
 
 
-class Ended(msgspec.Struct, frozen=True):
+class Crashed(msgspec.Struct, frozen=True):
     """A call raised this error, which would have crashed the process."""
 
     error: str
 
 
-What = Decision | Gap | Ended
+EventDetail = Decision | Gap | Crashed
 
 
-class Moment(msgspec.Struct, frozen=True):
+class ReplayEvent(msgspec.Struct, frozen=True):
     """An event in a process at ``clock``, in Unix seconds: a decision, a crash, or a gap in the recording."""
 
     process: str
     clock: float
-    what: What
+    what: EventDetail
 
 
 class Difference(msgspec.Struct, frozen=True):
     """The first call whose decisions in the replay differ from the recorded ones."""
 
-    recorded: list[Moment]
-    replayed: list[Moment]
+    recorded: list[ReplayEvent]
+    replayed: list[ReplayEvent]
 
 
-class Outcome(msgspec.Struct):
+class ReplayResult(msgspec.Struct):
     """The result of a replay. ``compared`` counts the recorded decisions that it has reproduced."""
 
-    moments: list[Moment] = []
+    moments: list[ReplayEvent] = []
     compared: int = 0
     difference: Difference | None = None
 
 
-def replay(segments: Iterable[Segment], *, ignore_wording: bool = False) -> Outcome:
+def replay(segments: Iterable[Segment], *, ignore_wording: bool = False) -> ReplayResult:
     """Replay the segments of a recording, one process after the other.
 
     Use ``ignore_wording`` for a recording of another release, which may explain the same decision with a different text.
     """
-    outcome = Outcome()
+    outcome = ReplayResult()
     for process, of_process in groupby(segments, lambda segment: segment.process):
         _replay(process, list(_joined_calls(of_process)), outcome, ignore_wording)
     outcome.moments.sort(key=lambda moment: moment.clock)
     return outcome
 
 
-def _replay(process: str, calls: Sequence[Call], outcome: Outcome, ignore_wording: bool) -> None:
+def _replay(process: str, calls: Sequence[Call], outcome: ReplayResult, ignore_wording: bool) -> None:
     player = _Player()
     for call, following in zip_longest(calls, calls[1:]):
-        clock, decisions = player.clock(call), player.make(call)
-        recorded = [Moment(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
+        clock, decisions = player.clock(call), player.run(call)
+        recorded = [ReplayEvent(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
         if decisions is None:  # no node, or it has not caught up
             outcome.moments += recorded
-            outcome.moments += [Moment(process, made.clock, decision) for made in call.meanwhile for decision in made.decisions]
+            outcome.moments += [
+                ReplayEvent(process, gap_call.clock, decision) for gap_call in call.during_gap for decision in gap_call.decisions
+            ]
             continue
-        replayed = [Moment(process, clock, decision) for decision in decisions]
+        replayed = [ReplayEvent(process, clock, decision) for decision in decisions]
         outcome.moments += replayed
         # The decisions of a process's last call may be missing: it was still running, or the process died during it.
         is_unfinished = not recorded and (following is None or _start(following) is not None)
@@ -95,9 +97,9 @@ def _replay(process: str, calls: Sequence[Call], outcome: Outcome, ignore_wordin
             outcome.difference = Difference(recorded, replayed)
 
 
-def _without_wording(moments: Iterable[Moment]) -> list[What]:
+def _without_wording(moments: Iterable[ReplayEvent]) -> list[EventDetail]:
     """Return the decisions without their explanatory text. Of a reason, only the kind remains."""
-    decisions: list[What] = []
+    decisions: list[EventDetail] = []
     for moment in moments:
         match moment.what:
             case RouteChanged() as changed:
@@ -122,17 +124,17 @@ def _joined_calls(segments: Iterable[Segment]) -> Iterator[Call]:
         previous = segment if segment.calls else None
 
 
-def _start(call: Call) -> DirectorStart | BalancerStart | None:
+def _start(call: Call) -> VrrpStart | BalancerStart | None:
     """Return the snapshot that a call has as its input, if it has one."""
     first = call.inputs[0] if call.inputs else None
-    return first if isinstance(first, DirectorStart | BalancerStart) else None
+    return first if isinstance(first, VrrpStart | BalancerStart) else None
 
 
 class _Player:
     """Replays recorded calls on a node, which it creates at each snapshot and discards at each gap."""
 
     def __init__(self) -> None:
-        self._node: ReplayedDirector | ReplayedBalancer | None = None
+        self._node: ReplayedEngine | ReplayedBalancer | None = None
         self._consumed: deque[float] = deque()
         self._offset = 0.0
 
@@ -142,13 +144,13 @@ class _Player:
             self._offset = call.clock - call.at
         return call.at + self._offset
 
-    def make(self, call: Call) -> tuple[What, ...] | None:
+    def run(self, call: Call) -> tuple[EventDetail, ...] | None:
         """Replay a call and return its decisions; ``None`` if they cannot be compared."""
         start = _start(call)
         if call.gap is not None:
             self._node = None
-        elif isinstance(start, DirectorStart):
-            self._node = ReplayedDirector(start, self._next_consumed)
+        elif isinstance(start, VrrpStart):
+            self._node = ReplayedEngine(start, self._next_consumed)
         elif isinstance(start, BalancerStart):
             self._node = ReplayedBalancer(start, self._next_consumed)
         if self._node is None:
@@ -160,7 +162,7 @@ class _Player:
             raise  # the caller's limits on a replay
         except Exception as error:  # reproducing a crash is one purpose of a recording
             self._node = None
-            return (Ended(f"{type(error).__name__}: {error}"),)
+            return (Crashed(f"{type(error).__name__}: {error}"),)
         decisions: tuple[Any, ...] = tuple(effect for effect in effects if type(effect) in _DECISIONS)
         return decisions if call.at >= self._node.settled_at else None
 

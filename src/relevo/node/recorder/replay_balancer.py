@@ -27,64 +27,78 @@ from relevo.model.service_table import (
     ServiceState,
 )
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.inputs import HelloHeard, Input, Leave, Masters, Orders, OthersKnown, ProbeFinished, UseConfiguration
-from relevo.node.recorder.balancer import BalancerStart, Checked, TableRead, as_observed
+from relevo.node.balancer.inputs import (
+    DrainRoutes,
+    HelloReceived,
+    Input,
+    MasterInstances,
+    PeersConfigured,
+    ProbeFinished,
+    UseConfiguration,
+    UseOverrides,
+)
+from relevo.node.recorder.balancer import BalancerStart, CheckSnapshot, TableRead, as_observed
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.wire.hello import Hello
 
-SETTLED_S: Final = 75.0
+CATCH_UP_S: Final = 75.0
 """Seconds after which a resumed balancer has caught up with the recorded one: running probes and their retries have ended."""
-LONG_AGO_S: Final = 100_000.0
+BACKDATE_S: Final = 100_000.0
 """How long before the snapshot a resumed balancer is configured, so that every slow start is over."""
 
 
 class ReplayedBalancer:
-    """Its decisions are compared from ``settled_at`` on. ``taken`` returns the recorded random numbers, in order."""
+    """Its decisions are compared from ``settled_at`` on. ``next_value`` returns the recorded random numbers, in order."""
 
-    def __init__(self, start: BalancerStart, taken: Callable[[], float]) -> None:
+    def __init__(self, start: BalancerStart, next_value: Callable[[], float]) -> None:
         self.settled_at = -math.inf
         self._start = start
-        self._balancer = Balancer(taken, start.name, start.started_at)
+        self._balancer = Balancer(next_value, start.name, start.started_at)
         if start.removed is not None:
-            self._balancer.table.recall(start.removed)
+            self._balancer.table.adopt(start.removed)
         self._hellos = 0
 
     def begin(self, now: float) -> Sequence[Any]:
         """Bring a resumed balancer to the state of the recorded one."""
         if self._start.resumed:
-            self.settled_at = max(now, self._start.slow_starts_end_at) + SETTLED_S
-            self._resume(now - LONG_AGO_S)
+            self.settled_at = max(now, self._start.slow_starts_end_at) + CATCH_UP_S
+            self._resume(now - BACKDATE_S)
             self._balancer.expire(now)
         return ()
 
     def _resume(self, now: float) -> None:
         start, balancer = self._start, self._balancer
-        inputs: list[Input] = [Masters(start.masters), *start.observed, Orders(start.orders), OthersKnown(start.silent)]
+        inputs: list[Input] = [
+            MasterInstances(start.masters),
+            *start.observed,
+            UseOverrides(start.orders),
+            PeersConfigured(start.silent),
+        ]
         if start.local is not None:
             inputs.append(LocalAddresses(start.local, frozenset()))
         if start.drained:
-            inputs.append(Leave(gone=True))
+            inputs.append(DrainRoutes(gone=True))
         for observed in (*inputs, UseConfiguration(start.configuration)):
             balancer.receive(observed, now)
         balancer.routes.states.update(start.routes)
-        known = {checked.key: checked for checked in start.checks}
+        known = {check_state.key: check_state for check_state in start.checks}
         for key in balancer.services.checks.runners:
-            self._lead(known.get(key) or Checked(key, CheckState.UP), now)
+            self._restore_check(known.get(key) or CheckSnapshot(key, CheckState.UP), now)
         for name, pool in balancer.pools.items():  # between its two thresholds, the quorum state depends only on history
             pool.state = PoolState.DOWN if name in start.without_quorum else PoolState.UP
 
-    def _lead(self, checked: Checked, now: float) -> None:
+    def _restore_check(self, check_state: CheckSnapshot, now: float) -> None:
         """Feed results to a check until it is in its recorded state."""
-        last = checked.last or Result()
+        last = check_state.last or Result()
         passed, failed = (last, Result(Failure.LOCAL)) if last.passed else (Result(), last)
         failures = 0
-        if checked.state in (CheckState.UP, CheckState.RETRYING):
-            self._finish(ProbeFinished(checked.key, passed), now)
-            failures = checked.failures
-        elif checked.state is CheckState.DOWN:
-            failures = self._balancer.services.checks.runners[checked.key].machine.timing.retry + 1
+        if check_state.state in (CheckState.UP, CheckState.RETRYING):
+            self._finish(ProbeFinished(check_state.key, passed), now)
+            failures = check_state.failures
+        elif check_state.state is CheckState.DOWN:
+            failures = self._balancer.services.checks.runners[check_state.key].machine.timing.retry + 1
         for _ in range(failures):
-            self._finish(ProbeFinished(checked.key, failed), now)
+            self._finish(ProbeFinished(check_state.key, failed), now)
 
     def call(self, inputs: Sequence[Any], now: float) -> Sequence[Any]:
         """Pass an input to the balancer, or run its timers if there is none; return effects or table operations."""
@@ -94,10 +108,10 @@ class ReplayedBalancer:
         match observed:
             case TableRead(deviation=deviation, shared=shared):
                 table = self._balancer.table
-                return table.operations(_changed(as_observed(table.desired()), deviation), shared=shared)
+                return table.operations(_apply_operations(as_observed(table.desired()), deviation), shared=shared)
             case ProbeFinished():
                 return self._finish(observed, now)
-            case HelloHeard(said=Hello() as hello):
+            case HelloReceived(said=Hello() as hello):
                 self._hellos += 1  # a hello is accepted only if its number increases, and the recording has no numbers
                 observed = replace(observed, said=replace(hello, number=self._hellos))
         return self._balancer.receive(observed, now)
@@ -110,12 +124,12 @@ class ReplayedBalancer:
         runner = self._balancer.services.checks.runners.get(finished.key)
         if runner is None:
             return ()
-        asking = runner.leader or runner
-        asking.running = True
-        return self._balancer.receive(replace(finished, key=asking.key), now)
+        leader = runner.leader or runner
+        leader.running = True
+        return self._balancer.receive(replace(finished, key=leader.key), now)
 
 
-def _changed(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:
+def _apply_operations(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:
     """Return a table after these operations."""
     services = {state.service.key: state.service for state in table}
     servers = {state.service.key: {server.server.endpoint: server for server in state.servers} for state in table}

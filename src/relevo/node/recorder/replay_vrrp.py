@@ -14,50 +14,50 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.model.bfd import BfdSession
-from relevo.node.recorder.vrrp import DirectorStart
+from relevo.node.recorder.vrrp import VrrpStart
 from relevo.node.vrrp.bfd import MAX_DISCRIMINATOR, MAX_TTL
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.engine import assume_success
-from relevo.node.vrrp.inputs import BfdReceived, Input, OperationFailed, PortFailed, SendFailed
+from relevo.node.vrrp.inputs import AddressOperationFailed, BfdReceived, Input, SendFailed, SocketFailed
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 
-SETTLED_S: Final = 75.0
+CATCH_UP_S: Final = 75.0
 """Seconds after which a resumed engine has caught up with the original: the longest retry delay plus a takeover."""
-_FAILURES: Final = (PortFailed, SendFailed, OperationFailed)
+_FAILURES: Final = (SocketFailed, SendFailed, AddressOperationFailed)
 
 
-class ReplayedDirector:
-    """Its decisions are compared from ``settled_at`` on. ``taken`` returns the recorded random numbers and times, in order."""
+class ReplayedEngine:
+    """Its decisions are compared from ``settled_at`` on. ``next_value`` returns the next recorded random number or time."""
 
-    def __init__(self, start: DirectorStart, taken: Callable[[], float]) -> None:
+    def __init__(self, start: VrrpStart, next_value: Callable[[], float]) -> None:
         self.settled_at = -math.inf
         self._start = start
         # An engine's first random numbers become its BFD discriminators. These values reproduce those in the recorded packets.
         numbers = iter([(session.discriminator - 0.5) / MAX_DISCRIMINATOR for session in start.sessions])
-        self._director = start.director(lambda: next(numbers, None) or taken(), taken)
+        self._engine = start.create_engine(lambda: next(numbers, None) or next_value(), next_value)
 
     def begin(self, now: float) -> Sequence[Effect]:
         """Start the engine. A resumed one gets its sockets, the peers' heartbeats and its BFD sessions immediately."""
-        effects = self._director.start(now)
+        effects = self._engine.start(now)
         if not self._start.resumed:
             return effects
-        self.settled_at = math.inf if self._start.fails else now + SETTLED_S
-        assume_success(self._director, effects, now)
-        assume_success(self._director, self._director.receive_all(self._start.directors, now), now)
+        self.settled_at = math.inf if self._start.fails else now + CATCH_UP_S
+        assume_success(self._engine, effects, now)
+        assume_success(self._engine, self._engine.receive_all(self._start.directors, now), now)
         declared = {session.name: session for session in self._start.configuration.bfd_sessions}
         for session in self._start.sessions:
             if session.up:
-                self._director.receive_all(_handshake(declared[session.name], session.neighbour), now)
+                self._engine.receive_all(_handshake(declared[session.name], session.neighbour), now)
         return ()
 
     def call(self, inputs: Sequence[Input], now: float) -> Sequence[Effect]:
         """Pass inputs to the engine, or run its timers if there are none."""
-        effects = self._director.receive_all(inputs, now) if inputs else self._director.expire(now)
+        effects = self._engine.receive_all(inputs, now) if inputs else self._engine.expire(now)
         if now >= self.settled_at:
             return effects
         if any(isinstance(observed, _FAILURES) for observed in inputs):  # the original and the replay retry at different times
-            self.settled_at = max(self.settled_at, now + SETTLED_S)
-        return assume_success(self._director, effects, now)
+            self.settled_at = max(self.settled_at, now + CATCH_UP_S)
+        return assume_success(self._engine, effects, now)
 
 
 def _handshake(session: BfdSession, neighbour: int) -> list[Input]:

@@ -22,9 +22,9 @@ Memory = bytearray | memoryview
 PAGE: Final = 16 << 10
 """Page size in bytes. A small node's segment has only a few pages, so that there are many candidates for eviction."""
 PAGES: Final = 31
-SEGMENT: Final = 4
+SEGMENT_PAGES: Final = 4
 """Default number of pages per segment: an hour at one advert per second. A segment with a large snapshot gets more."""
-_SEGMENT, _PLACE, _DECIDED, _USED, _WORDS = range(5)
+_SEGMENT, _POSITION, _DECIDED, _USED, _WORDS = range(5)
 """The offsets of a header's words, and their number. Segment 0 marks a free page."""
 _HEADERS: Final = 4 * _WORDS * PAGES
 """Size of all headers. They are contiguous, so that reading them touches no unused page, which would allocate memory."""
@@ -35,7 +35,7 @@ _TRIES: Final = 10
 """Attempts to copy the memory without the writer starting a page during the copy."""
 
 
-class Tape:
+class RingBuffer:
     """The writer. It keeps the segments that a crashed predecessor has left in ``memory``."""
 
     def __init__(self, memory: Memory) -> None:
@@ -43,30 +43,30 @@ class Tape:
         self._headers = self._bytes[:_HEADERS].cast("I")
         self._segment = max(self._headers[_SEGMENT::_WORDS])
         self._header = 0  # the index of the current page's header
-        self._place = 0  # the pages of the current segment so far
-        self._begins = self._at = self._end = 0  # the current page's start, write position and end
+        self._position = 0  # the pages of the current segment so far
+        self._start = self._at = self._end = 0  # the current page's start, write position and end
         self._max_pages = -1
-        self.turned = True
-        """Set when a page is started, and cleared by the caller: ``is_long`` can have changed only then."""
+        self.page_started = True
+        """Set when a page is started, and cleared by the caller: ``is_full`` can have changed only then."""
 
     @property
-    def is_long(self) -> bool:
+    def is_full(self) -> bool:
         """Whether the segment is full, and the caller should begin a new one."""
-        return self._place > self._max_pages
+        return self._position > self._max_pages
 
     def begin(self, state: bytes) -> None:
         """Begin a segment with a snapshot of the node's state, of at most ``MAX_STATE`` bytes."""
         self._segment += 1
-        self._place = 0
-        self._take_page()
+        self._position = 0
+        self._allocate_page()
         self.write(state)
-        self._max_pages = max(SEGMENT, self._place + 1)
-        self.make_room()
+        self._max_pages = max(SEGMENT_PAGES, self._position + 1)
+        self.extend_limit()
 
-    def make_room(self) -> None:
+    def extend_limit(self) -> None:
         """After a large record, let the segment grow to three times its size, but leave half of the pages for the next one."""
-        self._max_pages = max(self._max_pages, min(3 * self._place, PAGES // 2))
-        self.turned = self.is_long  # this record's pages do not indicate a flood, but may have filled the segment
+        self._max_pages = max(self._max_pages, min(3 * self._position, PAGES // 2))
+        self.page_started = self.is_full  # this record's pages do not indicate a flood, but may have filled the segment
 
     def write(self, data: bytes) -> None:
         """Append a record."""
@@ -76,9 +76,9 @@ class Tape:
             return
         self._bytes[self._at : end] = data
         self._at = end
-        self._headers[self._header + _USED] = end - self._begins  # last, so that a reader never sees bytes that are not written
+        self._headers[self._header + _USED] = end - self._start  # last, so that a reader never sees bytes that are not written
 
-    def mark(self) -> None:
+    def mark_decided(self) -> None:
         """Mark this segment as containing decisions, so that it is evicted late."""
         self._headers[self._header + _DECIDED] = 1
 
@@ -86,22 +86,22 @@ class Tape:
         while len(data) > (room := self._end - self._at):
             self.write(data[:room])
             data = data[room:]
-            self._take_page()
+            self._allocate_page()
         self.write(data)
 
-    def _take_page(self) -> None:
+    def _allocate_page(self) -> None:
         free = (page for page in range(PAGES) if not self._headers[_WORDS * page + _SEGMENT])
         page = next(free, None)
         if page is None:
             page = self._evict_segment()
         self._header = _WORDS * page
-        self._begins = self._at = _HEADERS + PAGE * page
-        self._end = self._begins + PAGE
-        self._headers[self._header + _PLACE] = self._place
+        self._start = self._at = _HEADERS + PAGE * page
+        self._end = self._start + PAGE
+        self._headers[self._header + _POSITION] = self._position
         self._headers[self._header + _DECIDED] = self._headers[self._header + _USED] = 0
         self._headers[self._header + _SEGMENT] = self._segment  # last: this makes the page visible to a reader
-        self._place += 1
-        self.turned = True
+        self._position += 1
+        self.page_started = True
 
     def _evict_segment(self) -> int:
         """Free the pages of the least valuable segment, and return one of them."""
@@ -113,8 +113,8 @@ class Tape:
             self._segment += 1
         if len(candidates) > 1:
             candidates.pop()  # keep the newest: it shows how the current state came about
-        eventful = {number for number, is_decided in zip(numbers, decided, strict=True) if is_decided}
-        evicted = min(candidates, key=lambda number: (number in eventful, number))
+        with_decisions = {number for number, is_decided in zip(numbers, decided, strict=True) if is_decided}
+        evicted = min(candidates, key=lambda number: (number in with_decisions, number))
         pages = [page for page, number in enumerate(numbers) if number == evicted]
         for page in pages:
             self._headers[_WORDS * page + _SEGMENT] = 0
@@ -125,7 +125,7 @@ class Segment(msgspec.Struct, frozen=True):
     """The concatenated records of a segment. A gap in the numbers means that a segment was evicted."""
 
     number: int
-    notes: bytes
+    records: bytes
 
 
 def segments(memory: Memory) -> Iterator[Segment]:
@@ -134,14 +134,14 @@ def segments(memory: Memory) -> Iterator[Segment]:
     headers = memoryview(copy)[:_HEADERS].cast("I")
     parts: dict[int, list[tuple[int, bytes]]] = {}
     for page in range(PAGES):
-        number, place, _, used = headers[_WORDS * page : _WORDS * (page + 1)]
-        begins = _HEADERS + PAGE * page
+        number, position, _, used = headers[_WORDS * page : _WORDS * (page + 1)]
+        start = _HEADERS + PAGE * page
         if number:
-            parts.setdefault(number, []).append((place, copy[begins : begins + used]))
+            parts.setdefault(number, []).append((position, copy[start : start + used]))
     for number in sorted(parts):
-        places, notes = zip(*sorted(parts[number]), strict=True)
-        if places[0] == 0:
-            yield Segment(number, b"".join(notes))
+        positions, records = zip(*sorted(parts[number]), strict=True)
+        if positions[0] == 0:
+            yield Segment(number, b"".join(records))
 
 
 def _consistent_copy(memory: Memory) -> bytes:

@@ -11,21 +11,21 @@ from typing import get_args
 import msgspec
 from msgspec.structs import replace
 
-from relevo.fsm.heartbeat import Heard
+from relevo.fsm.heartbeat import PeerLiveness
 from relevo.model import Configuration, Tracked
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import inputs as see
-from relevo.node.vrrp.effects import DirectorChanged, Effect, GroupChanged, InstanceChanged, SessionChanged
-from relevo.node.vrrp.engine import Director
-from relevo.node.vrrp.inputs import AddressKey, Input, Observation, World
-from relevo.node.vrrp.tracker_values import declared_sources
+from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged, PeerChanged, SessionChanged
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.inputs import AddressKey, Input, NetworkState, Observation
+from relevo.node.vrrp.tracker_values import declared_trackers
 from relevo.wire.bfd import SessionState
 
-Decision = InstanceChanged | GroupChanged | SessionChanged | DirectorChanged
+Decision = InstanceChanged | GroupChanged | SessionChanged | PeerChanged
 
 
-class Session(msgspec.Struct, frozen=True):
+class BfdSnapshot(msgspec.Struct, frozen=True):
     """A BFD session in a snapshot. ``neighbour`` is the discriminator of the other end."""
 
     name: str
@@ -34,8 +34,8 @@ class Session(msgspec.Struct, frozen=True):
     up: bool
 
 
-class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
-    """The snapshot at the start of a segment: the arguments of a ``Director``.
+class VrrpStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
+    """The snapshot at the start of a segment: the arguments of a ``VrrpEngine``.
 
     For a running engine (``resumed``) they are those with which a worker would replace it after a crash. BFD also needs its
     ``sessions``, because the recorded neighbour does not repeat its handshake. ``fails`` means that a system operation was
@@ -43,7 +43,7 @@ class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStar
     """
 
     configuration: Configuration
-    world: World
+    world: NetworkState
     masters: frozenset[str] = frozenset()
     handed_over: frozenset[str] = frozenset()
     placed: frozenset[AddressKey] = frozenset()
@@ -52,13 +52,13 @@ class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStar
     observed: tuple[Observation, ...] = ()
     hold_s: float = 0.0
     resumed: bool = False
-    sessions: tuple[Session, ...] = ()
+    sessions: tuple[BfdSnapshot, ...] = ()
     fails: bool = False
-    directors: tuple[Heard, ...] = ()
+    directors: tuple[PeerLiveness, ...] = ()
 
-    def director(self, draw: Callable[[], float], utc: Callable[[], float]) -> Director:
+    def create_engine(self, draw: Callable[[], float], utc: Callable[[], float]) -> VrrpEngine:
         """Create a VRRP engine from this snapshot."""
-        return Director(
+        return VrrpEngine(
             self.configuration,
             self.world,
             resume=self.masters,
@@ -73,29 +73,29 @@ class DirectorStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStar
         )
 
 
-class DirectorRecorder(Recorder):
+class VrrpRecorder(Recorder):
     """Forwards calls to its ``director`` and records them."""
 
     DECISIONS = frozenset(get_args(Decision))
 
     def __init__(
         self,
-        start: DirectorStart,
+        start: VrrpStart,
         memory: Memory,
         *,
         draw: Callable[[], float] = lambda: 0.5,
         utc: Callable[[], float] = lambda: 0.0,
     ) -> None:
         super().__init__(memory, utc)
-        self._start: DirectorStart | None = start
+        self._start: VrrpStart | None = start
         self._links = start.world.links  # as last observed: the engine may apply a link change after a delay
-        self.director = start.director(self.noting(draw), self.noting(utc))
+        self.engine = start.create_engine(self.recorded_source(draw), self.recorded_source(utc))
 
     def start(self, now: float) -> list[Effect]:
         """Begin with the first configuration."""
         self.begin(now)
         self._start = None
-        return self._note_outcome(self.director.start(now))
+        return self._record_outcome(self.engine.start(now))
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
         """Process an input."""
@@ -103,28 +103,28 @@ class DirectorRecorder(Recorder):
             self._links = observed.world.links
         if isinstance(observed, see.Configure):
             configuration = _without_services(observed.configuration)
-            self._note_call((replace(observed, configuration=configuration),), now, configures=True)
+            self._record_call((replace(observed, configuration=configuration),), now, configures=True)
         else:
-            self._note_call((observed,), now)
-        return self._note_outcome(self.director.receive(observed, now))
+            self._record_call((observed,), now)
+        return self._record_outcome(self.engine.receive(observed, now))
 
     def receive_all(self, inputs: Sequence[Input], now: float) -> list[Effect]:
         """Process inputs that arrived together: packets, or the results of effects."""
         if not inputs:  # a replay would treat a call without inputs as a timer call
             return []
-        self._note_call(inputs, now)
-        return self._note_outcome(self.director.receive_all(inputs, now))
+        self._record_call(inputs, now)
+        return self._record_outcome(self.engine.receive_all(inputs, now))
 
     def expire(self, now: float) -> list[Effect]:
         """Process every timer that is due."""
-        self._note_call((), now)
-        return self._note_outcome(self.director.expire(now))
+        self._record_call((), now)
+        return self._record_outcome(self.engine.expire(now))
 
-    def state(self, now: float) -> DirectorStart:
+    def snapshot_state(self, now: float) -> VrrpStart:
         """Return the snapshot for a new segment."""
         start = self._start
         if start is None:
-            start = snapshot(self.director, replace(self.director.world, links=self._links), now)
+            start = snapshot(self.engine, replace(self.engine.network, links=self._links), now)
         return replace(start, configuration=_without_services(start.configuration))
 
 
@@ -133,26 +133,28 @@ def _without_services(configuration: Configuration) -> Configuration:
     return replace(configuration, virtual_servers=())
 
 
-def snapshot(director: Director, world: World, now: float) -> DirectorStart:
+def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart:
     """Return the snapshot of a running VRRP engine."""
-    routers, situation = director.routers.values(), director.situation
-    value = situation.sources.observed(situation.world)
-    sources = sorted(declared_sources(situation.configuration))
-    return DirectorStart(
-        configuration=situation.configuration,
-        world=world,
+    routers, context = engine.routers.values(), engine.context
+    value = context.tracker_values.lookup(context.network)
+    sources = sorted(declared_trackers(context.configuration))
+    return VrrpStart(
+        configuration=context.configuration,
+        world=network,
         masters=frozenset(router.instance.name for router in routers if router.machine.has_addresses),
         handed_over=frozenset(router.instance.name for router in routers if router.machine.preemption.suppressed),
-        placed=frozenset(situation.addresses.placed),
+        placed=frozenset(context.addresses.placed),
         plane_ready=all(router.machine.preemption.plane_ready for router in routers),
         synced=any(router.machine.preemption.synced for router in routers),
         observed=tuple(Observation(kind, value(Tracked(kind, name)), name) for kind, name in sources),
-        hold_s=max(0.0, director.virtual_routers.hold_until - now),
+        hold_s=max(0.0, engine.virtual_routers.hold_until - now),
         resumed=True,
-        directors=tuple(director.second_way.others.directors.values()),
-        fails=any(router.port.fault or router.sending.fault or router.placing.refused for router in routers),
+        directors=tuple(engine.heartbeat_failover.peers.by_address.values()),
+        fails=any(
+            router.socket_backoff.fault or router.send_backoff.fault or router.address_failures.rejected for router in routers
+        ),
         sessions=tuple(
-            Session(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)
-            for name, machine in director.sessions.machines.items()
+            BfdSnapshot(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)
+            for name, machine in engine.sessions.machines.items()
         ),
     )

@@ -19,86 +19,86 @@ from relevo.fsm.faults import Fault, FaultKind
 from relevo.fsm.vrrp.timers import master_down_s
 from relevo.model import VrrpInstance
 from relevo.model.vrrp import PRIORITY_LAST_RESORT
-from relevo.node.vrrp.inputs import SetAddress, World
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
 
-TRY_S: Final = 10.0
+TRIAL_INTERVAL_S: Final = 10.0
 """Seconds between trials of the rejected addresses."""
 
 
-class Placing:
+class AddressFailures:
     """The rejected addresses of one virtual router, and whether it may be master without them."""
 
     def __init__(self) -> None:
-        self.refused: dict[SetAddress, str] = {}
-        self.tries = False
+        self.rejected: dict[InterfaceAddress, str] = {}
+        self.in_trial = False
         """Whether a trial is in progress."""
-        self._try_at: float | None = None
-        self._alone_at: float | None = None  # without an advert by this time, no other node is master
+        self._trial_at: float | None = None
+        self._tolerate_at: float | None = None  # without an advert by this time, no other node is master
         self._tolerated = False  # whether it may be master without the rejected addresses
 
     @property
     def fault(self) -> Fault | None:
         """The fault, while another node may be master."""
-        return Fault(FaultKind.ADDRESS, next(iter(self.refused.values()))) if self.refused and not self._tolerated else None
+        return Fault(FaultKind.ADDRESS, next(iter(self.rejected.values()))) if self.rejected and not self._tolerated else None
 
     def priority(self, wanted: int) -> int:
         """Return the priority to advertise."""
-        return min(wanted, PRIORITY_LAST_RESORT) if self.refused and self._tolerated else wanted
+        return min(wanted, PRIORITY_LAST_RESORT) if self.rejected and self._tolerated else wanted
 
-    def refuse(self, address: SetAddress, reason: str, instance: VrrpInstance, now: float) -> None:
+    def record_failure(self, address: InterfaceAddress, reason: str, instance: VrrpInstance, now: float) -> None:
         """Record that the kernel rejected an address."""
-        self.refused[address] = reason
-        self.tries, self._try_at = False, now + TRY_S
-        if not self._tolerated and self._alone_at is None:
+        self.rejected[address] = reason
+        self.in_trial, self._trial_at = False, now + TRIAL_INTERVAL_S
+        if not self._tolerated and self._tolerate_at is None:
             self._wait(instance, now)
 
-    def heard(self, instance: VrrpInstance, now: float) -> None:
+    def record_other_master(self, instance: VrrpInstance, now: float) -> None:
         """Record that another node is master."""
-        if self.refused:
+        if self.rejected:
             self._tolerated = False
             self._wait(instance, now)
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return earliest((self._try_at, self._alone_at))
+        return earliest((self._trial_at, self._tolerate_at))
 
     def expire(self, now: float) -> bool:
         """Start a trial, or allow MASTER state without the addresses, when due; return whether the latter has happened."""
-        if self._alone_at is not None and self._alone_at <= now:
-            self._alone_at, self._tolerated = None, True
+        if self._tolerate_at is not None and self._tolerate_at <= now:
+            self._tolerate_at, self._tolerated = None, True
             return True
-        if self._try_at is not None and self._try_at <= now:
-            self._try_at, self.tries = None, True
+        if self._trial_at is not None and self._trial_at <= now:
+            self._trial_at, self.in_trial = None, True
         return False
 
     def confirm(self) -> None:
-        """Clear the fault after a successful trial. After a failed one, ``refuse`` has already cleared ``tries``."""
-        if self.tries:
-            self.forget()
+        """Clear the fault after a successful trial. After a failed one, ``record_failure`` has already cleared ``in_trial``."""
+        if self.in_trial:
+            self.reset()
 
-    def observe(self, world: World) -> None:
+    def observe(self, network: NetworkState) -> None:
         """Forget the rejected addresses that now exist, and those whose interface is gone."""
-        if not self.refused:
+        if not self.rejected:
             return
-        present, links = {observed.set for observed in world.addresses}, {link.index for link in world.links.values()}
-        self.refused = {
-            address: why for address, why in self.refused.items() if address not in present and address.index in links
+        present, links = {observed.set for observed in network.addresses}, {link.index for link in network.links.values()}
+        self.rejected = {
+            address: why for address, why in self.rejected.items() if address not in present and address.index in links
         }
-        if not self.refused:
-            self.forget()
+        if not self.rejected:
+            self.reset()
 
-    def hasten(self, now: float) -> None:
+    def retry_now(self, now: float) -> None:
         """Retry immediately, because the network has changed."""
-        if self._try_at is not None:
-            self._try_at = now
+        if self._trial_at is not None:
+            self._trial_at = now
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Forget all rejected addresses."""
-        self.refused.clear()
-        self.tries = self._tolerated = False
-        self._try_at = self._alone_at = None
+        self.rejected.clear()
+        self.in_trial = self._tolerated = False
+        self._trial_at = self._tolerate_at = None
 
     def _wait(self, instance: VrrpInstance, now: float) -> None:
         """Wait for the master-down interval plus one second, because the other nodes may hit the same failure first."""
         down = master_down_s(instance.version, instance.priority, instance.advert_interval_s, instance.down_timer_adverts)
-        self._alone_at = now + down + 1.0
+        self._tolerate_at = now + down + 1.0

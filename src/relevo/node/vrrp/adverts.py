@@ -15,18 +15,18 @@ from msgspec.structs import replace
 
 from relevo.fsm.vrrp import State, VrrpMachine
 from relevo.model import AuthHmac
-from relevo.node.vrrp.auth_hmac import Signatures
+from relevo.node.vrrp.auth_hmac import HmacAuthenticator
 from relevo.wire import ah, auth_hmac
 from relevo.wire import vrrp as wire
-from relevo.wire.vrrp import Advert, AdvertRefusal, Envelope
+from relevo.wire.vrrp import Advert, AdvertDropReason, Envelope
 
 
-class Adverts:
+class AdvertCodec:
     """Encodes and decodes adverts using the configuration and address of ``machine``. ``utc`` returns Unix seconds."""
 
     def __init__(self, machine: VrrpMachine, utc: Callable[[], float]) -> None:
-        self.signatures = Signatures(utc)
-        self.borrows_source = False
+        self.signatures = HmacAuthenticator(utc)
+        self.has_nonlocal_source = False
         """Whether the source address of adverts is not on this host, so that another node may send from it too."""
         self._machine = machine
         self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master repeats the same advert
@@ -35,7 +35,7 @@ class Adverts:
         self._identification = 0  # in the IP header of the last packet with AH
         self._trailer = b""  # the signature of the advert that is being sent
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Discard encoded and decoded adverts, after a change of the configuration or the source address."""
         self._encoded.clear()
         self._last = None
@@ -93,22 +93,22 @@ class Adverts:
 
     # -- receiving ---------------------------------------------------------------------------------------------
 
-    def decode(self, payload: bytes, envelope: Envelope | None) -> Advert | AdvertRefusal:
+    def decode(self, payload: bytes, envelope: Envelope | None) -> Advert | AdvertDropReason:
         """Decode and check a packet from this router's socket; return the advert or why it is rejected."""
         if envelope is None:
-            return AdvertRefusal.TRUNCATED
+            return AdvertDropReason.TRUNCATED
         if self._last is not None:
             # A master repeats the same bytes. The state is compared too, because ``_own_source`` depends on it.
             last_payload, last_envelope, last_advert, last_state = self._last
             if payload == last_payload and envelope == last_envelope and self._machine.state is last_state:
                 return last_advert
-        return self._decode_anew(payload, envelope)
+        return self._decode_uncached(payload, envelope)
 
-    def _decode_anew(self, payload: bytes, envelope: Envelope) -> Advert | AdvertRefusal:
+    def _decode_uncached(self, payload: bytes, envelope: Envelope) -> Advert | AdvertDropReason:
         instance = self._machine.instance
         # Without AH there is no sequence number: use the next one, which passes the test below.
         number = ah.verify(payload, envelope, wire.secret_of(instance)) if instance.has_ah else self._sequence + 1
-        if isinstance(number, AdvertRefusal):
+        if isinstance(number, AdvertDropReason):
             return number
         signing, trailer = instance.auth_hmac, b""
         if signing is not None:
@@ -116,16 +116,16 @@ class Adverts:
         covered = self._covered(envelope)
         advert = wire.decode(payload, covered, pseudo_header=self._has_pseudo_header, trailer=trailer)
         # Accept both checksum variants, so that nodes can be switched one by one.
-        if advert is AdvertRefusal.CHECKSUM and not instance.is_ipv6:
+        if advert is AdvertDropReason.CHECKSUM and not instance.is_ipv6:
             advert = wire.decode(payload, covered, pseudo_header=not self._has_pseudo_header, trailer=trailer)
-        if isinstance(advert, AdvertRefusal):
+        if isinstance(advert, AdvertDropReason):
             return advert
         # Sequence numbers are checked last: an advert that is rejected for another reason must not consume one.
-        refusal = wire.admit(advert, envelope, instance, self._own_source(advert), self._machine.master_address)
+        refusal = wire.check_advert(advert, envelope, instance, self._own_source(advert), self._machine.master_address)
         if refusal is None and signing is not None:
-            refusal = self.signatures.refusal(trailer, payload, envelope.source, signing)
+            refusal = self.signatures.verify(trailer, payload, envelope.source, signing)
         if refusal is None and number <= self._sequence:
-            refusal = AdvertRefusal.SEQUENCE
+            refusal = AdvertDropReason.SEQUENCE
         if refusal is not None:
             return refusal
         if instance.has_ah:
@@ -138,7 +138,7 @@ class Adverts:
         """Return the source that identifies ``advert`` as this router's own, looped back by the network; empty for none."""
         machine = self._machine
         could_be_ours = machine.has_addresses and advert.priority in (machine.priority, wire.PRIORITY_STOP)
-        return machine.own_address if could_be_ours or not self.borrows_source else ""
+        return machine.own_address if could_be_ours or not self.has_nonlocal_source else ""
 
     # -- checksum coverage -------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from relevo.model import AuthHmac
 from relevo.wire import auth_hmac as wire
-from relevo.wire.vrrp import AdvertRefusal
+from relevo.wire.vrrp import AdvertDropReason
 
 UNITS_PER_S: Final = 2**32
 """Sequence number increments per second."""
@@ -20,7 +20,7 @@ MAX_SENDERS: Final = 64
 """Senders whose last number is stored, which requires a valid signature. When the table is full, the oldest is evicted."""
 
 
-class Signatures:
+class HmacAuthenticator:
     """Signs and verifies adverts. ``utc`` returns Unix seconds."""
 
     def __init__(self, utc: Callable[[], float]) -> None:
@@ -42,28 +42,28 @@ class Signatures:
         If the clock was set back by more than the time window, the sequence restarts: receivers would reject any other number.
         """
         clock = (int(self._utc() * 2**16) << 16) & wire.MAX_SEQUENCE  # the lowest 16 bits are left for counting
-        is_stranded = window_s and self._sent - clock > window_s * UNITS_PER_S
-        return clock if clock > self._sent or is_stranded else (self._sent + 1) & wire.MAX_SEQUENCE
+        was_set_back = window_s and self._sent - clock > window_s * UNITS_PER_S
+        return clock if clock > self._sent or was_set_back else (self._sent + 1) & wire.MAX_SEQUENCE
 
-    def refusal(self, trailer: bytes, advert: bytes, source: str, settings: AuthHmac) -> AdvertRefusal | None:
+    def verify(self, trailer: bytes, advert: bytes, source: str, settings: AuthHmac) -> AdvertDropReason | None:
         """Return why an advert is rejected; ``trailer`` is empty if it has none."""
         if not trailer:
-            return AdvertRefusal.NOT_SIGNED if settings.mode is settings.mode.ENFORCE else None
+            return AdvertDropReason.NOT_SIGNED if settings.mode is settings.mode.ENFORCE else None
         signature = wire.decode(trailer)
         if signature is None:
-            return AdvertRefusal.AUTHENTICATION_TYPE
+            return AdvertDropReason.AUTHENTICATION_TYPE
         now, window = self._utc(), settings.time_window_s
         if window and abs(now - signature.utc) > window:  # first, because it is cheaper than the digest
-            return AdvertRefusal.TIME_WINDOW
+            return AdvertDropReason.TIME_WINDOW
         key = settings.secret(signature.key)
         if not key:
-            return AdvertRefusal.UNKNOWN_KEY
-        if not wire.is_genuine(signature, advert, source, key):
-            return AdvertRefusal.AUTHENTICATION
+            return AdvertDropReason.UNKNOWN_KEY
+        if not wire.is_authentic(signature, advert, source, key):
+            return AdvertDropReason.AUTHENTICATION
         last = self._last.get(source, -1)
         # A last number beyond the window can no longer be replayed: the sender's clock was ahead and has been corrected.
         if signature.sequence <= last and not (window and last / UNITS_PER_S - now > window):
-            return AdvertRefusal.SEQUENCE
+            return AdvertDropReason.SEQUENCE
         if source not in self._last and len(self._last) >= MAX_SENDERS:
             del self._last[next(iter(self._last))]
         self._last[source] = signature.sequence

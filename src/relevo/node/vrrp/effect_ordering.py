@@ -15,46 +15,46 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, get_args
 
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.fsm.vrrp import State
 from relevo.node.vrrp.effects import (
     AddAddress,
     AddLink,
     AddRoute,
-    Announce,
     Confirm,
-    DirectorChanged,
     Effect,
     GroupChanged,
     InstanceChanged,
     InstanceContested,
     InstanceNoticed,
     LocalAddresses,
-    LowerLink,
-    RaiseLink,
+    PeerChanged,
     RemoveAddress,
     RemoveLink,
     RemoveRoute,
+    SendGarp,
     SessionChanged,
+    SetLinkDown,
+    SetLinkUp,
     TryAddress,
 )
 
 Change = InstanceChanged | GroupChanged
 
 _ORDER: Final[tuple[tuple[type[Effect], ...], ...]] = (
-    (Announce,),  # for addresses that an earlier step has set
-    (AddLink, RaiseLink),  # adverts are sent through these links
+    (SendGarp,),  # for addresses that an earlier step has set
+    (AddLink, SetLinkUp),  # adverts are sent through these links
     (),  # sockets and packets: every effect that is not listed here
     # Before its addresses are removed: the kernel would send multicast leave reports from the virtual MAC address, and switches
     # would then forward the new master's packets to this node until the next advert.
-    (LowerLink,),
+    (SetLinkDown,),
     (TryAddress,),  # a trial must see the addresses before they change
     (RemoveRoute,),  # before its source address, whose removal would also delete the route
     (AddAddress, RemoveAddress),
     (AddRoute,),  # after its source address
     (LocalAddresses,),
     (RemoveLink,),  # after its addresses are gone
-    (*get_args(Said), InstanceChanged, InstanceNoticed, InstanceContested, SessionChanged, DirectorChanged),
+    (*get_args(Reportable), InstanceChanged, InstanceNoticed, InstanceContested, SessionChanged, PeerChanged),
     (GroupChanged,),  # FIFOs and scripts are notified of a group after its members, as in keepalived
 )
 _PACKETS: Final = _ORDER.index(())
@@ -69,7 +69,7 @@ class EffectBuffer:
         """Set by the engine when ``Confirmed`` has arrived."""
         self._effects: list[Effect] = []
         # Both by the type of the change and the name of the instance or group:
-        self._held: dict[tuple[type, str], Change] = {}
+        self._pending: dict[tuple[type, str], Change] = {}
         self._reported: dict[tuple[type, str], str] = {}  # the last state reported
 
     def add(self, effects: Iterable[Effect]) -> None:
@@ -78,7 +78,7 @@ class EffectBuffer:
 
     def flush(self, is_master: Callable[[Change], bool]) -> list[Effect]:
         """Remove and return all effects in order. ``is_master`` returns whether a pending change to MASTER is still valid."""
-        new_masters = self._release(is_master) if self.confirmed else []
+        new_masters = self._take_confirmed(is_master) if self.confirmed else []
         self.confirmed = False
         added, self._effects = self._effects, []
         effects: list[Effect] = []
@@ -89,7 +89,7 @@ class EffectBuffer:
             elif not isinstance(effect, Change):
                 effects.append(effect)
             elif effect.state == State.MASTER:
-                self._hold(effect)
+                self._add_pending(effect)
                 needs_confirmation = True
             elif self._is_new(effect):
                 effects.append(effect)
@@ -99,21 +99,21 @@ class EffectBuffer:
             effects.append(Confirm())
         return effects
 
-    def _hold(self, change: Change) -> None:
+    def _add_pending(self, change: Change) -> None:
         key = (type(change), change.name)
-        self._held.pop(key, None)  # so that it moves to the end
-        self._held[key] = change
+        self._pending.pop(key, None)  # so that it moves to the end
+        self._pending[key] = change
 
-    def _release(self, is_master: Callable[[Change], bool]) -> list[Change]:
+    def _take_confirmed(self, is_master: Callable[[Change], bool]) -> list[Change]:
         """Return the pending changes whose routers are still master, and drop the others."""
-        masters = [change for change in self._held.values() if is_master(change)]
+        masters = [change for change in self._pending.values() if is_master(change)]
         self._reported.update({(type(change), change.name): change.state for change in masters})
-        self._held.clear()
+        self._pending.clear()
         return masters
 
     def _is_new(self, change: Change) -> bool:
         """Whether a state differs from the last reported one. After an unreported, failed takeover it may be the same."""
         key = (type(change), change.name)
-        self._held.pop(key, None)
+        self._pending.pop(key, None)
         previous, self._reported[key] = self._reported.get(key), change.state
         return previous != change.state

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import msgspec
 
-from relevo.fsm.reporting import Said
+from relevo.fsm.reporting import Reportable
 from relevo.fsm.vrrp import State
 from relevo.model import VirtualLink
 from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
-from relevo.node.vrrp.inputs import SetAddress
-from relevo.wire.heartbeat import Stance
+from relevo.node.vrrp.inputs import InterfaceAddress
+from relevo.wire.heartbeat import InstanceStatus
 
 
-class PortSpec(msgspec.Struct, frozen=True):
+class SocketSpec(msgspec.Struct, frozen=True):
     """The socket that a router needs: raw on ``link`` (protocol 112), or UDP when ``udp_port`` is not 0.
 
     With a multicast ``group`` the socket joins it; otherwise adverts are unicast, with the TTL or hop limit ``ttl``. With ``ah``
@@ -35,14 +35,14 @@ class PortSpec(msgspec.Struct, frozen=True):
     borrowed: bool = False
 
 
-class OpenPort(msgspec.Struct, frozen=True):
+class OpenSocket(msgspec.Struct, frozen=True):
     """Open the socket of ``router``; the result is ``PortOpened`` or ``PortFailed``."""
 
     router: str
-    spec: PortSpec
+    spec: SocketSpec
 
 
-class ClosePort(msgspec.Struct, frozen=True):
+class CloseSocket(msgspec.Struct, frozen=True):
     """Close the socket of ``router``."""
 
     router: str
@@ -55,7 +55,7 @@ class LimitSenders(msgspec.Struct, frozen=True):
     senders: tuple[str, ...] | None
 
 
-class HearClaims(msgspec.Struct, frozen=True):
+class WatchAddresses(msgspec.Struct, frozen=True):
     """From now on, report each other host that announces or uses one of ``addresses`` as ``AddressClaimed``."""
 
     addresses: frozenset[str]
@@ -78,14 +78,14 @@ class AddLink(msgspec.Struct, frozen=True):
     base: int
 
 
-class RaiseLink(msgspec.Struct, frozen=True):
+class SetLinkUp(msgspec.Struct, frozen=True):
     """Set a link administratively up."""
 
     name: str
     index: int
 
 
-class LowerLink(msgspec.Struct, frozen=True):
+class SetLinkDown(msgspec.Struct, frozen=True):
     """Set a link administratively down."""
 
     name: str
@@ -102,20 +102,20 @@ class RemoveLink(msgspec.Struct, frozen=True):
 class AddAddress(msgspec.Struct, frozen=True):
     """Add an address. IPv6 skips duplicate address detection, because the previous master had the address until now."""
 
-    address: SetAddress
+    address: InterfaceAddress
 
 
 class TryAddress(msgspec.Struct, frozen=True):
     """Add an address and remove it immediately, to test whether the kernel accepts it. A failure is reported as for adding."""
 
-    address: SetAddress
+    address: InterfaceAddress
 
 
 class RemoveAddress(msgspec.Struct, frozen=True):
     """Remove an address. ``survivors`` are secondary addresses that the kernel would remove with it, and that must stay."""
 
-    address: SetAddress
-    survivors: tuple[SetAddress, ...] = ()
+    address: InterfaceAddress
+    survivors: tuple[InterfaceAddress, ...] = ()
 
 
 class AddRoute(msgspec.Struct, frozen=True):
@@ -130,14 +130,14 @@ class RemoveRoute(msgspec.Struct, frozen=True):
     entry: Route | Rule
 
 
-class Announce(msgspec.Struct, frozen=True):
+class SendGarp(msgspec.Struct, frozen=True):
     """Send a gratuitous ARP or an unsolicited neighbour advertisement for ``address`` on ``link``."""
 
     link: Link
     address: str
 
 
-class AskWhoHas(msgspec.Struct, frozen=True):
+class ProbeAddress(msgspec.Struct, frozen=True):
     """Probe for ``address`` on ``link`` without changing any neighbour's cache. A reply is reported as ``AddressClaimed``."""
 
     link: Link
@@ -153,10 +153,10 @@ class ListNeighbours(msgspec.Struct, frozen=True):
     ipv6: bool
 
 
-class SayStances(msgspec.Struct, frozen=True):
+class PublishInstanceStatus(msgspec.Struct, frozen=True):
     """Send this instance status in all further heartbeats."""
 
-    stances: tuple[Stance, ...]
+    stances: tuple[InstanceStatus, ...]
 
 
 class Fence(msgspec.Struct, frozen=True, tag=True):
@@ -193,7 +193,7 @@ class InstanceContested(msgspec.Struct, frozen=True, tag=True):
     reason: str
 
 
-class BfdEnd(msgspec.Struct, frozen=True):
+class BfdEndpoint(msgspec.Struct, frozen=True):
     """The parameters for sending the packets of a BFD session. With an empty ``source``, the route selects it."""
 
     session: str
@@ -210,7 +210,7 @@ class ProbePeer(msgspec.Struct, frozen=True):
     link: int
 
 
-class DirectorChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
+class PeerChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
     """A peer went down or came up. ``name`` is empty if the peer has never sent it."""
 
     address: str
@@ -219,10 +219,10 @@ class DirectorChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
     reason: Reason | None = None
 
 
-class UseBfd(msgspec.Struct, frozen=True):
+class ConfigureBfd(msgspec.Struct, frozen=True):
     """From now on, send and receive the packets of exactly these sessions."""
 
-    ends: tuple[BfdEnd, ...]
+    ends: tuple[BfdEndpoint, ...]
 
 
 class SendBfd(msgspec.Struct, frozen=True):
@@ -257,33 +257,33 @@ class LocalAddresses(msgspec.Struct, frozen=True, tag="LocalAddresses"):
 
 
 Effect = (
-    Said
-    | OpenPort
-    | ClosePort
+    Reportable
+    | OpenSocket
+    | CloseSocket
     | LimitSenders
-    | HearClaims
+    | WatchAddresses
     | SendPacket
     | AddLink
-    | RaiseLink
-    | LowerLink
+    | SetLinkUp
+    | SetLinkDown
     | RemoveLink
     | AddAddress
     | TryAddress
     | RemoveAddress
     | AddRoute
     | RemoveRoute
-    | Announce
-    | AskWhoHas
+    | SendGarp
+    | ProbeAddress
     | ListNeighbours
-    | SayStances
+    | PublishInstanceStatus
     | Fence
     | Confirm
     | InstanceChanged
     | InstanceNoticed
     | InstanceContested
     | ProbePeer
-    | DirectorChanged
-    | UseBfd
+    | PeerChanged
+    | ConfigureBfd
     | SendBfd
     | SessionChanged
     | GroupChanged

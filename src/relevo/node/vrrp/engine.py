@@ -18,36 +18,36 @@ from typing import Final
 from relevo.fsm.base import earliest
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration
-from relevo.node.component import Part
+from relevo.node.component import Component
 from relevo.node.vrrp import inputs as observation
-from relevo.node.vrrp.bfd import Sessions
-from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.bfd import BfdSessions
+from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effect_ordering import EffectBuffer
-from relevo.node.vrrp.effects import Confirm, Effect, OpenPort
-from relevo.node.vrrp.garp import Announcements
-from relevo.node.vrrp.heartbeat.failover import SecondWay
-from relevo.node.vrrp.inputs import AddressKey, Input, ObservedAddress, SetAddress, World
-from relevo.node.vrrp.interfaces import Interfaces
-from relevo.node.vrrp.receive import Hearing
-from relevo.node.vrrp.reconcile_addresses import removal, wanted_addresses
-from relevo.node.vrrp.reevaluate_instances import Standings
+from relevo.node.vrrp.effects import Confirm, Effect, OpenSocket
+from relevo.node.vrrp.garp import GarpScheduler
+from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
+from relevo.node.vrrp.inputs import AddressKey, Input, InterfaceAddress, NetworkState, ObservedAddress
+from relevo.node.vrrp.interfaces import NetworkReconciler
+from relevo.node.vrrp.receive import PacketReceiver
+from relevo.node.vrrp.reconcile_addresses import desired_addresses, removal
+from relevo.node.vrrp.reevaluate_instances import InstanceEvaluator
 from relevo.node.vrrp.router import Router
-from relevo.node.vrrp.tracker_values import SourceKey, Sources
-from relevo.node.vrrp.unicast_peers import Peers
+from relevo.node.vrrp.tracker_values import SourceKey, TrackerValues
+from relevo.node.vrrp.unicast_peers import UnicastPeerMonitor
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire import rtnetlink
 
-_FREQUENT = (
+_FREQUENT_INPUTS = (
     observation.PacketReceived,
     observation.BfdReceived,
     observation.AddressClaimed,
-    observation.PeersMissed,
-    observation.StoodStill,
+    observation.PeersUnreachable,
+    observation.Stalled,
 )
-"""These inputs arrive by the thousand, so the engine reconciles only if a component has set ``situation.unsettled``."""
+"""These inputs arrive by the thousand, so the engine reconciles only if a component has set ``situation.needs_reconcile``."""
 
 
-class Director:
+class VrrpEngine:
     """All virtual routers. These arguments describe the state from before this engine started:
 
     resume, placed        the instances that were master, and the addresses that were set
@@ -61,7 +61,7 @@ class Director:
     def __init__(
         self,
         configuration: Configuration,
-        world: World,
+        network: NetworkState,
         *,
         resume: frozenset[str] = frozenset(),
         handed_over: frozenset[str] = frozenset(),
@@ -73,12 +73,12 @@ class Director:
         draw: Callable[[], float] = lambda: 0.5,
         utc: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        self._first = configuration  # ``start`` applies it like a reload of an empty configuration
+        self._initial_configuration = configuration  # ``start`` applies it like a reload of an empty configuration
         self._hold_s = hold_s
-        self.situation = Situation(world, Sources(sources or {}), placed)
-        self._announcements = Announcements(self.situation)
+        self.context = VrrpContext(network, TrackerValues(sources or {}), placed)
+        self._announcements = GarpScheduler(self.context)
         self.virtual_routers = VirtualRouters(
-            self.situation,
+            self.context,
             self._announcements,
             resume=resume,
             handed_over=handed_over,
@@ -86,46 +86,46 @@ class Director:
             synced=synced,
             utc=utc,
         )
-        self._standings = Standings(self.situation, self.virtual_routers)
-        self._interfaces = Interfaces(self.situation, self.virtual_routers, self._announcements)
-        self.sessions = Sessions(self.situation, draw)
-        self.peers = Peers(self.virtual_routers.advertised_to)
-        self.hearing = Hearing(self.situation, self.virtual_routers, self.peers)
-        self.second_way = SecondWay(self.situation, self.virtual_routers, self._announcements)
+        self._evaluator = InstanceEvaluator(self.context, self.virtual_routers)
+        self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
+        self.sessions = BfdSessions(self.context, draw)
+        self.peers = UnicastPeerMonitor(self.virtual_routers.advertised_to)
+        self.receiver = PacketReceiver(self.context, self.virtual_routers, self.peers)
+        self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements)
         # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
-        self._parts: tuple[Part[Effect], ...] = (
+        self._components: tuple[Component[Effect], ...] = (
             self._announcements,
             self.virtual_routers,
             self._interfaces,
             self.sessions,
-            self.hearing,
+            self.receiver,
             self.peers,
-            self.second_way,
-            self.second_way.signs,
-            self.second_way.roll_call,
-            self.second_way.proof,
+            self.heartbeat_failover,
+            self.heartbeat_failover.fast_adverts,
+            self.heartbeat_failover.prober,
+            self.heartbeat_failover.quorum,
         )
-        self._out = EffectBuffer()
+        self._effects = EffectBuffer()
 
     @property
     def configuration(self) -> Configuration:
         """The active configuration."""
-        return self.situation.configuration
+        return self.context.configuration
 
     @property
-    def world(self) -> World:
+    def network(self) -> NetworkState:
         """The network state as it will be when all requested operations have completed."""
-        return self.situation.world
+        return self.context.network
 
     @property
     def routers(self) -> dict[str, Router]:
         """The virtual routers by name, in configuration order."""
-        return self.situation.routers
+        return self.context.routers
 
     @property
     def finished(self) -> bool:
         """Whether a stop is complete."""
-        return self.situation.stopping and all(router.machine.state is State.INIT for router in self.routers.values())
+        return self.context.stopping and all(router.machine.state is State.INIT for router in self.routers.values())
 
     @property
     def promoting_links(self) -> frozenset[int]:
@@ -133,19 +133,19 @@ class Director:
         if self.finished:
             return frozenset()
         names = {instance.interface for instance in self.configuration.vrrp_instances if instance.promote_secondaries}
-        return frozenset(self.world.links[name].index for name in names if name in self.world.links)
+        return frozenset(self.network.links[name].index for name in names if name in self.network.links)
 
     @property
-    def lifetimes(self) -> dict[SetAddress, int]:
+    def lifetimes(self) -> dict[InterfaceAddress, int]:
         """The addresses that expire unless they are renewed, with their lifetimes in seconds."""
-        return lifetimes(self.situation) if self.second_way.proof.yields and not self.finished else {}
+        return lifetimes(self.context) if self.heartbeat_failover.quorum.requires_quorum and not self.finished else {}
 
     # -- state machine interface -------------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
         """Start with the first configuration."""
         self.virtual_routers.hold_until = now + self._hold_s if self._hold_s else 0.0
-        self._configure(self._first, now)
+        self._configure(self._initial_configuration, now)
         return self._finish(now)
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
@@ -154,82 +154,84 @@ class Director:
 
     def receive_all(self, inputs: Iterable[Input], now: float) -> list[Effect]:
         """Process inputs that arrived together, and reconcile only once: at startup a thousand sockets may open."""
-        self._announcements.begin()
+        self._announcements.begin_step()
         for observed in inputs:
             match observed:
-                case observation.Configure(configuration=configuration, world=world):
-                    self._hand_out(observation.NetworkObserved(world), now)
-                    if not self.situation.stopping:  # a reload must not start routers again
+                case observation.Configure(configuration=configuration, world=network):
+                    self._dispatch(observation.NetworkObserved(network), now)
+                    if not self.context.stopping:  # a reload must not start routers again
                         self._configure(configuration, now)
                 case observation.StopRequested():
                     self._stop(now)
                 case observation.Confirmed():
-                    self._out.confirmed = True
-                    self.situation.unsettled |= self.virtual_routers.confirm()
+                    self._effects.confirmed = True
+                    self.context.needs_reconcile |= self.virtual_routers.confirm()
                 case _:
-                    self._hand_out(observed, now)
-                    self.situation.unsettled |= not isinstance(observed, _FREQUENT)
+                    self._dispatch(observed, now)
+                    self.context.needs_reconcile |= not isinstance(observed, _FREQUENT_INPUTS)
         return self._finish(now)
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return earliest(part.deadline() for part in self._parts)
+        return earliest(component.deadline() for component in self._components)
 
     def expire(self, now: float) -> list[Effect]:
         """Process every timer that is due."""
-        self._announcements.begin()
-        for part in self._parts:
-            self._out.add(part.expire(now))
+        self._announcements.begin_step()
+        for component in self._components:
+            self._effects.add(component.expire(now))
         return self._finish(now)
 
     # -- inputs that affect every component --------------------------------------------------------------------
 
-    def _hand_out(self, observed: Input, now: float) -> None:
-        for part in self._parts:
-            if isinstance(observed, part.INPUTS):
-                self._out.add(part.receive(observed, now))
+    def _dispatch(self, observed: Input, now: float) -> None:
+        for component in self._components:
+            if isinstance(observed, component.INPUTS):
+                self._effects.add(component.receive(observed, now))
 
     def _configure(self, configuration: Configuration, now: float) -> None:
         """Apply a configuration. Trackers and BFD sessions come first, because the routers that track them read their values."""
-        former, self.situation.configuration = self.situation.configuration, configuration
-        self.situation.sources.configure(configuration)
+        previous, self.context.configuration = self.context.configuration, configuration
+        self.context.tracker_values.configure(configuration)
         self._interfaces.link_delays.configure(configuration.link_delays)
         self.peers.configure(configuration, now)
-        self._out.add(self.sessions.configure(configuration.bfd_sessions, now))
-        self._out.add(self.virtual_routers.configure(former, configuration, now))
-        self._out.add(self.second_way.configure(now))
-        self.situation.unsettled = True
+        self._effects.add(self.sessions.configure(configuration.bfd_sessions, now))
+        self._effects.add(self.virtual_routers.configure(previous, configuration, now))
+        self._effects.add(self.heartbeat_failover.configure(now))
+        self.context.needs_reconcile = True
 
     def _stop(self, now: float) -> None:
-        self.situation.stopping = True
-        self._out.add(self.sessions.stop(now))
-        self._out.add(self.virtual_routers.stop(now))
-        self.situation.unsettled = True
+        self.context.stopping = True
+        self._effects.add(self.sessions.stop(now))
+        self._effects.add(self.virtual_routers.stop(now))
+        self.context.needs_reconcile = True
 
     # -- reconciliation ----------------------------------------------------------------------------------------
 
     def _finish(self, now: float) -> list[Effect]:
         """End a step: reconcile if something has changed on which masters, sockets or addresses depend; return all effects."""
-        if self.situation.unsettled:
+        if self.context.needs_reconcile:
             # The order matters: each line depends on the results of those above it.
-            self._out.add(self._standings.match_ports())
-            self._out.add(self.second_way.proof.match())  # may give all routers a fault
-            self._out.add(self._standings.judge(now))  # decides which routers are master
-            self._out.add(self.second_way.match(now))  # may make a master step down, and selects the hosts to probe by ARP
-            self._out.add(self.hearing.match_claims(self.second_way.roll_call.addresses))
-            self._out.add(self.hearing.rivals.match_masters())
-            self._out.add(self._interfaces.match_links())  # addresses are set on them
-            self._out.add(self._interfaces.match_network(now, finished=self.finished))
-            self._announcements.settle()
-            self.situation.unsettled = False
-        return self._out.flush(self.virtual_routers.is_master)
+            self._effects.add(self._evaluator.reconcile_sockets())
+            self._effects.add(self.heartbeat_failover.quorum.evaluate())  # may give all routers a fault
+            self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
+            self._effects.add(
+                self.heartbeat_failover.evaluate(now)
+            )  # may make a master step down, and selects the hosts to probe by ARP
+            self._effects.add(self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses))
+            self._effects.add(self.receiver.conflicts.drop_non_masters())
+            self._effects.add(self._interfaces.reconcile_links())  # addresses are set on them
+            self._effects.add(self._interfaces.reconcile_network(now, finished=self.finished))
+            self._announcements.drop_stale()
+            self.context.needs_reconcile = False
+        return self._effects.flush(self.virtual_routers.is_master)
 
 
-def assume_success(director: Director, effects: list[Effect], now: float) -> list[Effect]:
+def assume_success(engine: VrrpEngine, effects: list[Effect], now: float) -> list[Effect]:
     """Return ``effects`` and all that follow from them if every socket opens and the kernel rejects nothing."""
-    answers: list[Input] = [observation.PortOpened(effect.router) for effect in effects if isinstance(effect, OpenPort)]
-    answers += [observation.Confirmed() for effect in effects if isinstance(effect, Confirm)]
-    return effects + assume_success(director, director.receive_all(answers, now), now) if answers else effects
+    results: list[Input] = [observation.SocketOpened(effect.router) for effect in effects if isinstance(effect, OpenSocket)]
+    results += [observation.Confirmed() for effect in effects if isinstance(effect, Confirm)]
+    return effects + assume_success(engine, engine.receive_all(results, now), now) if results else effects
 
 
 def startup_hold_s(configuration: Configuration, uptime_s: float) -> float:
@@ -246,29 +248,29 @@ def startup_hold_s(configuration: Configuration, uptime_s: float) -> float:
 # wakes every program that monitors addresses.
 
 
-INTERVALS: Final = 2
+LIFETIME_INTERVALS: Final = 2
 """Lifetime in advert intervals. A backup waits three from the last advert, which may be one before the last renewal."""
-SHORTEST_S: Final = 2
+MIN_LIFETIME_S: Final = 2
 """The kernel counts whole seconds, and checks at most once per second (``check_lifetime`` in net/ipv4/devinet.c)."""
 
 
-def lifetimes(situation: Situation) -> dict[SetAddress, int]:
+def lifetimes(context: VrrpContext) -> dict[InterfaceAddress, int]:
     """Return the lifetimes of the VIPs that this node has set, except those whose expiry would remove other entries."""
-    world, seconds = situation.world, {}
-    for instance in situation.configuration.vrrp_instances:
-        for key in wanted_addresses((instance,), world).keys() & situation.addresses.placed:
-            seconds[key] = max(SHORTEST_S, int(INTERVALS * instance.advert_interval_s))
-    lasting = [observed for observed in world.addresses if observed.set.key not in seconds]
+    network, seconds = context.network, {}
+    for instance in context.configuration.vrrp_instances:
+        for key in desired_addresses((instance,), network).keys() & context.addresses.placed:
+            seconds[key] = max(MIN_LIFETIME_S, int(LIFETIME_INTERVALS * instance.advert_interval_s))
+    permanent = [observed for observed in network.addresses if observed.set.key not in seconds]
     return {
         observed.set: seconds[observed.set.key]
-        for observed in world.addresses
-        if observed.set.key in seconds and _lapses_alone(observed, lasting)
+        for observed in network.addresses
+        if observed.set.key in seconds and _expires_alone(observed, permanent)
     }
 
 
-def _lapses_alone(observed: ObservedAddress, lasting: list[ObservedAddress]) -> bool:
+def _expires_alone(observed: ObservedAddress, permanent: list[ObservedAddress]) -> bool:
     address = observed.set
     if ":" in address.address:
         # The prefix route would get the lifetime too (``modify_prefix_route``), although the host also uses it.
         return address.prefix_length == 128 or bool(address.flags & rtnetlink.NO_PREFIX_ROUTE)
-    return not removal(observed, lasting).survivors
+    return not removal(observed, permanent).survivors

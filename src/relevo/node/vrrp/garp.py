@@ -12,10 +12,10 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from relevo.model.problems import Mishap
-from relevo.node.vrrp.context import Situation
-from relevo.node.vrrp.effects import Announce, Effect
-from relevo.node.vrrp.inputs import AnnouncementFailed, SetAddress, World
+from relevo.model.problems import IncidentKind
+from relevo.node.vrrp.context import VrrpContext
+from relevo.node.vrrp.effects import Effect, SendGarp
+from relevo.node.vrrp.inputs import AnnouncementFailed, InterfaceAddress, NetworkState
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router
 
@@ -23,7 +23,7 @@ MAX_QUEUED: Final = 100_000
 """Maximum queue length: five for each of 20 000 addresses. Further announcements are dropped; the next burst repeats them."""
 
 
-class Queued(msgspec.Struct, frozen=True, order=True):
+class QueuedGarp(msgspec.Struct, frozen=True, order=True):
     """One announcement. ``number`` orders those that are due at the same time."""
 
     at: float
@@ -32,14 +32,14 @@ class Queued(msgspec.Struct, frozen=True, order=True):
     address: str
 
 
-class Announcements:
+class GarpScheduler:
     """The queue of all routers: bursts at the interval of the instance, the earliest first."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (AnnouncementFailed,)
 
-    def __init__(self, situation: Situation) -> None:
-        self._situation = situation
-        self._queued: list[Queued] = []
+    def __init__(self, context: VrrpContext) -> None:
+        self._context = context
+        self._queued: list[QueuedGarp] = []
         self._number = 0
         self._announced: set[str] = set()  # the routers that announce all their addresses in this step, and need no more
 
@@ -47,38 +47,40 @@ class Announcements:
         """Report an address that could not be announced."""
         interface, address = failed.interface, failed.address
         text = f"cannot announce {address} on {interface}: {failed.reason}"
-        return self._situation.warn_once((interface, address), text, Mishap.GONE_ON)
+        return self._context.warn_once((interface, address), text, IncidentKind.CONTINUED)
 
     def deadline(self) -> float | None:
         """Return when the next announcement is due."""
         return self._queued[0].at if self._queued else None
 
-    def all(self, router: Router, count: int, now: float) -> None:
+    def announce_all(self, router: Router, count: int, now: float) -> None:
         """Announce every address of a router ``count`` times."""
         self._announced.add(router.instance.name)
         self._queue(router, [address.address for address in virtual_addresses(router.instance)], count, now)
 
-    def elsewhere(self, router: Router, now: float) -> None:
+    def announce_on_other_links(self, router: Router, now: float) -> None:
         """Announce the addresses that are on interfaces other than the one on which the router sends adverts."""
         instance = router.instance
         advert_link = instance.advert_link or instance.interface  # on this link the adverts themselves update the switches
-        apart = (virtual for virtual in virtual_addresses(instance) if (virtual.device or instance.interface) != advert_link)
-        self._queue(router, [virtual.address for virtual in apart], 1, now)
+        on_other_links = (
+            virtual for virtual in virtual_addresses(instance) if (virtual.device or instance.interface) != advert_link
+        )
+        self._queue(router, [virtual.address for virtual in on_other_links], 1, now)
 
-    def link_changed(self, router: Router, former: World, world: World, now: float) -> None:
+    def link_changed(self, router: Router, previous: NetworkState, network: NetworkState, now: float) -> None:
         """Announce the addresses of links whose MAC address has changed or whose carrier has returned."""
         if not router.machine.has_addresses:
             return
         for address in virtual_addresses(router.instance):
             name = address.device or router.instance.interface
-            before, link = former.links.get(name), world.links.get(name)
+            before, link = previous.links.get(name), network.links.get(name)
             if before is None or link is None or not link.up or before == link:
                 continue
             # Otherwise this node has set it up for a takeover, which announces all.
             if before.raised or before.index != link.index:
                 self._queue(router, [address.address], router.instance.garp.repeat, now)
 
-    def added(self, address: SetAddress, active: Iterable[Router], now: float) -> list[Router]:
+    def announce_added(self, address: InterfaceAddress, active: Iterable[Router], now: float) -> list[Router]:
         """Announce an address that a master gets without a takeover; return the routers that have it."""
         holders = []
         for router in active:
@@ -91,15 +93,15 @@ class Announcements:
             holders.append(router)
         return holders
 
-    def begin(self) -> None:
+    def begin_step(self) -> None:
         """Begin a step of the engine: one call of ``receive`` or ``expire``."""
         self._announced.clear()
 
-    def settle(self) -> None:
+    def drop_stale(self) -> None:
         """Drop the announcements of routers that no longer have their addresses."""
         if not self._queued:
             return
-        active = {name for name, router in self._situation.routers.items() if router.machine.has_addresses}
+        active = {name for name, router in self._context.routers.items() if router.machine.has_addresses}
         kept = [queued for queued in self._queued if queued.router in active]
         if len(kept) < len(self._queued):
             heapify(kept)  # removing entries breaks the heap invariant
@@ -107,22 +109,22 @@ class Announcements:
 
     def expire(self, now: float) -> list[Effect]:
         """Return the announcements that are due."""
-        routers, world = self._situation.routers, self._situation.world
+        routers, network = self._context.routers, self._context.network
         effects: list[Effect] = []
         while self._queued and self._queued[0].at <= now:
             queued = heappop(self._queued)
             router = routers[queued.router]
             for address in virtual_addresses(router.instance):
-                link = world.links.get(address.device or router.instance.interface)
+                link = network.links.get(address.device or router.instance.interface)
                 if address.address == queued.address and link is not None and link.up and link.neighbours:
-                    effects.append(Announce(link, address.address))
+                    effects.append(SendGarp(link, address.address))
         return effects
 
     def _queue(self, router: Router, addresses: list[str], count: int, at: float) -> None:
         garp = router.instance.garp
         for ipv6, interval_s in ((False, garp.interval_s), (True, garp.gna_interval_s)):
             listed = [address for address in addresses if (":" in address) is ipv6]
-            for turn in range(min(count * len(listed), MAX_QUEUED - len(self._queued))):
+            for index in range(min(count * len(listed), MAX_QUEUED - len(self._queued))):
                 self._number += 1
-                address = listed[turn % len(listed)]  # round robin, so that every address is announced early
-                heappush(self._queued, Queued(at + turn * interval_s, self._number, router.instance.name, address))
+                address = listed[index % len(listed)]  # round robin, so that every address is announced early
+                heappush(self._queued, QueuedGarp(at + index * interval_s, self._number, router.instance.name, address))

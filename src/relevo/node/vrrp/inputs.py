@@ -13,7 +13,7 @@ from ipaddress import ip_address
 
 import msgspec
 
-from relevo.fsm.heartbeat import Heard
+from relevo.fsm.heartbeat import PeerLiveness
 from relevo.model import Configuration, TrackerKind
 from relevo.model.link import Link
 from relevo.model.reason import Reason
@@ -26,7 +26,7 @@ AddressKey = tuple[int, str, int]
 # -- the network of this host, as the kernel reports it ----------------------------------------------------------------
 
 
-class SetAddress(msgspec.Struct, frozen=True):
+class InterfaceAddress(msgspec.Struct, frozen=True):
     """An IP address on an interface, with the attributes that a configuration can set (ip-address(8))."""
 
     index: int
@@ -50,7 +50,7 @@ class SetAddress(msgspec.Struct, frozen=True):
 class ObservedAddress(msgspec.Struct, frozen=True):
     """An address with the state that the kernel has given it."""
 
-    set: SetAddress
+    set: InterfaceAddress
     secondary: bool = False
     """Whether the kernel removes it together with the primary address of its subnet."""
     tentative: bool = False
@@ -59,7 +59,7 @@ class ObservedAddress(msgspec.Struct, frozen=True):
     """Whether the kernel has it marked as set by Relevo."""
 
 
-class World(msgspec.Struct, frozen=True):
+class NetworkState(msgspec.Struct, frozen=True):
     """The network of this host at one moment."""
 
     links: dict[str, Link] = {}
@@ -75,11 +75,11 @@ class World(msgspec.Struct, frozen=True):
         link = self.links.get(name)
         return link is not None and link.up
 
-    def on(self, index: int) -> tuple[SetAddress, ...]:
+    def addresses_on(self, index: int) -> tuple[InterfaceAddress, ...]:
         """Return the addresses of the interface with this index."""
         return tuple(address.set for address in self.addresses if address.set.index == index)
 
-    def usable(self, index: int | None = None) -> tuple[str, ...]:
+    def source_addresses(self, index: int | None = None) -> tuple[str, ...]:
         """Return the possible source addresses of the interface with this index, or of all interfaces, the best first."""
         candidates = []
         for observed in self.addresses:
@@ -90,12 +90,12 @@ class World(msgspec.Struct, frozen=True):
         return tuple(candidate.address for candidate in candidates)
 
 
-def own_addresses(world: World, virtual: frozenset[str]) -> tuple[SetAddress, ...]:
+def own_addresses(network: NetworkState, virtual: frozenset[str]) -> tuple[InterfaceAddress, ...]:
     """Return the host's own addresses: all but the ``virtual`` ones."""
-    return tuple(address.set for address in world.addresses if address.set.address not in virtual)
+    return tuple(address.set for address in network.addresses if address.set.address not in virtual)
 
 
-def is_local_everywhere(address: str) -> bool:
+def is_loopback_address(address: str) -> bool:
     """Whether ``address`` is a loopback address. Every host has it already, so it is never set on an interface."""
     return address.startswith("127.") or (":" in address and ip_address(address).is_loopback)
 
@@ -107,10 +107,10 @@ class Configure(msgspec.Struct, frozen=True, tag="Configure"):
     """Apply this configuration, at startup or after a reload. ``world`` contains the interfaces that it names."""
 
     configuration: Configuration
-    world: World
+    world: NetworkState
 
 
-class HandOverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
+class FailoverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
     """``relevo failover``: move ``instance`` to another node; with ``back``, allow preemption by priority again."""
 
     instance: str
@@ -142,7 +142,7 @@ class Synced(msgspec.Struct, frozen=True, tag="Synced"):
     synced: bool
 
 
-class StoodStill(msgspec.Struct, frozen=True, tag="StoodStill"):
+class Stalled(msgspec.Struct, frozen=True, tag="StoodStill"):
     """The driver woke up much later than scheduled: it may have missed packets in the last ``seconds``."""
 
     seconds: float
@@ -154,7 +154,7 @@ class StoodStill(msgspec.Struct, frozen=True, tag="StoodStill"):
 class NetworkObserved(msgspec.Struct, frozen=True, tag="NetworkObserved"):
     """Interfaces or addresses have changed; ``world`` is the new state."""
 
-    world: World
+    world: NetworkState
 
 
 class PacketReceived(msgspec.Struct, frozen=True, tag="PacketReceived"):
@@ -191,14 +191,14 @@ class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
 # -- results of the engine's effects -----------------------------------------------------------------------------------
 
 
-class PortOpened(msgspec.Struct, frozen=True, tag="PortOpened"):
-    """The socket that ``OpenPort`` requested is open."""
+class SocketOpened(msgspec.Struct, frozen=True, tag="PortOpened"):
+    """The socket that ``OpenSocket`` requested is open."""
 
     router: str
 
 
-class PortFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
-    """The socket that ``OpenPort`` requested cannot be opened."""
+class SocketFailed(msgspec.Struct, frozen=True, tag="PortFailed"):
+    """The socket that ``OpenSocket`` requested cannot be opened."""
 
     router: str
     reason: str
@@ -240,16 +240,16 @@ class AnnouncementFailed(msgspec.Struct, frozen=True, tag="AnnouncementFailed"):
     reason: str
 
 
-class PeersMissed(msgspec.Struct, frozen=True, tag="PeersMissed"):
+class PeersUnreachable(msgspec.Struct, frozen=True, tag="PeersMissed"):
     """Adverts did not reach some unicast peers. ``reasons`` has the cause for each peer's address."""
 
     reasons: dict[str, Reason]
 
 
-class OperationFailed(msgspec.Struct, frozen=True, tag="OperationFailed"):
+class AddressOperationFailed(msgspec.Struct, frozen=True, tag="OperationFailed"):
     """The kernel refused to add or remove an address."""
 
-    address: SetAddress
+    address: InterfaceAddress
     adding: bool
     reason: str
 
@@ -282,23 +282,23 @@ Input = (
     | Observation
     | PlaneReady
     | Synced
-    | StoodStill
+    | Stalled
     | PacketReceived
     | AddressClaimed
-    | Heard
+    | PeerLiveness
     | NeighboursListed
     | Fenced
-    | PortOpened
-    | PortFailed
+    | SocketOpened
+    | SocketFailed
     | SendFailed
     | Confirmed
     | AnnouncementFailed
-    | PeersMissed
-    | OperationFailed
+    | PeersUnreachable
+    | AddressOperationFailed
     | LinkFailed
     | RouteFailed
     | BfdReceived
     | BfdFailed
-    | HandOverRequested
+    | FailoverRequested
     | StopRequested
 )

@@ -18,59 +18,59 @@ from msgspec.structs import replace
 from relevo.fsm.faults import Fault, FaultKind
 from relevo.model import Configuration, LinkKind, TrackerKind, VirtualLink, VrrpInstance
 from relevo.model.link import Link
-from relevo.node.vrrp.effects import AddLink, LowerLink, RaiseLink, RemoveLink
-from relevo.node.vrrp.inputs import LinkFailed, World
-from relevo.node.vrrp.netlink_retry import Refusals
+from relevo.node.vrrp.effects import AddLink, RemoveLink, SetLinkDown, SetLinkUp
+from relevo.node.vrrp.inputs import LinkFailed, NetworkState
+from relevo.node.vrrp.netlink_retry import FailedOperations
 from relevo.node.vrrp.reconcile_addresses import static_network, virtual_addresses
 from relevo.wire import rtnetlink
 
-Operation = AddLink | RaiseLink | LowerLink | RemoveLink
+Operation = AddLink | SetLinkUp | SetLinkDown | RemoveLink
 
 _KINDS: Final = frozenset(LinkKind)
 
 
-class Links:
+class VirtualLinks:
     """Reconciles the virtual links with the instances."""
 
     def __init__(self) -> None:
-        self.made: set[str] = set()  # the links that this node has created or adopted
-        self.refused: Refusals[str] = Refusals()
-        self._not_raised: set[str] = set()  # the links that the kernel has refused to set up
+        self.managed: set[str] = set()  # the links that this node has created or adopted
+        self.failures: FailedOperations[str] = FailedOperations()
+        self._failed_to_set_up: set[str] = set()  # the links that the kernel has refused to set up
         self._pending: set[str] = set()  # the links with an operation whose result has not been observed yet
 
     def observe(self) -> None:
         """Process a new network state: pending operations have completed, and failed ones may be retried."""
         self._pending.clear()
-        self.refused.retry()
+        self.failures.retry()
 
-    def refuse(self, refusal: LinkFailed, now: float) -> None:
+    def record_failure(self, failure: LinkFailed, now: float) -> None:
         """Record that the kernel rejected an operation, for a retry."""
-        self._pending.discard(refusal.name)
-        if refusal.raising:
-            self._not_raised.add(refusal.name)
-        self.refused.add(refusal.name, refusal.reason, now)
+        self._pending.discard(failure.name)
+        if failure.raising:
+            self._failed_to_set_up.add(failure.name)
+        self.failures.add(failure.name, failure.reason, now)
 
-    def operations(self, world: World, wanted: Mapping[str, tuple[VirtualLink, bool]]) -> list[Operation]:
+    def operations(self, network: NetworkState, wanted: Mapping[str, tuple[VirtualLink, bool]]) -> list[Operation]:
         """Return the operations that lead to the ``wanted`` links: by name, each with whether it must be up."""
         operations: list[Operation] = []
         for name, (link, up) in wanted.items():
-            if name not in self._pending and name not in self.refused:
-                operations += self._match(link, world.links.get(name), world.links.get(link.base), up=up)
-                self.made.add(name)
-        for name in sorted(self.made - wanted.keys()):
-            present = world.links.get(name)
+            if name not in self._pending and name not in self.failures:
+                operations += self._reconcile_link(link, network.links.get(name), network.links.get(link.base), up=up)
+                self.managed.add(name)
+        for name in sorted(self.managed - wanted.keys()):
+            present = network.links.get(name)
             if present is not None and present.kind in _KINDS:  # otherwise an unrelated interface has taken its name
                 operations.append(RemoveLink(name, present.index))
-            self.made.discard(name)
+            self.managed.discard(name)
             self._forget(name)
         return operations
 
     def _forget(self, name: str) -> None:
         """Forget the failed operations of a link."""
-        self.refused.reasons.pop(name, None)
-        self._not_raised.discard(name)
+        self.failures.reasons.pop(name, None)
+        self._failed_to_set_up.discard(name)
 
-    def _match(self, link: VirtualLink, present: Link | None, base: Link | None, *, up: bool) -> list[Operation]:
+    def _reconcile_link(self, link: VirtualLink, present: Link | None, base: Link | None, *, up: bool) -> list[Operation]:
         """Return the operation that a link needs, if any."""
         name = link.name
         operation: Operation
@@ -82,25 +82,25 @@ class Links:
             return []  # an unrelated interface has this name: ``faults`` reports it
         elif base is None or not is_same(link, present, base):  # its base has another name, or it is not as configured
             operation = RemoveLink(name, present.index)
-        elif not present.raised and name in self._not_raised:
-            operation = RaiseLink(name, present.index)  # a trial: the instance must not become master only to fail again
+        elif not present.raised and name in self._failed_to_set_up:
+            operation = SetLinkUp(name, present.index)  # a trial: the instance must not become master only to fail again
         else:
             self._forget(name)
             if present.raised is up:
                 return []
-            return [RaiseLink(name, present.index) if up else LowerLink(name, present.index)]
+            return [SetLinkUp(name, present.index) if up else SetLinkDown(name, present.index)]
         self._pending.add(name)
         return [operation]
 
-    def faults(self, instance: VrrpInstance, world: World) -> list[Fault]:
+    def faults(self, instance: VrrpInstance, network: NetworkState) -> list[Fault]:
         """Return the faults of an instance's links. A link that is still being created is not a fault."""
         faults = []
         for link in instance.virtual_links:
-            present, base = world.links.get(link.name), world.links.get(link.base)
+            present, base = network.links.get(link.name), network.links.get(link.base)
             if base is None:
                 continue  # the missing base is reported as a fault of its own
-            if link.name in self.refused.reasons:
-                faults.append(Fault(FaultKind.LINK, self.refused.reasons[link.name]))
+            if link.name in self.failures.reasons:
+                faults.append(Fault(FaultKind.LINK, self.failures.reasons[link.name]))
             elif present is not None and not is_same(link, present, base) and present.kind not in _KINDS:
                 text = f"interface {link.name} already exists and is not a {link.kind} created by Relevo"
                 faults.append(Fault(FaultKind.LINK, text))
@@ -121,12 +121,12 @@ def wanted_links(instances: Iterable[tuple[VrrpInstance, bool]]) -> dict[str, tu
     return {link.name: (link, up) for instance, up in instances for link in instance.virtual_links}
 
 
-def links_to_observe(configuration: Configuration, world: World) -> dict[str, bool]:
+def links_to_observe(configuration: Configuration, network: NetworkState) -> dict[str, bool]:
     """Return the interfaces that the worker must observe, each with whether it is one of our macvlans or ipvlans.
 
-    Virtual links in ``world`` stay in the result, so that a reload can remove those that are no longer configured.
+    Virtual links in ``network`` stay in the result, so that a reload can remove those that are no longer configured.
     """
-    ours = {name for name, link in world.links.items() if link.kind}
+    ours = {name for name, link in network.links.items() if link.kind}
     used: set[str] = set()
     for instance in (static_network(configuration), *configuration.vrrp_instances):
         ours.update(link.name for link in instance.virtual_links)
@@ -138,15 +138,15 @@ def links_to_observe(configuration: Configuration, world: World) -> dict[str, bo
     return {name: name in ours for name in ours | used if name}
 
 
-def expected_after(world: World, operation: Operation) -> World:
+def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
     """Return the network as it will be if the operation succeeds. A new link is omitted: its index is not known yet."""
     match operation:
-        case RaiseLink(name=name) | LowerLink(name=name):
-            raised, present = isinstance(operation, RaiseLink), world.links[name]
-            carrier = any(base.up for base in world.links.values() if base.index == present.base)
-            links = {**world.links, name: replace(present, raised=raised, up=raised and carrier)}
+        case SetLinkUp(name=name) | SetLinkDown(name=name):
+            raised, present = isinstance(operation, SetLinkUp), network.links[name]
+            carrier = any(base.up for base in network.links.values() if base.index == present.base)
+            links = {**network.links, name: replace(present, raised=raised, up=raised and carrier)}
         case RemoveLink(name=name):
-            links = {other: link for other, link in world.links.items() if other != name}
+            links = {other: link for other, link in network.links.items() if other != name}
         case AddLink():
-            return world
-    return replace(world, links=links)
+            return network
+    return replace(network, links=links)

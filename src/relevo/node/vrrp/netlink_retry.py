@@ -8,11 +8,11 @@ Key = TypeVar("Key")
 
 RETRY_S: Final = 5.0
 """Seconds before failed operations are retried, unless the network changes earlier."""
-REFUSED_S: Final = 2.5 * RETRY_S
+FAILURE_LIFETIME_S: Final = 2.5 * RETRY_S
 """Lifetime of the problem for a failure: by then the operation has succeeded, is obsolete, or has failed again."""
 
 
-class Refusals(Generic[Key]):
+class FailedOperations(Generic[Key]):
     """The failed operations, by address, route, link or socket. ``reasons`` has the last error of each."""
 
     def __init__(self) -> None:

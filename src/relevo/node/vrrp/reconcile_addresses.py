@@ -1,7 +1,7 @@
 """Reconciles the IP addresses on the interfaces with the VIPs that this node must have.
 
-    desired = wanted_addresses(masters, world)
-    for operation in reconcile(desired, world, ours, left_over(instances, world)):  # AddAddress, RemoveAddress
+    desired = desired_addresses(masters, world)
+    for operation in reconcile(desired, world, ours, possible_leftovers(instances, world)):  # AddAddress, RemoveAddress
         world = expected_after(world, operation)
 
 An address is removed only if this process or its predecessor has added it, or if it is a configured virtual address on its
@@ -21,7 +21,7 @@ from relevo.model import Configuration, VirtualAddress, VrrpInstance
 from relevo.model.configuration import StaticNetwork
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.effects import AddAddress, RemoveAddress
-from relevo.node.vrrp.inputs import AddressKey, ObservedAddress, SetAddress, World, is_local_everywhere
+from relevo.node.vrrp.inputs import AddressKey, InterfaceAddress, NetworkState, ObservedAddress, is_loopback_address
 from relevo.wire import rtnetlink
 
 SCOPES = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 255}
@@ -37,18 +37,18 @@ _OPTIONS: Final = {
 Operation = AddAddress | RemoveAddress
 
 
-def wanted_addresses(instances: Iterable[VrrpInstance], world: World) -> dict[AddressKey, SetAddress]:
-    """Return the addresses of these instances by ``SetAddress.key``. Of two declarations of an address, the first wins."""
-    desired: dict[AddressKey, SetAddress] = {}
+def desired_addresses(instances: Iterable[VrrpInstance], network: NetworkState) -> dict[AddressKey, InterfaceAddress]:
+    """Return the addresses of these instances by ``InterfaceAddress.key``. Of two declarations of an address, the first wins."""
+    desired: dict[AddressKey, InterfaceAddress] = {}
     for instance in instances:
         for address in virtual_addresses(instance):
-            resolved = resolve(address, instance, world)
+            resolved = resolve(address, instance, network)
             if resolved is not None:
                 desired.setdefault(resolved.key, resolved)
     return desired
 
 
-def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tuple[int, str]]:
+def possible_leftovers(instances: Iterable[VrrpInstance], network: NetworkState) -> frozenset[tuple[int, str]]:
     """Return (interface index, address) of every configured VIP: a previous run may have left it there.
 
     An address owner (priority 255) is skipped, because its addresses may be the interface's own.
@@ -58,33 +58,39 @@ def left_over(instances: Iterable[VrrpInstance], world: World) -> frozenset[tupl
         if instance.priority == PRIORITY_OWNER:
             continue
         for address in virtual_addresses(instance):
-            link = world.links.get(address.device or instance.interface)
+            link = network.links.get(address.device or instance.interface)
             if link is not None:
                 declared.add((link.index, address.address))
     return frozenset(declared)
 
 
-def set_for_owners(instances: Iterable[VrrpInstance], world: World) -> set[AddressKey]:
+def added_for_owners(instances: Iterable[VrrpInstance], network: NetworkState) -> set[AddressKey]:
     """Return the keys of the address owners' VIPs that Relevo has set, in this run or a previous one."""
-    owned = wanted_addresses((instance for instance in instances if instance.priority == PRIORITY_OWNER), world)
-    return {observed.set.key for observed in world.addresses if observed.marked and observed.set.key in owned} if owned else set()
+    owned = desired_addresses((instance for instance in instances if instance.priority == PRIORITY_OWNER), network)
+    return (
+        {observed.set.key for observed in network.addresses if observed.marked and observed.set.key in owned} if owned else set()
+    )
 
 
 def reconcile(
-    desired: dict[AddressKey, SetAddress], world: World, ours: Iterable[AddressKey], declared: frozenset[tuple[int, str]]
+    desired: dict[AddressKey, InterfaceAddress],
+    network: NetworkState,
+    owned: Iterable[AddressKey],
+    declared: frozenset[tuple[int, str]],
 ) -> list[Operation]:
     """Return the operations that lead from the observed to the desired addresses; none if they are equal.
 
-    ``ours`` are the keys of the addresses that this process or its predecessor has added. ``declared`` is from ``left_over``.
+    ``owned`` are the keys of the addresses that this process or its predecessor has added. ``declared`` is from
+    ``possible_leftovers``.
     """
-    ours = frozenset(ours)
-    present = {observed.set.key: observed for observed in world.addresses}
+    owned = frozenset(owned)
+    present = {observed.set.key: observed for observed in network.addresses}
 
-    def is_removable(address: SetAddress) -> bool:
-        return address.key in ours or (address.index, address.address) in declared
+    def is_removable(address: InterfaceAddress) -> bool:
+        return address.key in owned or (address.index, address.address) in declared
 
     surplus = [observed for key, observed in present.items() if key not in desired and is_removable(observed.set)]
-    kept = [observed for observed in world.addresses if observed not in surplus]
+    kept = [observed for observed in network.addresses if observed not in surplus]
     # A new address becomes secondary to any address of its subnet that is still there, so it must survive that one's removal.
     kept += [ObservedAddress(address, secondary=True) for key, address in desired.items() if key not in present]
 
@@ -117,28 +123,28 @@ def removal(removed: ObservedAddress, kept: Iterable[ObservedAddress]) -> Remove
     return RemoveAddress(primary, survivors)
 
 
-def expected_after(world: World, operation: Operation) -> World:
+def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
     """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
     key = operation.address.key
-    others = tuple(observed for observed in world.addresses if observed.set.key != key)
+    others = tuple(observed for observed in network.addresses if observed.set.key != key)
     if isinstance(operation, AddAddress):
         others += (ObservedAddress(operation.address),)
-    return replace(world, addresses=others)
+    return replace(network, addresses=others)
 
 
 def virtual_addresses(instance: VrrpInstance) -> tuple[VirtualAddress, ...]:
     """Return all VIPs of an instance, except loopback addresses."""
     addresses = (*instance.addresses, *instance.excluded_addresses)
-    return tuple(address for address in addresses if not is_local_everywhere(address.address))
+    return tuple(address for address in addresses if not is_loopback_address(address.address))
 
 
-def resolve(address: VirtualAddress, instance: VrrpInstance, world: World) -> SetAddress | None:
+def resolve(address: VirtualAddress, instance: VrrpInstance, network: NetworkState) -> InterfaceAddress | None:
     """Return a configured address as the kernel would list it; ``None`` if its interface does not exist."""
-    link = world.links.get(address.device or instance.interface)
+    link = network.links.get(address.device or instance.interface)
     if link is None:
         return None
     ipv6 = ":" in address.address
-    return SetAddress(
+    return InterfaceAddress(
         index=link.index,
         address=address.address,
         prefix_length=address.prefix_length,
@@ -180,9 +186,9 @@ def static_network(configuration: Configuration) -> VrrpInstance:
     )
 
 
-def with_static_last(world: World, static: StaticNetwork) -> World:
+def with_static_last(network: NetworkState, static: StaticNetwork) -> NetworkState:
     """Sort the static addresses last, so that an interface's own address is preferred as the source of adverts."""
     if not static.addresses:
-        return world
+        return network
     static_ips = {address.address for address in static.addresses}
-    return replace(world, addresses=tuple(sorted(world.addresses, key=lambda observed: observed.set.address in static_ips)))
+    return replace(network, addresses=tuple(sorted(network.addresses, key=lambda observed: observed.set.address in static_ips)))

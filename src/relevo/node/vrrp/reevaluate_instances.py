@@ -11,87 +11,87 @@ from collections.abc import Mapping
 from relevo.fsm import sync_group, vrrp
 from relevo.fsm.events import Log
 from relevo.fsm.faults import GROUP_FAULT, Fault
-from relevo.fsm.reporting import Symptom
-from relevo.fsm.tracker import Standing
+from relevo.fsm.reporting import ProblemLog
+from relevo.fsm.tracker import TrackingResult
 from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
 from relevo.model.problems import Kind
 from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
-from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect, InstanceNoticed
-from relevo.node.vrrp.groups import judge
+from relevo.node.vrrp.groups import update_group_state
 from relevo.node.vrrp.reconcile_addresses import with_static_last
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 
-class Standings:
-    """Updates each router's state machine with its current ``Standing``."""
+class InstanceEvaluator:
+    """Updates each router's state machine with its current ``TrackingResult``."""
 
-    def __init__(self, situation: Situation, virtual_routers: VirtualRouters) -> None:
-        self._situation = situation
+    def __init__(self, context: VrrpContext, virtual_routers: VirtualRouters) -> None:
+        self._context = context
         self._routers = virtual_routers
 
-    def match_ports(self) -> list[Effect]:
+    def reconcile_sockets(self) -> list[Effect]:
         """Open and close sockets, so that each router has the one that it needs now."""
-        situation = self._situation
-        world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
+        context = self._context
+        network, virtual = with_static_last(context.network, context.configuration.static), context.vips()
         effects: list[Effect] = []
-        for router in situation.routers.values():
+        for router in context.routers.values():
             # It has failed: do not retry immediately.
-            backing_off = router.port.fault is not None and router.port.retry_at is not None
-            too_late = situation.stopping and router.spec is None  # a stopping node opens no new socket
-            effects += router.match_port(None if backing_off or too_late else router.wanted_spec(world, virtual))
+            backing_off = router.socket_backoff.fault is not None and router.socket_backoff.retry_at is not None
+            too_late = context.stopping and router.spec is None  # a stopping node opens no new socket
+            effects += router.reconcile_socket(None if backing_off or too_late else router.desired_socket(network, virtual))
         return effects
 
-    def judge(self, now: float) -> list[Effect]:
+    def evaluate(self, now: float) -> list[Effect]:
         """Update the FAULT state of every group, and the faults and priority of every router; start those that are ready."""
-        situation = self._situation
-        world, virtual = with_static_last(situation.world, situation.configuration.static), situation.virtual()
-        standings = {
-            name: router.standing(world, virtual, situation.sources, situation.links, situation.faults)
-            for name, router in situation.routers.items()
+        context = self._context
+        network, virtual = with_static_last(context.network, context.configuration.static), context.vips()
+        states = {
+            name: router.evaluate(network, virtual, context.tracker_values, context.links, context.faults)
+            for name, router in context.routers.items()
         }
-        failed = self._routers.groups.failed(standings)
+        failed = self._routers.groups.failed(states)
         effects: list[Effect] = []
         for name, group in self._routers.groups.machines.items():
-            effects += self._match_group(group, now, has_fault=bool(failed[name]))
-        for name, router in situation.routers.items():
-            faults = standings[name].faults
+            effects += self._update_group(group, now, has_fault=bool(failed[name]))
+        for name, router in context.routers.items():
+            faults = states[name].faults
             if self._routers.groups.others_failed(name, failed):
                 faults += (GROUP_FAULT,)
-            effects += self._match_machine(router, faults, self._priority(router.instance, standings), now)
+            effects += self._update_machine(router, faults, self._priority(router.instance, states), now)
         # Last: a state machine must have its faults before it starts, or it would be BACKUP for a moment.
-        effects += self._stop_groups(now) if situation.stopping else self._start(now)
+        effects += self._stop_groups(now) if context.stopping else self._start(now)
         return effects
 
-    def _match_group(self, group: sync_group.SyncGroupMachine, now: float, *, has_fault: bool) -> list[Effect]:
-        if self._situation.stopping or self._waits(group):
+    def _update_group(self, group: sync_group.SyncGroupMachine, now: float, *, has_fault: bool) -> list[Effect]:
+        if self._context.stopping or self._waits(group):
             return []
         before = group.state
-        transitions = judge(group, now, has_fault=has_fault)[-1:]  # one that starts in FAULT was never BACKUP
-        effects = self._routers.carry_orders(group, transitions, now)
+        transitions = update_group_state(group, now, has_fault=has_fault)[-1:]  # one that starts in FAULT was never BACKUP
+        effects = self._routers.execute_commands(group, transitions, now)
         if group.state is not before:
-            effects += self._routers.unite(group, now)  # members that joined meanwhile may be master
+            effects += self._routers.synchronise_group(group, now)  # members that joined meanwhile may be master
         return effects
 
     def _waits(self, group: sync_group.SyncGroupMachine) -> bool:
         """Whether a new group waits with its members for a tracker: no script must run for a state that none of them has."""
         if group.state is not State.INIT or not self._routers.resume.isdisjoint(group.members):
             return False
-        routers = [self._situation.routers[name] for name in group.members]
+        routers = [self._context.routers[name] for name in group.members]
         starting = all(router.machine.state is State.INIT for router in routers)
-        return starting and any(self._situation.sources.awaited(router.instance) for router in routers)
+        return starting and any(self._context.tracker_values.pending_tracker(router.instance) for router in routers)
 
-    def _priority(self, instance: VrrpInstance, standings: Mapping[str, Standing]) -> int:
+    def _priority(self, instance: VrrpInstance, states: Mapping[str, TrackingResult]) -> int:
         """Return the priority to advertise. The priority is the only field in which an advert can signal a failure."""
         may_yield = instance.preempt_failing_master and instance.priority != PRIORITY_OWNER
-        if may_yield and self._routers.groups.is_failing(instance.name, standings):
+        if may_yield and self._routers.groups.is_failing(instance.name, states):
             return PRIORITY_LAST_RESORT
-        return standings[instance.name].priority
+        return states[instance.name].priority
 
-    def _match_machine(self, router: Router, faults: tuple[Fault, ...], priority: int, now: float) -> list[Effect]:
+    def _update_machine(self, router: Router, faults: tuple[Fault, ...], priority: int, now: float) -> list[Effect]:
         """Pass the priority and faults to a state machine if they have changed, and log the change."""
         machine, name = router.machine, router.instance.name
         effects: list[Effect] = []
@@ -102,7 +102,9 @@ class Standings:
                 effects.append(Log(f"({name}) Changing effective priority from {machine.priority} to {priority}"))
             effects += self._routers.feed(router, vrrp.SetPriority(priority), now)
         if machine.faults != faults:
-            effects += (Symptom(f"({name}) {fault}", kind=Kind.INSTANCE_FAULT) for fault in faults if fault not in machine.faults)
+            effects += (
+                ProblemLog(f"({name}) {fault}", kind=Kind.INSTANCE_FAULT) for fault in faults if fault not in machine.faults
+            )
             effects += [Log(f"({name}) Fault cleared: {fault}") for fault in machine.faults if fault not in faults]
             effects += self._routers.feed(router, vrrp.SetFaults(faults), now)
         return effects
@@ -110,18 +112,18 @@ class Standings:
     def _start(self, now: float) -> list[Effect]:
         """Start the routers that have a socket or a fault, and that need not wait for a tracker."""
         effects: list[Effect] = []
-        starting = {name: router for name, router in self._situation.routers.items() if router.machine.state is State.INIT}
-        awaited = {
-            name: self._situation.sources.awaited(router.instance)
+        starting = {name: router for name, router in self._context.routers.items() if router.machine.state is State.INIT}
+        pending = {
+            name: self._context.tracker_values.pending_tracker(router.instance)
             for name, router in starting.items()
             if name not in self._routers.resume  # a resuming master must not wait: a backup would take over meanwhile
         }
         for name, router in starting.items():
-            tracker = self._routers.groups.awaited(name, awaited)
-            if tracker and tracker != router.awaited:  # once for each tracker: this runs after every change
+            tracker = self._routers.groups.pending_tracker(name, pending)
+            if tracker and tracker != router.pending_tracker:  # once for each tracker: this runs after every change
                 router.machine.reason = Reason(Why.AWAITS_TRACKER, (tracker,))
                 effects.append(Log(f"({name}) {router.machine.reason}"))
-            router.awaited = tracker
+            router.pending_tracker = tracker
             if not tracker and (router.opened or router.machine.faults):
                 effects += self._routers.feed(router, vrrp.Start(resume=name in self._routers.resume), now)
                 self._routers.resume -= {name}
@@ -129,7 +131,7 @@ class Standings:
 
     def _stop_groups(self, now: float) -> list[Effect]:
         """Stop the groups whose members have all stopped."""
-        routers = self._situation.routers
+        routers = self._context.routers
         effects: list[Effect] = []
         for group in self._routers.groups.machines.values():
             if all(routers[name].machine.state is State.INIT for name in group.members):

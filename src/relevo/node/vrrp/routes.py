@@ -21,8 +21,8 @@ from msgspec.structs import replace
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.routes import DEFAULT_METRIC_IPV6, NextHop, Route, Rule
 from relevo.node.vrrp.effects import AddRoute, RemoveRoute
-from relevo.node.vrrp.inputs import World
-from relevo.node.vrrp.netlink_retry import Refusals
+from relevo.node.vrrp.inputs import NetworkState
+from relevo.node.vrrp.netlink_retry import FailedOperations
 from relevo.node.vrrp.reconcile_addresses import static_network
 
 Entry = Route | Rule
@@ -32,21 +32,23 @@ _KINDS_WITH_HOPS: Final = ("unicast", "local", "broadcast", "multicast")
 """The other kinds of routes, such as blackhole, have no next hop to compare."""
 
 
-class Routes:
+class RouteReconciler:
     """Remembers the entries that this node has added, so that it can remove them when a reload drops their declaration."""
 
     def __init__(self) -> None:
-        self.refused: Refusals[Entry] = Refusals()
-        self._placed: dict[Entry, None] = {}  # an ordered set
+        self.failures: FailedOperations[Entry] = FailedOperations()
+        self._installed: dict[Entry, None] = {}  # an ordered set
 
-    def operations(self, world: World, active: Iterable[VrrpInstance], instances: Iterable[VrrpInstance]) -> list[Operation]:
+    def operations(
+        self, network: NetworkState, active: Iterable[VrrpInstance], instances: Iterable[VrrpInstance]
+    ) -> list[Operation]:
         """Return the operations after which the kernel has the entries of the ``active`` instances, and none of the others."""
-        desired = [entry for entry in entries_of(active) if is_possible(entry, world)]
-        present: list[Entry] = [*world.routes, *world.rules]
-        if not desired and not self._placed and not present:
+        desired = [entry for entry in entries_of(active) if can_install(entry, network)]
+        present: list[Entry] = [*network.routes, *network.rules]
+        if not desired and not self._installed and not present:
             return []
         # The entries of all configured instances are treated as owned: a previous process may have left them behind.
-        managed = _Index([*self._placed, *entries_of(instances)])
+        managed = _Index([*self._installed, *entries_of(instances)])
         in_kernel, to_keep = _Index(present), _Index(desired)
 
         surplus = []
@@ -54,22 +56,22 @@ class Routes:
             if (entry in managed or managed.has_lost_source(entry)) and entry not in to_keep:
                 surplus.append(entry)
         missing = [entry for entry in desired if entry not in in_kernel]
-        # An entry stays in ``_placed`` until the kernel no longer lists it, so that a failed removal is repeated.
-        self._placed = dict.fromkeys([*desired, *(entry for entry in self._placed if entry in in_kernel)])
+        # An entry stays in ``_installed`` until the kernel no longer lists it, so that a failed removal is repeated.
+        self._installed = dict.fromkeys([*desired, *(entry for entry in self._installed if entry in in_kernel)])
 
         # Reversed, so that a rule is removed before the routes of its table; otherwise it would pass packets on to the next rule.
         operations: list[Operation] = [*map(RemoveRoute, reversed(surplus)), *map(AddRoute, missing)]
-        return [operation for operation in operations if operation.entry not in self.refused]
+        return [operation for operation in operations if operation.entry not in self.failures]
 
 
-def expected_after(world: World, operation: Operation) -> World:
+def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
     """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
     entry = operation.entry
     if isinstance(entry, Rule):
-        others = tuple(rule for rule in world.rules if rule != entry)
-        return replace(world, rules=(*others, entry) if isinstance(operation, AddRoute) else others)
-    routes = tuple(route for route in world.routes if not is_same(route, entry))
-    return replace(world, routes=(*routes, entry) if isinstance(operation, AddRoute) else routes)
+        others = tuple(rule for rule in network.rules if rule != entry)
+        return replace(network, rules=(*others, entry) if isinstance(operation, AddRoute) else others)
+    routes = tuple(route for route in network.routes if not is_same(route, entry))
+    return replace(network, routes=(*routes, entry) if isinstance(operation, AddRoute) else routes)
 
 
 def entries_of(instances: Iterable[VrrpInstance]) -> list[Entry]:
@@ -88,13 +90,13 @@ def has_routes(configuration: Configuration) -> bool:
     return any(instance.routes or instance.rules for instance in instances)
 
 
-def is_possible(entry: Entry, world: World) -> bool:
+def can_install(entry: Entry, network: NetworkState) -> bool:
     """Whether the kernel would accept the entry now."""
     if isinstance(entry, Rule):
         return True
-    if entry.source and entry.source not in world.usable():
+    if entry.source and entry.source not in network.source_addresses():
         return False
-    return all(world.is_up(hop.device) for hop in entry.next_hops if hop.device)
+    return all(network.is_up(hop.device) for hop in entry.next_hops if hop.device)
 
 
 def is_same(first: Entry, second: Entry) -> bool:

@@ -2,7 +2,7 @@
 
 A source is something that instances can track: a script, a file, a process, a BFD session or a virtual server. Its value arrives
 as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfaces are tracked too, but are read from the
-``World``. ``fsm.tracker`` computes the effect of a value on the priority.
+``NetworkState``. ``fsm.tracker`` computes the effect of a value on the priority.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
-from relevo.node.vrrp.inputs import Observation, World
+from relevo.node.vrrp.inputs import NetworkState, Observation
 
 SourceKey = tuple[TrackerKind, str]
 
-_AWAITED: Final = frozenset((TrackerKind.SCRIPT, TrackerKind.FILE, TrackerKind.PROCESS, TrackerKind.BFD))
+_KINDS_TO_WAIT_FOR: Final = frozenset((TrackerKind.SCRIPT, TrackerKind.FILE, TrackerKind.PROCESS, TrackerKind.BFD))
 """Kinds whose first value arrives soon, so that an instance can wait for it. That of a virtual server may take too long."""
 _NAMES: Final = {
     TrackerKind.SCRIPT: "vrrp_script",
@@ -25,7 +25,7 @@ _NAMES: Final = {
 }
 
 
-class Sources:
+class TrackerValues:
     """Values by kind and name. A missing source has no value yet; ``None`` means that it will never have one."""
 
     def __init__(self, values: Mapping[SourceKey, int | None]) -> None:
@@ -34,26 +34,26 @@ class Sources:
 
     def configure(self, configuration: Configuration) -> None:
         """Forget the sources that the configuration does not declare."""
-        self._declared = declared_sources(configuration)
+        self._declared = declared_trackers(configuration)
         self._values = {key: value for key, value in self._values.items() if key in self._declared}
 
-    def take(self, observation: Observation) -> None:
+    def update(self, observation: Observation) -> None:
         """Process an observation; one of a source that a reload removed is ignored."""
         key = (observation.kind, observation.name)
         if key in self._declared:  # a result may be in flight while a reload removes its source
             self._values[key] = observation.value
 
-    def observed(self, world: World) -> Callable[[Tracked], int | None]:
-        """Return the function that looks up a value; interfaces are those of ``world``."""
+    def lookup(self, network: NetworkState) -> Callable[[Tracked], int | None]:
+        """Return the function that looks up a value; interfaces are those of ``network``."""
 
         def value(tracked: Tracked) -> int | None:
             if tracked.kind is TrackerKind.INTERFACE:
-                return int(world.is_up(tracked.name))
+                return int(network.is_up(tracked.name))
             return self._values.get((tracked.kind, tracked.name))
 
         return value
 
-    def awaited(self, instance: VrrpInstance) -> str:
+    def pending_tracker(self, instance: VrrpInstance) -> str:
         """Return the source whose first value decides whether the instance has a fault; empty if all of those are known.
 
         Until then the instance does not start: it must not become master and step down immediately (keepalived waits for
@@ -63,12 +63,12 @@ class Sources:
             key = (tracked.kind, tracked.name)
             # A tracker without a weight is a fault when it is down. A weighted one may prevent preemption of a failing master.
             decides = tracked.weight == 0 or instance.preempt_failing_master
-            if decides and tracked.kind in _AWAITED and key not in self._values:
+            if decides and tracked.kind in _KINDS_TO_WAIT_FOR and key not in self._values:
                 return f"{_NAMES[tracked.kind]} {tracked.name}"
         return ""
 
 
-def declared_sources(configuration: Configuration) -> frozenset[SourceKey]:
+def declared_trackers(configuration: Configuration) -> frozenset[SourceKey]:
     """Return the sources whose values come as observations: the declared ones, and the virtual servers that are tracked."""
     declared = configuration.trackers
     return frozenset(

@@ -6,7 +6,7 @@ consequences of an input have therefore been processed when ``feed`` returns::
     feed(outside, an advert of a higher priority)
         outside: MASTER → BACKUP
         its group: MASTER → BACKUP, and the other members must follow
-            feed(inside, Order(BACKUP))
+            feed(inside, GroupCommand(BACKUP))
                 inside: MASTER → BACKUP
 """
 
@@ -21,16 +21,16 @@ from msgspec.structs import replace
 
 from relevo.fsm import sync_group, vrrp
 from relevo.fsm.events import Log
-from relevo.fsm.reporting import Hold
+from relevo.fsm.reporting import RaiseProblem
 from relevo.fsm.sync_group import SyncGroupMachine
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.diff import changes
 from relevo.model.problems import Kind
 from relevo.node.vrrp import inputs
-from relevo.node.vrrp.context import Situation
+from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import (
-    ClosePort,
+    CloseSocket,
     Confirm,
     Effect,
     GroupChanged,
@@ -40,8 +40,8 @@ from relevo.node.vrrp.effects import (
     TryAddress,
     state_name,
 )
-from relevo.node.vrrp.garp import Announcements
-from relevo.node.vrrp.groups import Groups
+from relevo.node.vrrp.garp import GarpScheduler
+from relevo.node.vrrp.groups import SyncGroups
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router, identity_change
 from relevo.wire.vrrp import PRIORITY_STOP
@@ -57,17 +57,17 @@ class VirtualRouters:
         inputs.Observation,
         inputs.PlaneReady,
         inputs.Synced,
-        inputs.StoodStill,
-        inputs.PortOpened,
-        inputs.PortFailed,
+        inputs.Stalled,
+        inputs.SocketOpened,
+        inputs.SocketFailed,
         inputs.SendFailed,
-        inputs.HandOverRequested,
+        inputs.FailoverRequested,
     )
 
     def __init__(
         self,
-        situation: Situation,
-        announcements: Announcements,
+        context: VrrpContext,
+        announcements: GarpScheduler,
         *,
         resume: frozenset[str],
         handed_over: frozenset[str],
@@ -75,12 +75,12 @@ class VirtualRouters:
         synced: bool,
         utc: Callable[[], float],
     ) -> None:
-        self.groups = Groups()
-        self.by_number: dict[int, tuple[str, ...]] = {}
+        self.groups = SyncGroups()
+        self.by_vrid: dict[int, tuple[str, ...]] = {}
         """The names of the routers for each virtual router ID, used to dispatch adverts."""
         self.hold_until = 0.0
         """No router becomes master before this time."""
-        self._situation = situation
+        self._context = context
         self._announcements = announcements
         self.resume = resume
         """The instances that were master before a crash, and have not started again yet."""
@@ -88,7 +88,7 @@ class VirtualRouters:
         self._plane_ready = plane_ready
         self._synced = synced
         self._utc = utc
-        self._schedule = Schedule()
+        self._timers = TimerQueue()
         self._on_trial: set[str] = set()  # the routers that have retried a failed operation, and wait for ``confirm``
 
     def has_addresses(self, router: Router) -> bool:
@@ -100,13 +100,13 @@ class VirtualRouters:
         if isinstance(change, GroupChanged):
             group = self.groups.machines.get(change.name)
             return group is not None and group.state is State.MASTER
-        router = self._situation.routers.get(change.name)
+        router = self._context.routers.get(change.name)
         return router is not None and router.machine.state is State.MASTER
 
     def advertised_to(self) -> dict[str, int]:
         """Return the unicast peers to which this node sends adverts now, each with the index of the link."""
         peers: dict[str, int] = {}
-        for router in self._situation.routers.values():
+        for router in self._context.routers.values():
             if router.machine.state is State.MASTER and router.spec is not None and router.spec.link is not None:
                 peers |= dict.fromkeys(router.instance.unicast_peers, router.spec.link.index)
         return peers
@@ -117,7 +117,7 @@ class VirtualRouters:
         """Process a socket result, a planned failover, or an update from a tracker, the data plane or connection sync."""
         match observed:
             case inputs.Observation():
-                self._situation.sources.take(observed)
+                self._context.tracker_values.update(observed)
                 return []
             case inputs.PlaneReady(ready=ready):
                 self._plane_ready = ready
@@ -125,84 +125,86 @@ class VirtualRouters:
             case inputs.Synced(synced=synced):
                 self._synced = synced
                 return self._feed_all(vrrp.SetSynced(synced), now)
-            case inputs.StoodStill(seconds=seconds):
-                return self._feed_all(vrrp.Away(seconds), now)
-            case inputs.HandOverRequested():
-                return self._hand_over(observed, now)
-            case inputs.PortOpened(router=name) | inputs.PortFailed(router=name) | inputs.SendFailed(router=name):
-                router = self._situation.routers.get(name)  # a reload may have removed it meanwhile
+            case inputs.Stalled(seconds=seconds):
+                return self._feed_all(vrrp.StallDetected(seconds), now)
+            case inputs.FailoverRequested():
+                return self._start_failover(observed, now)
+            case inputs.SocketOpened(router=name) | inputs.SocketFailed(router=name) | inputs.SendFailed(router=name):
+                router = self._context.routers.get(name)  # a reload may have removed it meanwhile
                 return [] if router is None else self._socket_result(router, observed, now)
         raise AssertionError(observed)
 
     def _feed_all(self, event: vrrp.Input, now: float) -> list[Effect]:
-        return [effect for router in self._situation.routers.values() for effect in self.feed(router, event, now)]
+        return [effect for router in self._context.routers.values() for effect in self.feed(router, event, now)]
 
     def _socket_result(
-        self, router: Router, answer: inputs.PortOpened | inputs.PortFailed | inputs.SendFailed, now: float
+        self, router: Router, result: inputs.SocketOpened | inputs.SocketFailed | inputs.SendFailed, now: float
     ) -> list[Effect]:
         effects: list[Effect] = []
-        match answer:
-            case inputs.PortOpened():
+        match result:
+            case inputs.SocketOpened():
                 router.opened = router.spec is not None  # the socket may have been closed again meanwhile
-                router.port.end()
-            case inputs.PortFailed(reason=reason, hint=hint):
+                router.socket_backoff.record_success()
+            case inputs.SocketFailed(reason=reason, hint=hint):
                 router.spec, router.opened = None, False
-                router.port.begin(f"{reason} ({hint})" if hint else reason, now)
+                router.socket_backoff.record_failure(f"{reason} ({hint})" if hint else reason, now)
             case inputs.SendFailed(destination=destination, reason=reason):
-                router.failed(destination, reason, now)
+                router.record_send_failure(destination, reason, now)
                 # Reported as a problem, because a failure to one of several peers, or with dont_track_primary, does not cause
                 # FAULT.
                 why = f"cannot send adverts to {destination}: {reason}"
                 lasts_s = 3 + 3 * router.instance.advert_interval_s
                 if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
-                    effects = self._situation.hold(Hold(Kind.CANNOT_SEND, router.instance.name, why, lasts_s=lasts_s), now)
+                    effects = self._context.raise_throttled(
+                        RaiseProblem(Kind.CANNOT_SEND, router.instance.name, why, expires_after_s=lasts_s), now
+                    )
         self.arm(router)
         return effects
 
-    def _hand_over(self, request: inputs.HandOverRequested, now: float) -> list[Effect]:
+    def _start_failover(self, request: inputs.FailoverRequested, now: float) -> list[Effect]:
         """Start a planned failover of an instance, or allow preemption again. The members of a sync group stay together."""
-        members = self.groups.together_with(request.instance)
-        order = vrrp.Restore() if request.back else vrrp.HandOver()
-        routers = [self._situation.routers[name] for name in members if name in self._situation.routers]
-        return [effect for router in routers for effect in self.feed(router, order, now)]
+        members = self.groups.members_with(request.instance)
+        command = vrrp.AllowPreemption() if request.back else vrrp.BeginFailover()
+        routers = [self._context.routers[name] for name in members if name in self._context.routers]
+        return [effect for router in routers for effect in self.feed(router, command, now)]
 
     def confirm(self) -> bool:
         """Count the trials as successful, unless a failure was reported; return whether there were any."""
         tried, self._on_trial = self._on_trial, set()
-        for name in tried & self._situation.routers.keys():
-            self._situation.routers[name].confirm()
+        for name in tried & self._context.routers.keys():
+            self._context.routers[name].confirm()
         return bool(tried)
 
     def stop(self, now: float) -> list[Effect]:
         """Stop every router: the first time gracefully, the second time immediately."""
         self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
-        running = [router for router in self._situation.routers.values() if router.machine.state is not State.INIT]
+        running = [router for router in self._context.routers.values() if router.machine.state is not State.INIT]
         return [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
 
     # -- time --------------------------------------------------------------------------------------------------
 
     def arm(self, router: Router) -> None:
         """Put a router's next deadline into the timer queue, which avoids polling each of a thousand routers."""
-        self._schedule.set(router.instance.name, router.deadline())
+        self._timers.set(router.instance.name, router.deadline())
 
     def deadline(self) -> float | None:
         """Return when ``expire`` must be called next."""
-        return self._schedule.earliest()
+        return self._timers.earliest()
 
     def expire(self, now: float) -> list[Effect]:
         """Run the timers and retries that are due."""
         effects: list[Effect] = []
-        placed = self._situation.addresses.placed
-        for router in [self._situation.routers[name] for name in self._schedule.due(now)]:
-            self._situation.unsettled |= router.retry(now)
-            if router.probes or router.placing.tries:
+        placed = self._context.addresses.placed
+        for router in [self._context.routers[name] for name in self._timers.due(now)]:
+            self._context.needs_reconcile |= router.retry(now)
+            if router.sending_trial or router.address_failures.in_trial:
                 self._on_trial.add(router.instance.name)
-                self._situation.unsettled = True
+                self._context.needs_reconcile = True
                 effects.append(Confirm())
-            if router.probes:
+            if router.sending_trial:
                 effects += router.send(PRIORITY_STOP)  # harmless as a trial: a master responds to priority 0 and stays master
-            if router.placing.tries:  # a trial ends by removing the address, so skip those that are in place
-                effects += (TryAddress(address) for address in router.placing.refused if address.key not in placed)
+            if router.address_failures.in_trial:  # a trial ends by removing the address, so skip those that are in place
+                effects += (TryAddress(address) for address in router.address_failures.rejected if address.key not in placed)
             effects += self._execute(router, router.machine.expire(now), now)
         return effects
 
@@ -210,7 +212,7 @@ class VirtualRouters:
 
     def configure(self, previous: Configuration, configuration: Configuration, now: float) -> list[Effect]:
         """Apply a configuration. Unchanged instances are not touched; changed ones keep their state where possible."""
-        routers = self._situation.routers
+        routers = self._context.routers
         instances = changes(previous.vrrp_instances, configuration.vrrp_instances)
         for instance in instances.added:
             router = routers[instance.name] = Router(instance, grouped=False, utc=self._utc)
@@ -224,25 +226,25 @@ class VirtualRouters:
         for instance in instances.removed:
             effects += self._delete(instance.name, now)
         # Keep the order of the file, as keepalived does: logs and notify scripts then follow that order.
-        self._situation.routers = {instance.name: routers[instance.name] for instance in configuration.vrrp_instances}
+        self._context.routers = {instance.name: routers[instance.name] for instance in configuration.vrrp_instances}
         self._index_by_router_id(configuration)
         for instance in configuration.vrrp_instances:
-            router, grouped = routers[instance.name], instance.name in self.groups.of
+            router, grouped = routers[instance.name], instance.name in self.groups.by_member
             if router.instance != instance or router.machine.grouped is not grouped:
                 effects += self._change(router, instance, grouped, now)
         for instance in instances.added:
             effects += self.feed(routers[instance.name], vrrp.SetSynced(self._synced), now)
             effects += self.feed(routers[instance.name], vrrp.SetPlaneReady(self._plane_ready), now)
         for group in self.groups.machines.values():
-            effects += self.unite(group, now)
+            effects += self.synchronise_group(group, now)
         return effects
 
     def _has_leftover_address(self, instance: VrrpInstance) -> bool:
         """Whether a previous daemon has left one of the VIPs on its configured interface."""
-        world = self._situation.world
+        network = self._context.network
         for address in virtual_addresses(instance):
-            link = world.links.get(address.device or instance.interface)
-            if link is not None and any(present.address == address.address for present in world.on(link.index)):
+            link = network.links.get(address.device or instance.interface)
+            if link is not None and any(present.address == address.address for present in network.addresses_on(link.index)):
                 return True
         return False
 
@@ -250,36 +252,36 @@ class VirtualRouters:
         names = defaultdict(list)
         for instance in configuration.vrrp_instances:
             names[instance.virtual_router_id].append(instance.name)
-        self.by_number = {router_id: tuple(sharing) for router_id, sharing in names.items()}
+        self.by_vrid = {router_id: tuple(sharing) for router_id, sharing in names.items()}
 
     def _delete(self, name: str, now: float) -> list[Effect]:
         """Stop a router that the new configuration does not have, and remove its addresses immediately."""
-        router = self._situation.routers[name]
+        router = self._context.routers[name]
         effects: list[Effect] = []
         for _ in range(2):  # the first stop waits for a new master, the second does not
             if router.machine.state is not State.INIT:
                 effects += self.feed(router, vrrp.Stop(), now)
         self.resume -= {name}
-        self._schedule.set(name, None)
-        del self._situation.routers[name]
-        return [*(_as_deletion(effect, name) for effect in effects), ClosePort(name)]
+        self._timers.set(name, None)
+        del self._context.routers[name]
+        return [*(_as_deletion(effect, name) for effect in effects), CloseSocket(name)]
 
     def _change(self, router: Router, instance: VrrpInstance, grouped: bool, now: float) -> list[Effect]:
         effects: list[Effect] = []
         reason = identity_change(router.instance, instance)
         if reason is not None:
             effects += self.feed(router, vrrp.Restart(reason), now)  # priority 0 is sent with the old identity
-            router.port.end()
-            router.sending.end()
+            router.socket_backoff.record_success()
+            router.send_backoff.record_success()
         router.instance = instance
-        router.placing.forget()
-        router.adverts.forget()
+        router.address_failures.reset()
+        router.adverts.clear_cache()
         return [*effects, *self.feed(router, vrrp.Reconfigure(instance, grouped), now)]
 
-    def unite(self, group: SyncGroupMachine, now: float) -> list[Effect]:
+    def synchronise_group(self, group: SyncGroupMachine, now: float) -> list[Effect]:
         """Bring a group and its members into one state."""
-        masters = [name for name in group.members if self._situation.routers[name].machine.state is State.MASTER]
-        return self.carry_orders(group, group.unite(masters), now)
+        masters = [name for name in group.members if self._context.routers[name].machine.state is State.MASTER]
+        return self.execute_commands(group, group.align_members(masters), now)
 
     # -- state machine effects ---------------------------------------------------------------------------------
 
@@ -296,52 +298,52 @@ class VirtualRouters:
             match effect:
                 case vrrp.SendAdvert(priority=priority):
                     effects += router.send(priority)
-                case vrrp.Announce(count=count, elsewhere=False):
-                    self._announcements.all(router, count, now)
+                case vrrp.Announce(count=count, other_interfaces=False):
+                    self._announcements.announce_all(router, count, now)
                 case vrrp.Announce():
-                    self._announcements.elsewhere(router, now)
-                case vrrp.Deferral():
-                    self._situation.unsettled = True
+                    self._announcements.announce_on_other_links(router, now)
+                case vrrp.HeartbeatStatusChanged():
+                    self._context.needs_reconcile = True
                 case vrrp.LowerPriority():
                     effects.append(InstanceNoticed(name, "MASTER_RX_LOWER_PRI", router.machine.priority))
-                case vrrp.Contested(reason=reason):
+                case vrrp.VipConflict(reason=reason):
                     effects.append(InstanceContested(name, reason))
                 case Log():
                     effects.append(effect)
                 case vrrp.Transition():
                     effects += self._report_transition(router, effect, now)
-                case vrrp.AskGroup(wish=asks):
-                    symbol = sync_group.Symbol.ASK if asks else sync_group.Symbol.WITHDRAW
-                    effects += self.report(self.groups.of.get(name), symbol, name, now)
+                case vrrp.GroupRequest(requested=wants_master):
+                    symbol = sync_group.Symbol.REQUEST if wants_master else sync_group.Symbol.WITHDRAW
+                    effects += self.report(self.groups.by_member.get(name), symbol, name, now)
         return effects
 
     def _report_transition(self, router: Router, transition: vrrp.Transition, now: float) -> list[Effect]:
         """Report a change of state, and notify the sync group, whose other members then follow."""
         name, after = router.instance.name, transition.after
-        group = self.groups.of.get(name)
-        self._situation.unsettled = True
+        group = self.groups.by_member.get(name)
+        self._context.needs_reconcile = True
         change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
         if after is State.MASTER:
             return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
         if after is State.BACKUP and transition.before is State.MASTER:
             return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]
         if after is State.BACKUP and group is not None:
-            return [change, *self.unite(group, now)]  # it may have joined a group that is master
+            return [change, *self.synchronise_group(group, now)]  # it may have joined a group that is master
         return [change]
 
     def report(self, group: SyncGroupMachine | None, symbol: sync_group.Symbol, member: str, now: float) -> list[Effect]:
         """Report a member's event to its group, and execute the group's commands."""
         if group is None:
             return []
-        return self.carry_orders(group, group.receive(sync_group.Report(symbol, member), now), now)
+        return self.execute_commands(group, group.receive(sync_group.MemberReport(symbol, member), now), now)
 
-    def carry_orders(self, group: SyncGroupMachine, orders: Iterable[sync_group.Effect], now: float) -> list[Effect]:
+    def execute_commands(self, group: SyncGroupMachine, commands: Iterable[sync_group.Effect], now: float) -> list[Effect]:
         """Pass a group's commands to its members."""
         effects: list[Effect] = []
-        for order in orders:
-            match order:
-                case sync_group.OrderMember(name=name, state=state):
-                    effects += self.feed(self._situation.routers[name], vrrp.Order(state), now)
+        for command in commands:
+            match command:
+                case sync_group.SetMemberState(name=name, state=state):
+                    effects += self.feed(self._context.routers[name], vrrp.GroupCommand(state), now)
                 case sync_group.GroupTransition(after=after):
                     if after is not State.INIT:
                         effects.append(Log(f"VRRP_Group({group.name}) Syncing instances to {after} state"))
@@ -359,7 +361,7 @@ def _as_deletion(effect: Effect, name: str) -> Effect:
 # Timer queue: only the routers whose deadlines are due are visited.
 
 
-class Schedule:
+class TimerQueue:
     """Deadlines by name, at most one per name."""
 
     def __init__(self) -> None:

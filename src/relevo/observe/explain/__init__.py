@@ -6,25 +6,41 @@
       It stays master until it fails or receives an advert with a higher priority.
 
 ``explain`` looks up the subject in a snapshot; ``instance``, ``route``, ``service`` and ``server`` yield the sentences. Any
-sentence may be reworded, together with its translation in ``web.spanish``: programs read the snapshot, not these texts.
+sentence may be reworded, together with its translation in ``web/locale``: programs read the snapshot, not these texts.
 """
 
-from relevo.observe.explain.routers import WAITING, dropped_lately, instance, route
-from relevo.observe.explain.sentence import Sentence, span
-from relevo.observe.explain.servers import ordered, remarks, server, state_of_server, worst_check
+from relevo.observe.explain.routers import WAITING, instance, recently_dropped, route
+from relevo.observe.explain.sentence import Sentence, format_duration
+from relevo.observe.explain.servers import override_text, remarks, server, state_of_server, worst_check
 from relevo.observe.explain.services import (
-    MAX_NAMED,
-    elsewhere,
+    MAX_LISTED,
     firewall,
+    inactive_instance,
     is_filtering,
-    moved_elsewhere,
+    not_master_here,
     service,
     state_of_service,
 )
 from relevo.observe.explain.subjects import explain
 
 __all__ = [
-    "MAX_NAMED", "WAITING", "Sentence", "dropped_lately", "elsewhere", "explain", "firewall", "instance", "is_filtering",
-    "moved_elsewhere", "ordered", "remarks", "route", "server", "service", "span", "state_of_server", "state_of_service",
+    "MAX_LISTED",
+    "WAITING",
+    "Sentence",
+    "explain",
+    "firewall",
+    "format_duration",
+    "inactive_instance",
+    "instance",
+    "is_filtering",
+    "not_master_here",
+    "override_text",
+    "recently_dropped",
+    "remarks",
+    "route",
+    "server",
+    "service",
+    "state_of_server",
+    "state_of_service",
     "worst_check",
 ]  # fmt: skip

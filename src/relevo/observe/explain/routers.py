@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from relevo.observe.explain.sentence import MENTIONED_S, Sentence, span
+from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, TrackerSnapshot
 
 WAITING: Final = {
@@ -31,13 +31,15 @@ def instance(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
     yield Sentence(
         "{state} for {time}: {reason}.",
         state=router.state,
-        time=span(now - router.since_at),
+        time=format_duration(now - router.since_at),
         reason=router.why or router.reason,
     )
     if router.took_over_at is not None and router.took_over != router.why:
-        yield Sentence("It last took over {time} ago: {reason}.", time=span(now - router.took_over_at), reason=router.took_over)
+        yield Sentence(
+            "It last took over {time} ago: {reason}.", time=format_duration(now - router.took_over_at), reason=router.took_over
+        )
     yield _priority(router)
-    yield from _what_next(router)
+    yield from _next_transition(router)
     yield from _dropped(router, now)
     yield from (_tracked(tracker) for tracker in router.trackers if tracker.fault or tracker.value is None)
 
@@ -45,14 +47,14 @@ def instance(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
 def _priority(router: InstanceSnapshot) -> Sentence:
     if router.is_last_resort:
         return Sentence("Its priority is lowered to 1 during a local failure, so that a healthy node takes over.")
-    shares = [f"{tracker.contribution:+d} ({tracker.name})" for tracker in router.trackers if tracker.contribution]
-    if not shares:
+    contributions = [f"{tracker.contribution:+d} ({tracker.name})" for tracker in router.trackers if tracker.contribution]
+    if not contributions:
         return Sentence("Its priority is {priority}.", priority=router.priority)
-    total = " ".join([str(router.base_priority), *shares])
+    total = " ".join([str(router.base_priority), *contributions])
     return Sentence("Its priority is {priority} = {sum}.", priority=router.priority, sum=total)
 
 
-def _what_next(router: InstanceSnapshot) -> Iterator[Sentence]:
+def _next_transition(router: InstanceSnapshot) -> Iterator[Sentence]:
     """Describe the conditions for the instance's next state change."""
     down = f"{router.master_down_s:.3g} s"
     match router.state:
@@ -75,20 +77,20 @@ def _what_next(router: InstanceSnapshot) -> Iterator[Sentence]:
 
 def _dropped(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
     """Report another node whose adverts are rejected: each of the two nodes then treats the other as down."""
-    if (last := dropped_lately(router, now)) is not None:
+    if (last := recently_dropped(router, now)) is not None:
         yield Sentence(
             "Adverts from {source} are being dropped, most recently {time} ago: {reason}.",
             source=last.source,
-            time=span(now - last.at),
+            time=format_duration(now - last.at),
             reason=last.reason,
         )
         yield Sentence("The sender may also be master; compare the two configurations with relevo pair.")
 
 
-def dropped_lately(router: InstanceSnapshot, now: float) -> DroppedSnapshot | None:
+def recently_dropped(router: InstanceSnapshot, now: float) -> DroppedSnapshot | None:
     """Return the last rejected advert, if it is recent enough that the sender may still be active."""
     last = router.dropped
-    return last if last is not None and now - last.at <= max(router.master_down_s, MENTIONED_S) else None
+    return last if last is not None and now - last.at <= max(router.master_down_s, RECENT_S) else None
 
 
 def _tracked(tracker: TrackerSnapshot) -> Sentence:
@@ -106,7 +108,7 @@ def _tracked(tracker: TrackerSnapshot) -> Sentence:
 def route(announced: BgpRouteSnapshot, now: float) -> Iterator[Sentence]:
     """Explain why a route is announced or withheld."""
     state = "ANNOUNCED" if announced.announced else "WITHHELD"
-    yield Sentence("{state} for {time}.", state=state, time=span(now - announced.since_at))
+    yield Sentence("{state} for {time}.", state=state, time=format_duration(now - announced.since_at))
     if not announced.announced:
         yield Sentence("It will be announced when this condition clears: {reason}.", reason=announced.detail)
     elif not announced.neighbours:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any, Final
 
-MENTIONED_S: Final = 60.0
+RECENT_S: Final = 60.0
 """Seconds for which a dropped packet is mentioned in explanations."""
 UNITS: Final = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
@@ -30,7 +30,7 @@ class Sentence:
         return f"Sentence({str(self)!r})"
 
 
-def span(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration in its two largest units."""
     if seconds < 10:
         return f"{max(0.0, seconds):.1f} s"

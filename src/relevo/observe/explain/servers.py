@@ -12,27 +12,27 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from relevo.model.reason import Reason, Why
-from relevo.observe.certificates import date
-from relevo.observe.explain.sentence import Sentence, span
+from relevo.observe.certificates import format_date
+from relevo.observe.explain.sentence import Sentence, format_duration
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
 
 
 def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
     """Explain the state of a real server."""
-    yield Sentence("{state} for {time}.", state="UP" if real.up else "DOWN", time=span(now - real.since_at))
+    yield Sentence("{state} for {time}.", state="UP" if real.up else "DOWN", time=format_duration(now - real.since_at))
     if real.source:
         yield Sentence("It was discovered through {source}.", source=real.source)
     if real.sorry:
         yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
     if real.order:
-        yield _order(real, now)
+        yield _override(real, now)
     if real.ordered_at is not None:
         yield Sentence("This overrides its health checks until you run relevo server … ready.")
     if real.kept:
         yield Sentence("Its checks fail, but it stays in service because too many other servers are down (max_unavailable).")
     if real.grows:
         yield Sentence("It recovered recently, and its weight is ramping up (slow_start).")
-    if real.unused and not is_ordered_out(real):
+    if real.unused and not is_disabled(real):
         yield Sentence("It receives no new connections: {reason}.", reason=real.unused)
     if real.in_plane:
         yield Sentence(
@@ -50,18 +50,18 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
 def _certificates(real: ServerSnapshot) -> Iterator[Sentence]:
     """Describe each certificate once, even if several checks received it."""
     for certificate in dict.fromkeys(check.certificate for check in real.checks if check.certificate is not None):
-        begins, ends = date(certificate.begins_at), date(certificate.ends_at)
+        begins, ends = format_date(certificate.begins_at), format_date(certificate.ends_at)
         yield Sentence(
             "Its certificate for {name} is valid from {begins} to {ends}.", name=certificate.name, begins=begins, ends=ends
         )
 
 
-def _order(real: ServerSnapshot, now: float) -> Sentence:
+def _override(real: ServerSnapshot, now: float) -> Sentence:
     """Describe an override with its author, time and reason. Older releases stored only the mode."""
     if real.ordered_at is None:
         return Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.order)
     reason = f": {real.order_reason}" if real.order_reason else ""
-    values = {"who": real.ordered_by, "time": span(now - real.ordered_at), "reason": reason}
+    values = {"who": real.ordered_by, "time": format_duration(now - real.ordered_at), "reason": reason}
     match real.order:
         case "drain":
             return Sentence("Drained by {who}, {time} ago{reason}.", **values)
@@ -71,7 +71,7 @@ def _order(real: ServerSnapshot, now: float) -> Sentence:
 
 
 def _check(check: CheckSnapshot, now: float) -> Sentence:
-    if check.is_hindered:
+    if check.cannot_run:
         return Sentence(
             "{kind} {target} was {result}. Its previous status still applies.",
             kind=check.kind,
@@ -81,7 +81,7 @@ def _check(check: CheckSnapshot, now: float) -> Sentence:
     if check.last_at is None:
         return Sentence("{kind} has not run yet.", kind=check.kind)
     result = check.why or check.last_result
-    values = {"kind": check.kind, "target": check.target, "result": result, "time": span(now - check.last_at)}
+    values = {"kind": check.kind, "target": check.target, "result": result, "time": format_duration(now - check.last_at)}
     if check.up and not check.failures:  # a retrying check is up although its last probe failed
         return Sentence("{kind} {target} succeeded {time} ago: {result}.", **values)
     return Sentence(
@@ -110,30 +110,30 @@ def worst_check(real: ServerSnapshot) -> Reason | None:
 
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
     """Return the remarks for a server's table row: its override, and why it is unused."""
-    candidates = (ordered(real, now), "" if is_ordered_out(real) else real.unused)
+    candidates = (override_text(real, now), "" if is_disabled(real) else real.unused)
     return [remark for remark in candidates if remark]
 
 
 def why_idle(real: ServerSnapshot, now: float) -> Reason | str:
     """Return a phrase that explains why a server receives no new connections."""
-    if is_ordered_out(real):
-        return ordered(real, now)
+    if is_disabled(real):
+        return override_text(real, now)
     if real.unused:
         return real.unused
     failed = next((check for check in real.checks if not check.up), None)
     if failed is None:  # an older daemon reports no reason
-        return ordered(real, now) or "weight 0"
+        return override_text(real, now) or "weight 0"
     return Reason(Why.OF, (failed.kind, failed.why or failed.last_result or "-"))
 
 
-def ordered(real: ServerSnapshot, now: float) -> str:
+def override_text(real: ServerSnapshot, now: float) -> str:
     """Return a phrase that describes the override: ``drained by anna, 12 min ago: disk swap``."""
     if real.ordered_at is None:
         return real.order
-    text = str(_order(real, now)).removesuffix(".")
+    text = str(_override(real, now)).removesuffix(".")
     return text[:1].lower() + text[1:]
 
 
-def is_ordered_out(real: ServerSnapshot) -> bool:
+def is_disabled(real: ServerSnapshot) -> bool:
     """Whether an override stops new connections to a server."""
     return real.order in ("drain", "maint", "weight 0")

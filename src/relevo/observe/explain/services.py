@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from relevo.model.reason import Reason, Why, in_words, several
+from relevo.model.reason import Reason, Why, join_reasons, text_reason
 from relevo.model.service_table import ShieldState
-from relevo.observe.explain.sentence import MENTIONED_S, Sentence, span
+from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
 from relevo.observe.explain.servers import why_idle
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 
-MAX_NAMED: Final = 5
+MAX_LISTED: Final = 5
 """Maximum number of servers listed in one sentence."""
 
 
@@ -33,13 +33,13 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
     yield Sentence(
         "{state} for {time}: total server weight {weight}, quorum {quorum}.",
         state="UP" if virtual.up else "DOWN",
-        time=span(now - virtual.since_at),
+        time=format_duration(now - virtual.since_at),
         weight=virtual.live_weight,
         quorum=virtual.quorum,
     )
-    yield from _who_answers(virtual)
+    yield from _traffic_destination(virtual)
     if virtual.shield is not None:
-        yield from _shield(virtual.shield, now)
+        yield from _flood_protection(virtual.shield, now)
     if virtual.listening:
         yield Sentence("It is not listening: {reason}.", reason=virtual.listening)
     if balancer.plane_error:
@@ -49,7 +49,7 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
     yield from _idle_servers(virtual, now)
 
 
-def _who_answers(virtual: ServiceSnapshot) -> Iterator[Sentence]:
+def _traffic_destination(virtual: ServiceSnapshot) -> Iterator[Sentence]:
     if virtual.waits:
         yield Sentence("It accepts no connections until the first health check results are available.")
     if virtual.uses_sorry_server:
@@ -65,20 +65,23 @@ def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
     idle = [real for real in servers if real.unused or not real.gets_connections]
     if not idle:
         return
-    named = [Reason(Why.WHO, (real.endpoint, why_idle(real, now))) for real in idle[:MAX_NAMED]]
-    if len(idle) > MAX_NAMED:
-        named.append(in_words("…"))
+    named = [Reason(Why.SUBJECT, (real.endpoint, why_idle(real, now))) for real in idle[:MAX_LISTED]]
+    if len(idle) > MAX_LISTED:
+        named.append(text_reason("…"))
     yield Sentence(
-        "{count} of {all} servers receive no new connections: {named}.", count=len(idle), all=len(servers), named=several(named)
+        "{count} of {all} servers receive no new connections: {named}.",
+        count=len(idle),
+        all=len(servers),
+        named=join_reasons(named),
     )
 
 
-def _shield(shield: ShieldState, now: float) -> Iterator[Sentence]:
+def _flood_protection(shield: ShieldState, now: float) -> Iterator[Sentence]:
     rate = shield.strangers_per_s
     if shield.since_at is not None:
         yield Sentence(
             "The SYN challenge has been active for {time}; unverified clients are sending {rate} SYNs per second.",
-            time=span(now - shield.since_at),
+            time=format_duration(now - shield.since_at),
             rate=rate,
         )
     elif shield.above is not None:
@@ -101,7 +104,7 @@ def firewall(balancer: BalancerSnapshot, now: float) -> Sentence | None:
         return Sentence(
             "The host firewall has dropped new connections at an unknown time (packets dropped: {count}).", count=count
         )
-    values = {"count": count, "time": span(now - balancer.filtered_at)}
+    values = {"count": count, "time": format_duration(now - balancer.filtered_at)}
     if is_filtering(balancer, now):
         return Sentence(
             "The host firewall is dropping new connections, not necessarily to this service (packets dropped: {count}, "
@@ -113,18 +116,18 @@ def firewall(balancer: BalancerSnapshot, now: float) -> Sentence | None:
 
 def is_filtering(balancer: BalancerSnapshot, now: float) -> bool:
     """Whether the host firewall dropped a first packet recently enough to explain an unanswered client."""
-    return balancer.filtered_at is not None and now - balancer.filtered_at < MENTIONED_S
+    return balancer.filtered_at is not None and now - balancer.filtered_at < RECENT_S
 
 
-def elsewhere(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Sentence]:
+def not_master_here(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Sentence]:
     """Explain why a healthy service receives no traffic on this node."""
-    if (router := moved_elsewhere(snapshot, virtual.address)) is not None:
+    if (router := inactive_instance(snapshot, virtual.address)) is not None:
         yield Sentence(
             "This node receives no client traffic because {name} is in {state} state.", name=router.name, state=router.state
         )
 
 
-def moved_elsewhere(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
+def inactive_instance(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
     """Return the VRRP instance that holds an address, if this node is not its master."""
     for router in snapshot.director.instances:
         if router.state != "MASTER" and any(virtual.partition("/")[0] == address for virtual in router.addresses):
@@ -132,7 +135,7 @@ def moved_elsewhere(snapshot: Snapshot, address: str) -> InstanceSnapshot | None
     return None
 
 
-def other_service(balancer: BalancerSnapshot) -> Iterator[Sentence]:
+def unmanaged_service(balancer: BalancerSnapshot) -> Iterator[Sentence]:
     """Explain a service that is in the data plane but not in the configuration."""
     yield Sentence("It is not in the configuration, so its servers are not health-checked; list them with relevo ipvsadm -L -n.")
     if balancer.plane == "ipvs":

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from relevo.model.reason import Reason, Why
 from relevo.observe import service_names
 from relevo.observe.explain.routers import instance, route
-from relevo.observe.explain.sentence import Sentence, span
+from relevo.observe.explain.sentence import Sentence, format_duration
 from relevo.observe.explain.servers import server
-from relevo.observe.explain.services import elsewhere, other_service, service
+from relevo.observe.explain.services import not_master_here, service, unmanaged_service
 from relevo.observe.service_names import Matcher, matcher, title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
@@ -24,74 +24,76 @@ Explanation = tuple[str, list[Sentence]]
 def explain(snapshot: Snapshot, subject: str) -> list[Explanation]:
     """Explain everything that ``subject`` names, in any spelling. ``SERVER of SERVICE`` names the server in that service only."""
     subject, of_service = service_names.server_and_service(subject)
-    is_meant = matcher(subject)
-    explained = [*_instances_and_routes(snapshot, is_meant)]
+    matches = matcher(subject)
+    explained = [*_instances_and_routes(snapshot, matches)]
     if of_service:
-        is_that_service = matcher(of_service)
+        matches_service = matcher(of_service)
         for virtual in snapshot.balancer.services:
-            if is_that_service(*service_names.names_of_service(virtual)):
-                explained += _servers(snapshot, virtual, is_meant)
+            if matches_service(*service_names.names_of_service(virtual)):
+                explained += _servers(snapshot, virtual, matches)
     else:
-        explained += _services(snapshot, is_meant)
-    return explained or [*_by_secondary_names(snapshot, is_meant), *_directors(snapshot, is_meant)]
+        explained += _services(snapshot, matches)
+    return explained or [*_by_secondary_names(snapshot, matches), *_directors(snapshot, matches)]
 
 
-def _instances_and_routes(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
-    members = {name for group in snapshot.director.groups if is_meant(group.name) for name in group.members}
+def _instances_and_routes(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
+    members = {name for group in snapshot.director.groups if matches(group.name) for name in group.members}
     for router in snapshot.director.instances:
-        if router.name in members or is_meant(router.name):
+        if router.name in members or matches(router.name):
             yield router.name, [*instance(router, snapshot.taken_at)]
     for announced in snapshot.bgp.routes:
-        if is_meant(*service_names.names_of_route(announced)):
+        if matches(*service_names.names_of_route(announced)):
             yield announced.prefix, [*route(announced, snapshot.taken_at)]
 
 
-def _services(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+def _services(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
     balancer = snapshot.balancer
     for virtual in balancer.services:
-        if is_meant(*service_names.names_of_service(virtual)):
-            yield title(virtual), [*service(virtual, balancer, snapshot.taken_at), *elsewhere(snapshot, virtual)]
-        yield from _servers(snapshot, virtual, is_meant)
+        if matches(*service_names.names_of_service(virtual)):
+            yield title(virtual), [*service(virtual, balancer, snapshot.taken_at), *not_master_here(snapshot, virtual)]
+        yield from _servers(snapshot, virtual, matches)
     for name in balancer.other_services:
-        if is_meant(*service_names.names_of_other(name)):
-            yield name, [*other_service(balancer)]
+        if matches(*service_names.names_of_unmanaged(name)):
+            yield name, [*unmanaged_service(balancer)]
 
 
-def _servers(snapshot: Snapshot, virtual: ServiceSnapshot, is_meant: Matcher) -> Iterator[Explanation]:
+def _servers(snapshot: Snapshot, virtual: ServiceSnapshot, matches: Matcher) -> Iterator[Explanation]:
     for real in virtual.servers:
-        if is_meant(*service_names.names_of_server(real, virtual)):
-            yield f"{real.endpoint} of {title(virtual)}", [*server(real, snapshot.taken_at), *elsewhere(snapshot, virtual)]
+        if matches(*service_names.names_of_server(real, virtual)):
+            yield f"{real.endpoint} of {title(virtual)}", [*server(real, snapshot.taken_at), *not_master_here(snapshot, virtual)]
 
 
-def _by_secondary_names(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
     """Explain an instance by its address, interface or tracker; a sorry server; a BFD session."""
     now = snapshot.taken_at
     for router in snapshot.director.instances:
-        if is_meant(*service_names.names_in_router(router)):
+        if matches(*service_names.secondary_names_of_instance(router)):
             yield router.name, [*instance(router, now)]
     for virtual in snapshot.balancer.services:
-        if is_meant(*service_names.names_of_sorry_server(virtual)):
+        if matches(*service_names.names_of_sorry_server(virtual)):
             sorry = Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
             unused = Sentence("It is not in the data plane and receives no connections.")
             yield f"{virtual.sorry_server} of {title(virtual)}", [sorry, unused]
     for session in snapshot.director.sessions:
-        if is_meant(session.name, session.neighbour):
-            values = {"state": session.state, "time": span(now - session.since_at), "reason": session.reason}
+        if matches(session.name, session.neighbour):
+            values = {"state": session.state, "time": format_duration(now - session.since_at), "reason": session.reason}
             yield session.name, [Sentence("{state} for {time}: {reason}.", **values)]
 
 
-def _directors(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
+def _directors(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
     """Explain a peer: how long it has been unreachable, or else the health that it last reported."""
     now = snapshot.taken_at
-    silent = {director.address: director for director in snapshot.balancer.silent_directors}
-    for missed in silent.values():
-        if is_meant(*service_names.names_of_director(missed.name, missed.address)):
-            since = Sentence("{state} for {time}.", state="SILENT", time=span(now - missed.since_at))
-            yield f"director {missed.name or missed.address}", [since]
+    unreachable = {director.address: director for director in snapshot.balancer.silent_directors}
+    for peer in unreachable.values():
+        if matches(*service_names.names_of_director(peer.name, peer.address)):
+            since = Sentence("{state} for {time}.", state="SILENT", time=format_duration(now - peer.since_at))
+            yield f"director {peer.name or peer.address}", [since]
     for director in snapshot.balancer.directors:
-        if director.address not in silent and is_meant(*service_names.names_of_director(director.name, director.address)):
+        if director.address not in unreachable and matches(*service_names.names_of_director(director.name, director.address)):
             state: Reason | str = director.level or "-"
             if director.worst:
                 state = Reason(Why.OF, (director.level, director.why or director.worst))
-            sentence = Sentence("Health reported {time} ago: {state}.", time=span(now - director.heard_at), state=state)
+            sentence = Sentence(
+                "Health reported {time} ago: {state}.", time=format_duration(now - director.heard_at), state=state
+            )
             yield f"director {director.name}", [sentence]

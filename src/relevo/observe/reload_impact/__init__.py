@@ -17,25 +17,25 @@ import msgspec
 
 from relevo.model import RealServer
 from relevo.model.diff import changed_fields
-from relevo.model.plan import Certainty, Consequence, Do, Step
+from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
 from relevo.observe.reload_impact import checks
-from relevo.observe.reload_impact.change import Change, Rule, Situation, not_known
+from relevo.observe.reload_impact.change import Change, ReloadContext, Rule, unknown_impact
 from relevo.observe.reload_impact.rules import FILE_RULES, RULES
 
 
-def of_settings(situation: Situation) -> Iterator[Consequence]:
+def settings_impact(situation: ReloadContext) -> Iterator[Consequence]:
     """Yield the consequences of every setting that differs."""
-    for rule, change in _changes(situation.former, situation.new, "", ()):
+    for rule, change in _changes(situation.previous, situation.new, "", ()):
         yield from rule(change, situation)
 
 
-def of_file(purpose: str, path: str, situation: Situation) -> Iterable[Consequence]:
+def file_impact(purpose: str, path: str, situation: ReloadContext) -> Iterable[Consequence]:
     """Return the consequences of changed content in a file that the configuration refers to."""
-    return FILE_RULES.get(purpose, not_known)(Change(path, None, None, ()), situation)
+    return FILE_RULES.get(purpose, unknown_impact)(Change(path, None, None, ()), situation)
 
 
-def together(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:
+def merge_consequences(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:
     """Merge identical consequences and sort them, most severe first. ``steps`` are the operations of the same reload."""
     operations_break = any(step.breaks for step in steps)
     subjects: dict[tuple[Certainty, Reason], dict[str, None]] = {}
@@ -44,11 +44,11 @@ def together(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list
         if not (operations_break and consequence.why.kind == Why.CONNECTIONS_STAY):
             subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
     # Individually harmless settings, such as a lower quorum, may end an outage. Loss of quorum has its own disruptive step.
-    gaining = dict.fromkeys(step.name for step in steps if step.do is Do.CHANGE_QUORUM and not step.breaks)
+    gaining = dict.fromkeys(step.name for step in steps if step.do is StepAction.CHANGE_QUORUM and not step.breaks)
     if gaining and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
         subjects[Certainty.HAPPENS, Reason(Why.QUORUM_RETURNS)] = gaining
     # Individually harmless settings, such as a new check with ``alpha``, may remove a server that has just got a connection.
-    leaving = dict.fromkeys(step.name for step in steps if step.do is Do.DELETE_SERVER)
+    leaving = dict.fromkeys(step.name for step in steps if step.do is StepAction.DELETE_SERVER)
     if leaving and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
         subjects[Certainty.HAPPENS, Reason(Why.SERVER_LEAVES)] = leaving
     merged = (Consequence(certainty, tuple(names), why) for (certainty, why), names in subjects.items())
@@ -59,21 +59,21 @@ def _changes(before: Any, after: Any, subject: str, within: tuple[msgspec.Struct
     """Yield the settings in which two declarations differ, each with its rule."""
     rules, within, changed = RULES[type(after)], (*within, after), changed_fields(before, after)
     for field in filter(changed.__contains__, after.__struct_fields__):
-        for name, former, new in _pairs(before, after, field):
-            whole = f"{subject} {name}".lstrip()
-            if type(former) is type(new) and type(new) in RULES:
-                yield from _changes(former, new, whole, within)
+        for name, previous, new in _pairs(before, after, field):
+            full_name = f"{subject} {name}".lstrip()
+            if type(previous) is type(new) and type(new) in RULES:
+                yield from _changes(previous, new, full_name, within)
             else:
-                yield rules.get(field, not_known), Change(whole, former, new, within)
+                yield rules.get(field, unknown_impact), Change(full_name, previous, new, within)
 
 
 def _pairs(before: Any, after: Any, field: str) -> Iterator[tuple[str, Any, Any]]:
     """Yield a field's old and new value; for a list of blocks, yield those that differ, matched as in a reload."""
-    former, new = _declarations(before, field), _declarations(after, field)
-    if former is None or new is None:
+    previous, new = _declarations(before, field), _declarations(after, field)
+    if previous is None or new is None:
         yield field, getattr(before, field), getattr(after, field)
     else:
-        yield from ((name, former.get(name), new.get(name)) for name in former | new if former.get(name) != new.get(name))
+        yield from ((name, previous.get(name), new.get(name)) for name in previous | new if previous.get(name) != new.get(name))
 
 
 def _declarations(owner: Any, field: str) -> dict[str, Any] | None:

@@ -15,10 +15,10 @@ from relevo.observe.snapshot import InstanceSnapshot
 T = TypeVar("T")
 
 
-class Situation(NamedTuple):
+class ReloadContext(NamedTuple):
     """The active and the ``new`` configuration, the data plane, and the instances and services that the workers report."""
 
-    former: Configuration
+    previous: Configuration
     new: Configuration
     plane: str
     instances: Mapping[str, InstanceSnapshot]
@@ -33,23 +33,23 @@ class Change(NamedTuple):
     after: Any
     within: tuple[msgspec.Struct, ...]
 
-    def around(self, kind: type[T]) -> T:
+    def enclosing(self, kind: type[T]) -> T:
         """Return the enclosing block of this type."""
         return next(declaration for declaration in self.within if isinstance(declaration, kind))
 
-    def means(self, certainty: Certainty, why: Why, *values: str | Reason) -> list[Consequence]:
+    def impact(self, certainty: Certainty, why: Why, *values: str | Reason) -> list[Consequence]:
         """Return one consequence of this change."""
         return [Consequence(certainty, (self.subject,), Reason(why, values))]
 
 
-Rule = Callable[[Change, Situation], Iterable[Consequence]]
+Rule = Callable[[Change, ReloadContext], Iterable[Consequence]]
 
 
 def always(certainty: Certainty, why: Why, *values: str) -> Rule:
     """Return a rule whose result does not depend on the values of the setting."""
-    return lambda change, _: change.means(certainty, why, *values)
+    return lambda change, _: change.impact(certainty, why, *values)
 
 
-not_known = always(Certainty.NOT_KNOWN, Why.NOT_FORESEEN)
+unknown_impact = always(Certainty.NOT_KNOWN, Why.IMPACT_UNKNOWN)
 """The default rule."""
-unnoticed = always(Certainty.HARMLESS, Why.UNNOTICED)
+no_impact = always(Certainty.HARMLESS, Why.NO_IMPACT)

@@ -13,87 +13,87 @@ from relevo.model import RealServer, VirtualServer
 from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
 from relevo.model.services import Forwarding
-from relevo.observe.reload_impact.change import Change, Situation, not_known
+from relevo.observe.reload_impact.change import Change, ReloadContext, unknown_impact
 from relevo.schedulers.remap_estimate import HASHING
 
-NEEDS: Final = {
+REQUIREMENTS: Final = {
     Forwarding.NAT: Why.NEEDS_ROUTE,
     Forwarding.DR: Why.NEEDS_ADDRESS,
     Forwarding.TUN: Why.NEEDS_TUNNEL,
-    Forwarding.FULLNAT: Why.NEEDS_TRUST,
+    Forwarding.FULLNAT: Why.NEEDS_SHARED_SOURCE,
 }
 """Requirements on a real server. Checks do not verify them, because they connect from the node to the server's own address."""
 _BY_ADDRESS: Final = HASHING | {"dh"}
 """Schedulers that clients rely on to reach the same server each time."""
 
 
-def rehearsed(change: Change, situation: Situation) -> list[Consequence]:
+def table_only(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess a setting that changes only the data plane's table: harmless if the balancer's dry run covered this service."""
-    if change.around(VirtualServer).name not in situation.services:
-        return list(not_known(change, situation))
-    return change.means(Certainty.HARMLESS, Why.CONNECTIONS_STAY)
+    if change.enclosing(VirtualServer).name not in context.services:
+        return list(unknown_impact(change, context))
+    return change.impact(Certainty.HARMLESS, Why.CONNECTIONS_STAY)
 
 
-def scheduler(change: Change, situation: Situation) -> list[Consequence]:
+def scheduler(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess ``lb_algo``."""
-    return moves_clients(change, situation) if {change.before, change.after} & _BY_ADDRESS else rehearsed(change, situation)
+    return moves_clients(change, context) if {change.before, change.after} & _BY_ADDRESS else table_only(change, context)
 
 
-def moves_clients(change: Change, _: Situation) -> list[Consequence]:
+def moves_clients(change: Change, _: ReloadContext) -> list[Consequence]:
     """Assess a setting that keeps a client on the same server."""
-    return change.means(Certainty.HAPPENS, Why.ANOTHER_SERVER)
+    return change.impact(Certainty.HAPPENS, Why.ANOTHER_SERVER)
 
 
-def weight(change: Change, situation: Situation) -> list[Consequence]:
+def weight(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess the weight of a real server."""
     if not change.before:  # with weight 0 it had no clients, so it is as untested as a new server
-        return forwarding(change, situation)
-    if change.around(VirtualServer).scheduler not in _BY_ADDRESS:
-        return rehearsed(change, situation)
+        return forwarding(change, context)
+    if change.enclosing(VirtualServer).scheduler not in _BY_ADDRESS:
+        return table_only(change, context)
     if not change.after:  # a hash scheduler may keep sending it clients, which are then refused
-        return list(not_known(change, situation))
-    return moves_clients(change, situation)
+        return list(unknown_impact(change, context))
+    return moves_clients(change, context)
 
 
-def forwarding(change: Change, situation: Situation) -> list[Consequence]:
+def forwarding(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess how a server is reached."""
-    return _needs(change, change.around(RealServer).forwarding, situation)
+    return _requirements(change, change.enclosing(RealServer).forwarding, context)
 
 
-def method(change: Change, situation: Situation) -> list[Consequence]:
+def method(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess ``lb_kind`` of a real server. IPVS stores the method per connection, the ebpf data plane per server."""
-    breaks = change.means(Certainty.HAPPENS, Why.METHOD_BREAKS) if situation.plane == "ebpf" else []
-    return breaks + forwarding(change, situation)
+    breaks = change.impact(Certainty.HAPPENS, Why.METHOD_BREAKS) if context.plane == "ebpf" else []
+    return breaks + forwarding(change, context)
 
 
-def default_forwarding(change: Change, situation: Situation) -> list[Consequence]:
+def default_forwarding(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess ``lb_kind`` of a service for its sorry server. Real servers inherit it and are assessed separately."""
-    service = change.around(VirtualServer)
+    service = change.enclosing(VirtualServer)
     inherits = service.sorry_server is not None and service.sorry_forwarding is None
-    return _needs(change, service.forwarding, situation) if inherits else []
+    return _requirements(change, service.forwarding, context) if inherits else []
 
 
-def inherited(_: Change, __: Situation) -> list[Consequence]:
+def inherited(_: Change, __: ReloadContext) -> list[Consequence]:
     """Yield nothing for a setting that checks inherit: their trial runs cover it."""
     return []
 
 
-def server_comes_or_goes(change: Change, situation: Situation) -> list[Consequence]:
+def server_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess an added or removed real server."""
     if change.after is None:
-        return change.means(Certainty.HAPPENS, Why.SERVER_LEAVES)
-    return _needs(change, change.after.forwarding, situation)
+        return change.impact(Certainty.HAPPENS, Why.SERVER_LEAVES)
+    return _requirements(change, change.after.forwarding, context)
 
 
-def service_comes_or_goes(change: Change, situation: Situation) -> list[Consequence]:
+def service_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
     """Assess an added or removed virtual server."""
     if change.after is None:
-        return change.means(Certainty.HAPPENS, Why.SERVICE_ENDS)
+        return change.impact(Certainty.HAPPENS, Why.SERVICE_ENDS)
     kinds = dict.fromkeys(server.forwarding for server in change.after.possible_servers) or [change.after.forwarding]
-    return [consequence for kind in kinds for consequence in _needs(change, kind, situation)]
+    return [consequence for kind in kinds for consequence in _requirements(change, kind, context)]
 
 
-def _needs(change: Change, kind: Forwarding, situation: Situation) -> list[Consequence]:
+def _requirements(change: Change, kind: Forwarding, context: ReloadContext) -> list[Consequence]:
     # The proxy opens its own connections, so servers see the node's address, as with FULLNAT.
-    need = NEEDS[Forwarding.FULLNAT if situation.plane == "proxy" else kind]
-    return change.means(Certainty.NOT_KNOWN, Why.SERVERS_NEED, kind.value, Reason(need))
+    need = REQUIREMENTS[Forwarding.FULLNAT if context.plane == "proxy" else kind]
+    return change.impact(Certainty.NOT_KNOWN, Why.SERVERS_NEED, kind.value, Reason(need))

@@ -21,8 +21,16 @@ from typing import Final
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.host.files.prefix_lists import Tally, prefixes_in
-from relevo.model.access_lists import Access, AccessChange, AccessPart, Ended, Listing, Listings, ListRead
+from relevo.host.files.prefix_lists import LineCounts, parse_prefixes
+from relevo.model.access_lists import (
+    Access,
+    AccessChange,
+    AccessEntry,
+    AccessListSummary,
+    AccessPart,
+    ListRead,
+    TerminatedConnections,
+)
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import MAPPED, Connection, ConnectionFlag, SettingFlag, TcpState, signed
 from relevo.planes.ebpf.prefixes import ADDRESS_BITS, IPV4_OFFSET, KEY, canonical, parse_keys, text_of
@@ -31,21 +39,21 @@ VALUE: Final = struct.Struct("<IIQ")
 """``struct listing``: access, source, matched packets."""
 DENIED, ALLOWED = 1, 2  # ``enum access``
 COMMAND, FILE = 0, 1  # the source of an entry; any value other than ``COMMAND`` means a file
-NUMBERS: Final = {Access.DENY: DENIED, Access.ALLOW: ALLOWED}
-ACCESS_OF: Final = {number: access for access, number in NUMBERS.items()}
+ACCESS_NUMBERS: Final = {Access.DENY: DENIED, Access.ALLOW: ALLOWED}
+ACCESS_OF: Final = {number: access for access, number in ACCESS_NUMBERS.items()}
 BATCH: Final = 16_384
 """Prefixes per system call."""
-EVERYBODY: Final = {"IPv4": (IPV4_OFFSET, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
+ALL_ADDRESSES: Final = {"IPv4": (IPV4_OFFSET, int.from_bytes(MAPPED + bytes(4))), "IPv6": (0, 0)}
 """The prefix that covers each IP version, as length and address."""
-PIECES_BITS: Final = 8
+MAX_COVER_BITS: Final = 8
 """``everybody_denied`` detects prefixes up to this length that together cover all addresses, like 0.0.0.0/1 and 128.0.0.0/1."""
 
 
-class Reading(msgspec.Struct):
+class PartialFile(msgspec.Struct):
     """A partly read file: its canonical keys so far, and the counts of valid and invalid lines."""
 
     keys: set[bytes] = set()
-    tally: Tally = msgspec.field(default_factory=Tally)
+    tally: LineCounts = msgspec.field(default_factory=LineCounts)
 
 
 class AccessLists:
@@ -54,8 +62,8 @@ class AccessLists:
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._map = instance.maps["listings"]
-        self._busy = threading.Lock()
-        self._readings: dict[Access, Reading] = {}
+        self._lock = threading.Lock()
+        self._partial_files: dict[Access, PartialFile] = {}
         self._counts: Counter[int] | None = None  # the entries by ``enum access``; ``None`` until they are first counted
         self.everybody_denied: tuple[str, ...] = ()  # the IP versions for which all clients are denied
 
@@ -64,7 +72,7 @@ class AccessLists:
         counted = self._counts or Counter()
         return counted[DENIED], counted[ALLOWED]
 
-    def _counted(self) -> Counter[int]:
+    def _load_counts(self) -> Counter[int]:
         """Return ``_counts``. The first call scans the map, which a previous daemon may have filled."""
         counts = self._counts
         if counts is None:
@@ -75,14 +83,16 @@ class AccessLists:
     def _entries(self) -> Iterator[tuple[bytes, int, int, int]]:
         """Yield the key, access, source and packet count of every entry."""
         for keys, values in self._map.batches(BATCH):
-            for place, (access, source, packets) in enumerate(VALUE.iter_unpack(values)):
-                yield keys[place * KEY.size : (place + 1) * KEY.size], access, source, packets
+            for index, (access, source, packets) in enumerate(VALUE.iter_unpack(values)):
+                yield keys[index * KEY.size : (index + 1) * KEY.size], access, source, packets
 
     def _set_counts(self, counts: Counter[int]) -> None:
         """Store new counts, disable the programs' lookup if the map is empty, and update ``everybody_denied``."""
         self._counts = counts
         self._instance.set_flag(SettingFlag.LISTINGS, on=bool(counts.total()))
-        versions = [version for version, everybody in EVERYBODY.items() if self._is_all_denied(*everybody, PIECES_BITS)]
+        versions = [
+            version for version, whole_range in ALL_ADDRESSES.items() if self._is_all_denied(*whole_range, MAX_COVER_BITS)
+        ]
         if versions and counts[ALLOWED]:  # denying everything except an allow list is deliberate, so it gets no warning
             allowed = (key for key, access, _, _ in self._entries() if access == ALLOWED)
             excepted = {"IPv6" if ":" in text_of(key) else "IPv4" for key in allowed}
@@ -105,50 +115,50 @@ class AccessLists:
 
     def change(self, request: AccessChange) -> None:
         """Apply ``relevo access``. An invalid prefix or a full map raises ``PlaneError`` before anything is changed."""
-        forgotten = parse_keys(request.forget)
+        removed = parse_keys(request.forget)
         listed = dict.fromkeys(parse_keys(request.deny), Access.DENY) | dict.fromkeys(parse_keys(request.allow), Access.ALLOW)
-        with self._busy:
-            counts = self._counted()
+        with self._lock:
+            counts = self._load_counts()
             if counts.total() + len(listed) > self._map.max_entries:  # the scan takes seconds, so run it only near the limit
                 present = {canonical(key) for key, _, _, _ in self._entries()}
-                self._require_room(len(present.difference(forgotten).union(listed)))
-            for key in (*forgotten, *listed):
-                self._forget(key, counts)
+                self._check_capacity(len(present.difference(removed).union(listed)))
+            for key in (*removed, *listed):
+                self._remove(key, counts)
             for key, access in listed.items():
                 self._store([key], access, COMMAND)
-                counts[NUMBERS[access]] += 1
+                counts[ACCESS_NUMBERS[access]] += 1
             self._set_counts(counts)
 
-    def _forget(self, key: bytes, counts: Counter[int]) -> None:
+    def _remove(self, key: bytes, counts: Counter[int]) -> None:
         access = self._access_of(key)  # this may find a shorter prefix; then ``delete`` finds nothing
         if access is not None and self._map.delete(key):
             counts[access] -= 1
 
-    def _require_room(self, prefixes: int) -> None:
+    def _check_capacity(self, prefixes: int) -> None:
         if prefixes > self._map.max_entries:
             raise PlaneError(
                 f"the access lists are limited to {self._map.max_entries:,} prefixes; the previous lists stay in effect"
             )
 
     def _store(self, keys: Iterable[bytes], access: Access, source: int) -> None:
-        value = VALUE.pack(NUMBERS[access], source, 0)
+        value = VALUE.pack(ACCESS_NUMBERS[access], source, 0)
         for batch in _batches(keys):
             self._map.update_many(b"".join(batch), value * len(batch), len(batch))
 
     def read(self, part: AccessPart) -> ListRead:
         """Collect the prefixes in one chunk of a file. After the last chunk, replace the file's list and return a summary."""
-        with self._busy:
-            reading = Reading() if part.first else self._readings.pop(part.access)
-            reading.keys.update(map(canonical, starmap(KEY.pack, prefixes_in(part.lines, reading.tally))))
-            self._require_room(len(reading.keys))
+        with self._lock:
+            partial_file = PartialFile() if part.first else self._partial_files.pop(part.access)
+            partial_file.keys.update(map(canonical, starmap(KEY.pack, parse_prefixes(part.lines, partial_file.tally))))
+            self._check_capacity(len(partial_file.keys))
             if not part.last:
-                self._readings[part.access] = reading
+                self._partial_files[part.access] = partial_file
                 return ListRead()
-            if reading.tally.is_no_list:
-                self._counted()  # the list is unchanged, but a list adopted from a previous daemon is not counted yet
+            if partial_file.tally.is_invalid:
+                self._load_counts()  # the list is unchanged, but a list adopted from a previous daemon is not counted yet
             else:
-                self._replace(part.access, reading.keys)
-            return _report(part, reading.tally)
+                self._replace(part.access, partial_file.keys)
+            return _summary(part, partial_file.tally)
 
     def _replace(self, access: Access, unwritten: set[bytes]) -> None:
         """Update the map to match a file. ``unwritten`` starts as the file's keys; keys that need no write are removed from
@@ -157,26 +167,26 @@ class AccessLists:
         counts: Counter[int] = Counter()  # counts the entries that stay
         # These are deleted after the loop, because the kernel continues an iteration from the last key that it returned.
         stale = []  # no longer in the file
-        overruled = []  # in the deny file and in this allow file: the allow file wins
-        file_access = NUMBERS[access]
+        overridden = []  # in the deny file and in this allow file: the allow file wins
+        file_access = ACCESS_NUMBERS[access]
         for key, entry_access, source, _ in self._entries():
             prefix = canonical(key)
             from_file = source != COMMAND
             if from_file and entry_access == file_access and prefix not in unwritten:
                 stale.append(key)
             elif from_file and entry_access == DENIED and file_access == ALLOWED and prefix in unwritten:
-                overruled.append(key)
+                overridden.append(key)
             else:
                 unwritten.discard(prefix)
                 counts[entry_access] += 1
-        self._require_room(counts.total() + len(unwritten))
+        self._check_capacity(counts.total() + len(unwritten))
 
-        room = self._map.max_entries - counts.total() - len(stale) - len(overruled)
+        free_entries = self._map.max_entries - counts.total() - len(stale) - len(overridden)
         self._counts = None  # the counts are unknown if one of these calls fails
-        self._delete(overruled)
+        self._delete(overridden)
         # While there is space, store new prefixes before deleting stale ones, because both may cover the same clients.
         keys = iter(unwritten)
-        self._store(islice(keys, room), access, FILE)
+        self._store(islice(keys, free_entries), access, FILE)
         self._delete(stale)
         self._store(keys, access, FILE)
         counts[file_access] += len(unwritten)
@@ -188,17 +198,17 @@ class AccessLists:
 
     # -- queries and connections -------------------------------------------------------------------------------
 
-    def listings(self, limit: int) -> Listings:
+    def listings(self, limit: int) -> AccessListSummary:
         """Return the counts, and the ``limit`` prefixes that have matched the most packets."""
-        with self._busy:
+        with self._lock:
             busiest = nlargest(limit, self._entries(), key=lambda entry: entry[3]) if limit else []
-            counts = self._counted()
-        return Listings(
+            counts = self._load_counts()
+        return AccessListSummary(
             denied=counts[DENIED],
             allowed=counts[ALLOWED],
             everybody_denied=self.everybody_denied,
             first=tuple(
-                Listing(prefix=text_of(key), access=ACCESS_OF[access], packets=packets, from_file=source != COMMAND)
+                AccessEntry(prefix=text_of(key), access=ACCESS_OF[access], packets=packets, from_file=source != COMMAND)
                 for key, access, source, packets in busiest
             ),
         )
@@ -207,18 +217,18 @@ class AccessLists:
         """Whether the client with this address (16 bytes) is denied."""
         return self._access_of(KEY.pack(ADDRESS_BITS, address)) == DENIED
 
-    def end_connections(self) -> Ended:
+    def end_connections(self) -> TerminatedConnections:
         """Delete the connections of denied clients; return how many were open."""
         denied: dict[bytes, bool] = {}  # most clients have many connections, and each lookup is a system call
         ended: Counter[bytes] = Counter()
         now = self._instance.jiffies()
-        for place, entry in self._instance.entries():
+        for index, entry in self._instance.entries():
             client = bytes(entry.client.bytes)
             if client not in denied:
                 denied[client] = self.is_denied(client)
-            if denied[client] and self._instance.delete(place, entry.client_port) and _is_open(entry, now):
+            if denied[client] and self._instance.delete(index, entry.client_port) and _is_open(entry, now):
                 ended[client] += 1
-        return Ended(clients=len(ended), connections=ended.total())
+        return TerminatedConnections(clients=len(ended), connections=ended.total())
 
 
 def _is_open(entry: Connection, now: int) -> bool:
@@ -234,9 +244,9 @@ def _batches(keys: Iterable[bytes]) -> Iterator[list[bytes]]:
         yield batch
 
 
-def _report(part: AccessPart, tally: Tally) -> ListRead:
-    if tally.is_no_list:
-        return ListRead(mistakes=f"{tally.mistakes()}; the file has no valid line, so the previous list stays in effect")
+def _summary(part: AccessPart, tally: LineCounts) -> ListRead:
+    if tally.is_invalid:
+        return ListRead(mistakes=f"{tally.describe_errors()}; the file has no valid line, so the previous list stays in effect")
     verb = "denied" if part.access is Access.DENY else "always allowed"
-    mistakes = tally.mistakes() and f"{tally.mistakes()}; the other lines are in effect"
+    mistakes = tally.describe_errors() and f"{tally.describe_errors()}; the other lines are in effect"
     return ListRead(f"{part.file}: {tally.prefixes} prefixes are {verb}" if part.file else "", mistakes)

@@ -1,7 +1,7 @@
 """Tracks the free entries of the arrays that the daemon shares with the eBPF programs.
 
-``Allocator`` allocates ranges of entries, ``Numbers`` single slots. Both prefer the start of the array, because most arrays are
-far larger than their contents and only the used part has to be mapped into memory.
+``Allocator`` allocates ranges of entries, ``SlotAllocator`` single slots. Both prefer the start of the array, because most arrays
+are far larger than their contents and only the used part has to be mapped into memory.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Allocator:
         self._free, self._pending = merged, []
 
 
-class Numbers:
+class SlotAllocator:
     """The free slots of an array: those from ``first`` up to ``end`` that are not in ``used``.
 
     Unused slots are allocated first, then the slot that has been free longest, so that a returning owner can reuse its slot.
@@ -66,7 +66,7 @@ class Numbers:
     def __len__(self) -> int:
         return self._unused_count + len(self._freed)
 
-    def take(self) -> int:
+    def allocate(self) -> int:
         """Allocate a slot; ``IndexError`` if none is free."""
         if self._unused_count:
             self._unused_count -= 1
@@ -75,9 +75,9 @@ class Numbers:
             raise IndexError("no slot is free")
         return self._freed.popitem(last=False)[0]
 
-    def give(self, number: int) -> None:
+    def release(self, number: int) -> None:
         self._freed[number] = None
 
-    def take_again(self, number: int) -> None:
+    def reallocate(self, number: int) -> None:
         """Allocate a specific slot that was released and is still free."""
         del self._freed[number]

@@ -6,7 +6,7 @@
           has an XDP program, and always drops frames with partial checksums.
 
 A TCX link runs before every ``tc`` filter, but such a filter may be needed to set firewall marks (``action skbedit mark``). With
-``behind_filters``, the program is therefore attached as a filter on every kernel, after the filters with a lower ``pref``.
+``after_tc_filters``, the program is therefore attached as a filter on every kernel, after the filters with a lower ``pref``.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.network.netlink import ROUTE, NetlinkError, ask_once
+from relevo.host.network.netlink import ROUTE, NetlinkError, request_once
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.devices import Device, devices, is_card, no_xdp, sends_redirected
+from relevo.planes.ebpf.devices import Device, devices, is_nic, no_xdp_reason, supports_xdp_redirect
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.interface import PlaneEvent
 from relevo.wire import traffic_control
@@ -70,14 +70,14 @@ class Attacher:
     def __init__(self, instance: Instance, hooks: str = "auto") -> None:
         self._links = instance.path / LINKS
         self._programs = instance.programs
-        self._program_ids = {name: syscall.program_number(program) for name, program in instance.programs.items()}
-        self._exits = instance.maps["exits"]
+        self._program_ids = {name: syscall.program_id(program) for name, program in instance.programs.items()}
+        self._redirect_targets = instance.maps["exits"]
         self._devices = instance.maps["devices"]
         self._device_flags: dict[int, int] = {}  # the values in the map ``devices``, by interface index
         self._ebpf_hooks = hooks
         self._attachments: dict[int, Attachment] = {}  # by interface index
 
-    def audit(self, *, behind_filters: bool = False) -> list[PlaneEvent]:
+    def audit(self, *, after_tc_filters: bool = False) -> list[PlaneEvent]:
         """Attach to new interfaces, restore lost attachments, and clean up after removed interfaces; return the changes."""
         self._links.mkdir(exist_ok=True)
         try:
@@ -89,45 +89,45 @@ class Attacher:
         events = []
         for device in present:
             previous = self._attachments.get(device.index)
-            attachment = self._attachments[device.index] = self._renew(previous, device, behind_filters)
+            attachment = self._attachments[device.index] = self._ensure_attached(previous, device, after_tc_filters)
             self._write_device(device, attachment)
             if attachment.warning:
-                events.append(PlaneEvent(str(attachment), about=attachment.interface))
+                events.append(PlaneEvent(str(attachment), subject=attachment.interface))
             elif previous is None or str(previous) != str(attachment):
                 events.append(PlaneEvent(f"ebpf: {attachment}"))
         for index in self._attachments.keys() - {device.index for device in present}:
             events.append(PlaneEvent(f"ebpf: interface {self._attachments[index].interface} was removed"))
-            self._forget(index)
+            self._remove_interface(index)
         return events
 
     def summary(self) -> tuple[str, ...]:
         """Return one line per interface, with its hooks and the reason for any missing hook."""
         return tuple(str(attachment) for _, attachment in sorted(self._attachments.items()))
 
-    def _renew(self, attachment: Attachment | None, device: Device, behind_filters: bool) -> Attachment:
+    def _ensure_attached(self, attachment: Attachment | None, device: Device, after_tc_filters: bool) -> Attachment:
         """Attach to an interface unless its attachment is intact; return the attachment with its current notes."""
-        if attachment is None or not self._is_intact(attachment, device, behind_filters):
-            attachment = self._attach(device, behind_filters)
-        if not behind_filters:  # otherwise other filters are meant to run first
+        if attachment is None or not self._is_intact(attachment, device, after_tc_filters):
+            attachment = self._attach(device, after_tc_filters)
+        if not after_tc_filters:  # otherwise other filters are meant to run first
             attachment = replace(attachment, warning=self._foreign_programs(device, attachment))
         if Hook.XDP in attachment.hooks and self._has_partial_checksums(device):
             attachment = replace(attachment, reason="XDP passes frames to TC because they have partial checksums")
         return attachment
 
-    def _is_intact(self, attachment: Attachment, device: Device, behind_filters: bool) -> bool:
+    def _is_intact(self, attachment: Attachment, device: Device, after_tc_filters: bool) -> bool:
         """Whether an attachment still exists: its filter may have been deleted, or its index reused by another interface."""
-        if attachment.interface != device.name or (behind_filters and Hook.TCX in attachment.hooks):
+        if attachment.interface != device.name or (after_tc_filters and Hook.TCX in attachment.hooks):
             return False
         is_attached = {Hook.TCX: self._has_tcx, Hook.XDP: self._has_xdp, Hook.TC: _has_filter}
         return bool(attachment.hooks) and all(is_attached[hook](device) for hook in attachment.hooks)
 
-    def _forget(self, index: int) -> None:
+    def _remove_interface(self, index: int) -> None:
         """Clean up after a removed interface, whose index may be reused."""
         if Hook.TC in self._attachments.pop(index).hooks:  # the interface may still exist, as a bridge or bond port
             remove_filter(index)
         for file in self._links.glob(f"*-{index}"):
             file.unlink(missing_ok=True)
-        self._exits.delete(_u32(index))
+        self._redirect_targets.delete(_u32(index))
         self._devices.delete(_u32(index))
         self._device_flags.pop(index, None)
 
@@ -156,15 +156,15 @@ class Attacher:
                 if first == self._id_of(device.program):
                     return ""
                 return f"another eBPF program (id {first} in 'bpftool prog') runs before Relevo's and may intercept packets"
-            if Hook.TC in attachment.hooks and any(priority < PRIORITY for priority in filters(device.index)):
+            if Hook.TC in attachment.hooks and any(priority < PRIORITY for priority in filter_priorities(device.index)):
                 return "other tc filters run before Relevo's and may intercept packets; list them with 'tc filter show'"
         except (OSError, ValueError):  # the interface has just been removed
             pass
         return ""
 
-    def _attach(self, device: Device, behind_filters: bool) -> Attachment:
+    def _attach(self, device: Device, after_tc_filters: bool) -> Attachment:
         try:
-            hook = self._attach_tc(device, behind_filters)
+            hook = self._attach_tc(device, after_tc_filters)
         except OSError as error:
             return Attachment(device.name, device.index, (), f"cannot attach to TC: {error.strerror or error}")
         why_no_xdp = self._attach_xdp(device)
@@ -184,10 +184,10 @@ class Attacher:
         with contextlib.suppress(OSError):  # the map is full: this interface's frames take the slower path
             self._devices.update(_u32(device.index), _u32(value))
 
-    def _attach_tc(self, device: Device, behind_filters: bool) -> Hook:
+    def _attach_tc(self, device: Device, after_tc_filters: bool) -> Hook:
         file = self._links / f"{device.program}-{device.index}"
         program = self._programs[f"relevo_{device.program}"]
-        if behind_filters:
+        if after_tc_filters:
             add_filter(device.index, program)
             file.unlink(missing_ok=True)  # after adding the filter, so that no packet bypasses the program
             return Hook.TC
@@ -200,7 +200,7 @@ class Attacher:
                 raise
             add_filter(device.index, program)  # the kernel has no TCX
             return Hook.TC
-        syscall.pin_in_place(link, str(file))
+        syscall.replace_pin(link, str(file))
         return Hook.TCX
 
     def _attach_xdp(self, device: Device) -> str:
@@ -212,7 +212,7 @@ class Attacher:
         if self._has_xdp(device):
             self._allow_redirects(device)
             return ""
-        reason = no_xdp(device)
+        reason = no_xdp_reason(device)
         is_forced = self._ebpf_hooks == "xdp" and not device.xdp_program  # never replace a third-party program
         if reason and not is_forced:
             return reason
@@ -220,15 +220,15 @@ class Attacher:
             link = syscall.link_create(self._programs["relevo_xdp"], device.index, XDP, XDP_FLAGS_DRV_MODE)
         except OSError as error:
             return f"cannot attach native XDP: {error.strerror or error}"
-        syscall.pin_in_place(link, str(file))
+        syscall.replace_pin(link, str(file))
         self._allow_redirects(device)
         return ""
 
     def _allow_redirects(self, device: Device) -> None:
         """Let XDP redirect frames to this interface if its driver can send them; otherwise they go through TC."""
-        if sends_redirected(device):
+        if supports_xdp_redirect(device):
             with contextlib.suppress(OSError):  # the map is full
-                self._exits.update(_u32(device.index), _u32(device.index))
+                self._redirect_targets.update(_u32(device.index), _u32(device.index))
 
     def detach(self) -> None:
         """Detach the programs from every interface."""
@@ -244,7 +244,7 @@ class Attacher:
     def _detach_xdp(self, attachment: Attachment) -> None:
         """Detach XDP. A NIC gets a pass-through program instead, because some NICs reset their link when XDP is removed."""
         file = self._links / f"xdp-{attachment.index}"
-        if not is_card(attachment.interface):
+        if not is_nic(attachment.interface):
             file.unlink(missing_ok=True)
             return
         with contextlib.suppress(OSError), syscall.opened(file) as link:
@@ -256,17 +256,17 @@ def remove_filters(pins: Path) -> None:
     program_ids = set()
     for file in pins.glob("programs-*/*"):
         with contextlib.suppress(OSError), syscall.opened(file) as program:
-            program_ids.add(syscall.program_number(program))
+            program_ids.add(syscall.program_id(program))
     if not program_ids:
         return
     for device in devices():
         with contextlib.suppress(OSError):  # the interface has just been removed
-            if program_ids & programs(device.index):
+            if program_ids & filter_program_ids(device.index):
                 remove_filter(device.index)
 
 
 def _has_filter(device: Device) -> bool:
-    return PRIORITY in filters(device.index)
+    return PRIORITY in filter_priorities(device.index)
 
 
 def _u32(value: int) -> bytes:
@@ -280,30 +280,30 @@ def _u32(value: int) -> bytes:
 PRIORITY: Final = traffic_control.PRIORITY
 
 
-def filters(index: int) -> set[int]:
+def filter_priorities(index: int) -> set[int]:
     """Return the priorities of an interface's ingress filters."""
-    return {traffic_control.priority_of(answer) for answer in ask_once(ROUTE, traffic_control.list_filters, index)}
+    return {traffic_control.priority_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index)}
 
 
-def programs(index: int) -> set[int]:
+def filter_program_ids(index: int) -> set[int]:
     """Return the IDs of the programs that an interface's ingress filters run."""
-    return {traffic_control.program_of(answer) for answer in ask_once(ROUTE, traffic_control.list_filters, index)} - {0}
+    return {traffic_control.program_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index)} - {0}
 
 
 def remove_filter(index: int) -> None:
     """Delete Relevo's filter from ``clsact``; the qdisc stays, because other tools may use it."""
     with contextlib.suppress(OSError):
-        ask_once(ROUTE, traffic_control.delete_filters, index, PRIORITY)
+        request_once(ROUTE, traffic_control.delete_filters, index, PRIORITY)
 
 
 def add_filter(index: int, program: int) -> None:
     """Attach ``program`` as a ``clsact`` filter; the qdisc is added if it is missing. ``OSError`` with the kernel's reason."""
     try:
-        ask_once(ROUTE, traffic_control.add_clsact, index)
+        request_once(ROUTE, traffic_control.add_clsact, index)
     except NetlinkError as error:
         if error.errno != errno.EEXIST:  # the qdisc already exists
             raise OSError(error.errno, f"cannot add the clsact qdisc: {error.strerror}") from error
     try:
-        ask_once(ROUTE, traffic_control.put_filter, index, PRIORITY, program, "relevo")
+        request_once(ROUTE, traffic_control.replace_filter, index, PRIORITY, program, "relevo")
     except NetlinkError as error:
         raise OSError(error.errno, f"cannot add the tc filter: {error.strerror}") from error

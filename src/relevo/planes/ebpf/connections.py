@@ -10,7 +10,7 @@ from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection, ConnectionFilter
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Connection as Entry
-from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from, signed
+from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from_network, signed
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF
 from relevo.planes.ebpf.table import Table
 
@@ -22,7 +22,7 @@ def count_connections(instance: Instance) -> tuple[int, int]:
     """Return the numbers of local entries and of entries received by connection sync."""
     now = instance.jiffies()
     flags = [entry.flags for _, entry in instance.entries() if signed(entry.expires - now) > 0]
-    foreign = sum(1 for of_entry in flags if of_entry & ConnectionFlag.FOREIGN)
+    foreign = sum(1 for entry_flags in flags if entry_flags & ConnectionFlag.FOREIGN)
     return len(flags) - foreign, foreign
 
 
@@ -33,27 +33,27 @@ def list_connections(instance: Instance, table: Table) -> list[Connection]:
 
 def drop_connections(instance: Instance, table: Table, selection: ConnectionFilter) -> int:
     """Delete the connections and templates that match; return how many."""
-    matches = selection.test()
-    return sum(instance.delete(place, port) for place, port, connection in _in_use(instance, table) if matches(connection))
+    matches = selection.predicate()
+    return sum(instance.delete(slot, port) for slot, port, connection in _in_use(instance, table) if matches(connection))
 
 
 def _in_use(instance: Instance, table: Table) -> Iterator[tuple[int, int, Connection]]:
     """Yield slot, client port (network order) and connection of every entry in use, except those of removed servers."""
     servers = table.server_numbers()
     now, hz = instance.jiffies(), instance.settings.hz
-    for place, entry in instance.entries():
+    for slot, entry in instance.entries():
         if entry.server not in servers:
             continue
         _, server, generation = servers[entry.server]
-        left = signed(entry.expires - now)
+        remaining = signed(entry.expires - now)
         # A template does not expire while it controls a connection.
-        if generation == entry.generation and (left > 0 or (entry.flags & ConnectionFlag.TEMPLATE and entry.master)):
-            yield place, entry.client_port, _to_connection(entry, server.endpoint, max(0, left) / hz)
+        if generation == entry.generation and (remaining > 0 or (entry.flags & ConnectionFlag.TEMPLATE and entry.master)):
+            yield slot, entry.client_port, _to_connection(entry, server.endpoint, max(0, remaining) / hz)
 
 
-def _to_connection(entry: Entry, server: Endpoint, left_s: float) -> Connection:
+def _to_connection(entry: Entry, server: Endpoint, remaining_s: float) -> Connection:
     template = bool(entry.flags & ConnectionFlag.TEMPLATE)
-    virtual = Endpoint(address_text(bytes(entry.virtual.bytes)), port_from(entry.virtual_port))
+    virtual = Endpoint(address_text(bytes(entry.virtual.bytes)), port_from_network(entry.virtual_port))
     if template:
         state = "ASSURED" if entry.flags & ConnectionFlag.ASSURED else "NONE"
     else:
@@ -61,11 +61,11 @@ def _to_connection(entry: Entry, server: Endpoint, left_s: float) -> Connection:
     port = server.port if server.port and not entry.flags & ConnectionFlag.KEEP_PORT else virtual.port
     return Connection(
         protocol=PROTOCOL_OF.get(entry.protocol, Protocol.TCP),
-        client=Endpoint(address_text(bytes(entry.client.bytes)), port_from(entry.client_port)),
+        client=Endpoint(address_text(bytes(entry.client.bytes)), port_from_network(entry.client_port)),
         virtual=virtual,
         mark=int(IPv4Address(virtual.address)) if template and not entry.protocol else 0,
         server=Endpoint(server.address, port),
         state=state,
-        expires_s=left_s,
+        expires_s=remaining_s,
         template=template,
     )

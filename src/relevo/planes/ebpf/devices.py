@@ -10,12 +10,12 @@ import msgspec
 
 from relevo.errors import HostError
 from relevo.host.network.generic_netlink import GenericNetlink
-from relevo.host.network.netlink import ROUTE, ask_once
+from relevo.host.network.netlink import ROUTE, request_once
 from relevo.wire import netlink, rtnetlink
 
 ARPHRD_ETHER: Final = 1
 ARPHRD_LOOPBACK: Final = 772
-BARE: Final = frozenset((65534, 512, 519, 768, 769, 776, 778, 823))
+L3_HARDWARE_TYPES: Final = frozenset((65534, 512, 519, 768, 769, 776, 778, 823))
 """Hardware types without Ethernet header: tun and WireGuard, PPP, modems, the tunnels ipip, ip6tnl, sit, gre and ip6gre."""
 
 # From linux/netdev.h.
@@ -43,51 +43,51 @@ class Device(msgspec.Struct, frozen=True):
     """The id of the attached XDP program; 0 if there is none."""
     peer: bool = False
     """Whether frames may be redirected straight to its peer: true for a veth to another namespace with no qdisc to bypass."""
-    bare: bool = False
+    is_l3: bool = False
     """Whether its frames have no Ethernet header."""
     hardware_address: bytes = b""
 
     @property
     def program(self) -> str:
         """The name of its TC program, without the prefix ``relevo_``."""
-        return "bare" if self.bare else "tc"
+        return "bare" if self.is_l3 else "tc"
 
 
 def devices() -> list[Device]:
     """Return the interfaces that may carry balanced traffic. The frames of a bridge's or bond's ports appear on the master."""
-    carriers = []
-    for link in rtnetlink.decode_links(ask_once(ROUTE, rtnetlink.list_links)):
-        bare = link.hardware_type in BARE
-        if not bare and link.hardware_type not in (ARPHRD_ETHER, ARPHRD_LOOPBACK):
+    found = []
+    for link in rtnetlink.decode_links(request_once(ROUTE, rtnetlink.list_links)):
+        is_l3 = link.hardware_type in L3_HARDWARE_TYPES
+        if not is_l3 and link.hardware_type not in (ARPHRD_ETHER, ARPHRD_LOOPBACK):
             continue
-        if link.port_of not in ("", "vrf"):  # frames still arrive on the members of a VRF
+        if link.master_kind not in ("", "vrf"):  # frames still arrive on the members of a VRF
             continue
-        peer = link.kind == "veth" and link.peer_elsewhere and link.qdisc == "noqueue"
+        peer = link.kind == "veth" and link.peer_in_other_netns and link.qdisc == "noqueue"
         kind = "lo" if link.hardware_type == ARPHRD_LOOPBACK else link.kind
-        carriers.append(Device(link.name, link.index, kind, link.xdp_program, peer, bare, link.hardware_address))
+        found.append(Device(link.name, link.index, kind, link.xdp_program, peer, is_l3, link.hardware_address))
     # Sort interfaces with an address first: client traffic arrives on them, and attaching to a thousand others takes 10 s.
-    addressed = _addressed()
-    return sorted(carriers, key=lambda device: device.index not in addressed)
+    addressed = _interfaces_with_address()
+    return sorted(found, key=lambda device: device.index not in addressed)
 
 
-def _addressed() -> set[int]:
+def _interfaces_with_address() -> set[int]:
     """Return the interfaces that have an address other than the IPv6 link-local address, which every interface has."""
-    addresses = rtnetlink.decode_addresses(ask_once(ROUTE, rtnetlink.list_addresses))
+    addresses = rtnetlink.decode_addresses(request_once(ROUTE, rtnetlink.list_addresses))
     return {address.index for address in addresses if not address.address.startswith("fe80:")}
 
 
-def survey() -> list[tuple[str, bool, str]]:
+def describe_interfaces() -> list[tuple[str, bool, str]]:
     """Return name, usability and hooks of each Ethernet interface in this namespace."""
     rows = []
     for device in devices():
-        reason = no_xdp(device)
+        reason = no_xdp_reason(device)
         rows.append((device.name, True, f"TC; {reason}" if reason else "TC, and XDP if the driver supports it"))
     return rows
 
 
-def no_xdp(device: Device) -> str:
+def no_xdp_reason(device: Device) -> str:
     """Return why XDP is not tried on a device, or an empty string."""
-    if device.bare:
+    if device.is_l3:
         return "XDP is not used on interfaces without an Ethernet header"
     if device.kind in NO_XDP:
         return f"XDP is not used on {device.kind}"
@@ -96,12 +96,12 @@ def no_xdp(device: Device) -> str:
     return ""
 
 
-def is_card(name: str) -> bool:
+def is_nic(name: str) -> bool:
     """Whether an interface is a NIC, either physical or of a virtual machine."""
     return Path(f"/sys/class/net/{name}/device").exists()
 
 
-def sends_redirected(device: Device) -> bool:
+def supports_xdp_redirect(device: Device) -> bool:
     """Whether an interface can transmit frames that XDP redirects to it. Some drivers support XDP but drop such frames."""
     try:
         netdev = GenericNetlink("netdev", NETDEV_FAMILY_VERSION)
@@ -110,8 +110,10 @@ def sends_redirected(device: Device) -> bool:
         return not (driver.exists() and driver.resolve().name in RECEIVE_ONLY)
     with contextlib.closing(netdev):
         try:
-            answer = netdev.ask(NETDEV_CMD_DEV_GET, netlink.attribute(NETDEV_A_DEV_IFINDEX, device.index.to_bytes(4, "little")))
+            reply = netdev.request(
+                NETDEV_CMD_DEV_GET, netlink.attribute(NETDEV_A_DEV_IFINDEX, device.index.to_bytes(4, "little"))
+            )
         except OSError:
             return False
-    features = netlink.attributes(answer or memoryview(b"")).get(NETDEV_A_DEV_XDP_FEATURES, b"")
+    features = netlink.attributes(reply or memoryview(b"")).get(NETDEV_A_DEV_XDP_FEATURES, b"")
     return bool(int.from_bytes(features, "little") & NETDEV_XDP_ACT_NDO_XMIT)

@@ -71,11 +71,11 @@ REPORTED_DROPS: Final = {
     Reason.COUNT_TEMPLATE_FULL: "persistence templates not created because the table is full: raise connection_table_size",
 }
 """The log texts of the drop counters that an administrator can act on."""
-FELT_DROPS: Final = (Reason.DROP_TABLE_FULL, Reason.DROP_NO_LOCAL_PORT, Reason.DROP_FORWARDING_OFF)
+CRITICAL_DROPS: Final = (Reason.DROP_TABLE_FULL, Reason.DROP_NO_LOCAL_PORT, Reason.DROP_FORWARDING_OFF)
 """The drops that certainly affect real clients. A packet without a route may have a forged source."""
 
 
-class Drops:
+class DropCounters:
     """Tracks which counter values this daemon has already reported."""
 
     def __init__(self) -> None:
@@ -98,6 +98,6 @@ class Drops:
         for reason, reported in self._reported.items():
             if counts[reason] > reported:
                 text = f"{counts[reason] - reported} {REPORTED_DROPS[reason]}"
-                events.append(PlaneEvent(text, about=reason.name.lower(), felt=reason in FELT_DROPS))
+                events.append(PlaneEvent(text, subject=reason.name.lower(), affects_traffic=reason in CRITICAL_DROPS))
                 self._reported[reason] = counts[reason]
         return events

@@ -21,29 +21,29 @@ from relevo.model.service_table import Offender, ShieldState
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
 from relevo.planes.ebpf.map_entries import mask_bytes
-from relevo.planes.ebpf.mmap_array import Slots
+from relevo.planes.ebpf.mmap_array import MmapArray
 from relevo.planes.ebpf.prefixes import IPV4_OFFSET, KEY, text_of
 
-KEY_LIFE_S: Final = 3600.0
+KEY_LIFETIME_S: Final = 3600.0
 """Seconds after which the challenge key is rotated. A client whose challenge is in progress then gets a new one."""
 HOLD_S: Final = 60
 """``CHALLENGE_HOLD``: seconds for which the SYN challenge stays active after the SYN rate was last above its threshold."""
-LATELY_S: Final = 60.0
+RECENT_S: Final = 60.0
 """Seconds for which the status lists the sources that were refused."""
 MAX_OFFENDERS: Final = 5
 BATCH: Final = 4096
 """Entries of the map ``sources`` that one system call reads."""
 
 
-class Shields:
+class FloodProtections:
     """The flood protection of all services. ``number`` is always the index of a service in the maps."""
 
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
-        self._guards = Slots(instance.maps["guards"], Guard)
-        self._limits = Slots(instance.maps["limits"], Limit)
+        self._challenges = MmapArray(instance.maps["guards"], Guard)
+        self._limits = MmapArray(instance.maps["limits"], Limit)
         self._keys = ShieldKeys.from_buffer(instance.maps["shield_keys"].mapped())
-        self._renewed_at: float | None = None  # ``None``: the key is from a previous daemon, and its age is unknown
+        self._rotated_at: float | None = None  # ``None``: the key is from a previous daemon, and its age is unknown
         self._times: dict[tuple[int, str], tuple[int, float]] = {}  # the cache of ``_unix_time``
         self._offenders: dict[int, tuple[Offender, ...]] = {}  # the most refused sources of each service
 
@@ -53,7 +53,7 @@ class Shields:
         """Write a service's flood protection settings; return the service flags that they require."""
         flags = ServiceFlag(0)
         if shield.syn_proof is not None:
-            self._write_guard(number, old_flags, shield.syn_proof)
+            self._write_challenge(number, old_flags, shield.syn_proof)
             flags |= ServiceFlag.SYN_PROOF
         if shield.src_conn_rate or shield.src_conn_cur:
             limit = self._limits[number]
@@ -64,18 +64,18 @@ class Shields:
             flags |= ServiceFlag.LIMITED
         return flags
 
-    def _write_guard(self, number: int, old_flags: int, above: int) -> None:
-        guard = self._guards[number]
-        if not old_flags & ServiceFlag.SYN_PROOF or guard.above != above:  # other edits must not end an active challenge
-            ctypes.memset(ctypes.byref(guard), 0, ctypes.sizeof(guard))
-            guard.since = guard.began = self._instance.jiffies()
-            guard.above = above
-            guard.up = above == 0  # a threshold of 0 keeps the challenge always active
-        self.renew_keys()
+    def _write_challenge(self, number: int, old_flags: int, threshold: int) -> None:
+        challenge = self._challenges[number]
+        if not old_flags & ServiceFlag.SYN_PROOF or challenge.above != threshold:  # other edits must not end an active challenge
+            ctypes.memset(ctypes.byref(challenge), 0, ctypes.sizeof(challenge))
+            challenge.since = challenge.began = self._instance.jiffies()
+            challenge.above = threshold
+            challenge.up = threshold == 0  # a threshold of 0 keeps the challenge always active
+        self.rotate_keys()
 
     def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
         """Read a service's flood protection settings back from the maps."""
-        syn_proof = int(self._guards[number].above) if flags & ServiceFlag.SYN_PROOF else None
+        syn_proof = int(self._challenges[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
             return Shield(syn_proof=syn_proof)
         limit = self._limits[number]
@@ -89,11 +89,11 @@ class Shields:
             **prefix,
         )
 
-    def renew_keys(self) -> None:
+    def rotate_keys(self) -> None:
         """Rotate the challenge key if it is an hour old or was left by a previous daemon."""
         now = time.monotonic()
-        if self._renewed_at is None or now - self._renewed_at >= KEY_LIFE_S:
-            self._renewed_at = now
+        if self._rotated_at is None or now - self._rotated_at >= KEY_LIFETIME_S:
+            self._rotated_at = now
             self._keys.key[0], self._keys.key[1] = secrets.randbits(64), secrets.randbits(64)
 
     # -- status ------------------------------------------------------------------------------------------------
@@ -102,35 +102,35 @@ class Shields:
         """Return the state and counters of a service's flood protection, or ``None`` if it has none."""
         if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
             return None
-        guard, limit = self._guards[number], self._limits[number]
-        until, now = guard.until, self._instance.jiffies()  # read in this order, because a flood advances ``until``
-        guarded = bool(flags & ServiceFlag.SYN_PROOF)
+        challenge, limit = self._challenges[number], self._limits[number]
+        until, now = challenge.until, self._instance.jiffies()  # read in this order, because a flood advances ``until``
+        has_challenge = bool(flags & ServiceFlag.SYN_PROOF)
         # The programs update this state only on a SYN. Until the next one, an expired challenge keeps ``up`` and a stale rate.
         longest = HOLD_S * self._instance.settings.hz  # an ``until`` further ahead is in the past: jiffies wrap around
-        is_held = not guard.above or (until - now) & 0xFFFFFFFF <= longest
-        up = guarded and bool(guard.up) and is_held
-        has_fresh_rate = guarded and self._age_s(guard.began, now) < 2
+        is_held = not challenge.above or (until - now) & 0xFFFFFFFF <= longest
+        up = has_challenge and bool(challenge.up) and is_held
+        has_fresh_rate = has_challenge and self._age_s(challenge.began, now) < 2
         has_refused = bool(flags & ServiceFlag.LIMITED and limit.refused)
         return ShieldState(
             up=up,
-            above=int(guard.above) if guarded else None,
-            since_at=self._unix_time(number, "up", guard.since, now) if up else None,
-            strangers_per_s=int(guard.rate) if has_fresh_rate else 0,
-            asked=int(guard.asked) if guarded else 0,
-            proven=int(guard.proven) if guarded else 0,
+            above=int(challenge.above) if has_challenge else None,
+            since_at=self._unix_time(number, "up", challenge.since, now) if up else None,
+            strangers_per_s=int(challenge.rate) if has_fresh_rate else 0,
+            asked=int(challenge.asked) if has_challenge else 0,
+            proven=int(challenge.proven) if has_challenge else 0,
             refused=int(limit.refused) if has_refused else 0,
             refused_at=self._unix_time(number, "refused", limit.refused_at, now) if has_refused else None,
-            offenders=self._offenders.get(number, ()) if self.refuses(number, flags) else (),
+            offenders=self._offenders.get(number, ()) if self.refused_recently(number, flags) else (),
         )
 
-    def refuses(self, number: int, flags: int) -> bool:
-        """Whether a service has refused a source within ``LATELY_S``."""
+    def refused_recently(self, number: int, flags: int) -> bool:
+        """Whether a service has refused a source within ``RECENT_S``."""
         if not flags & ServiceFlag.LIMITED:
             return False
         limit = self._limits[number]
-        return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < LATELY_S
+        return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < RECENT_S
 
-    def look_for_offenders(self) -> None:
+    def find_offenders(self) -> None:
         """Find the most refused sources of each service. With 100,000 sources this takes 0.1 s."""
         refusals: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
         for keys, values in self._instance.maps["sources"].batches(BATCH):
@@ -139,9 +139,9 @@ class Shields:
                 if refused:
                     key = SourceKey.from_buffer_copy(keys, index * ctypes.sizeof(SourceKey))
                     refusals[key.service].append((refused, bytes(key.client.bytes)))
-        self._offenders = {number: self._worst(number, sources) for number, sources in refusals.items()}
+        self._offenders = {number: self._top_offenders(number, sources) for number, sources in refusals.items()}
 
-    def _worst(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
+    def _top_offenders(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
         length = _prefix_length(self._limits[number])
         worst = nlargest(MAX_OFFENDERS, sources)
         return tuple(Offender(source=text_of(KEY.pack(length, client)), refused=refused) for refused, client in worst)
@@ -151,11 +151,11 @@ class Shields:
 
     def _unix_time(self, number: int, event: str, jiffies: int, now: int) -> float:
         """Convert an event's time to Unix seconds. The result is cached, because each conversion would differ slightly."""
-        cached_jiffies, moment = self._times.get((number, event), (None, 0.0))
+        cached_jiffies, timestamp = self._times.get((number, event), (None, 0.0))
         if cached_jiffies != jiffies:
-            moment = time.time() - self._age_s(jiffies, now)
-            self._times[number, event] = jiffies, moment
-        return moment
+            timestamp = time.time() - self._age_s(jiffies, now)
+            self._times[number, event] = jiffies, timestamp
+        return timestamp
 
 
 def _prefix_length(limit: Limit) -> int:

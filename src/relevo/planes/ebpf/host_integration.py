@@ -2,11 +2,11 @@
 
     attach             attaches the programs to every interface
     netfilter          lets the firewall filter new connections
-    ``Policies``       sends packets to IPsec-protected networks through the kernel's stack
+    ``IpsecPolicies``       sends packets to IPsec-protected networks through the kernel's stack
     loopback_sysctls   sets the sysctls of ``lo`` that the programs need
     local_ports        gives FULLNAT source ports that the kernel does not use
 
-The kernel announces most changes by netlink. ``review`` runs every few seconds to detect the others, such as iptables rules.
+The kernel announces most changes by netlink. ``refresh`` runs every few seconds to detect the others, such as iptables rules.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from collections.abc import Callable, Iterable
 from ipaddress import IPv4Network, IPv6Network
 from typing import Final
 
-from relevo.host.network.netlink import ROUTE, XFRM, ask_once
-from relevo.host.network.netlink_monitor import Changes
+from relevo.host.network.netlink import ROUTE, XFRM, request_once
+from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.planes.ebpf import loopback_sysctls
 from relevo.planes.ebpf.attach import Attacher
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import mapped
 from relevo.planes.ebpf.local_ports import LocalPorts
-from relevo.planes.ebpf.netfilter import Filters
+from relevo.planes.ebpf.netfilter import NetfilterProgram
 from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ebpf.table import Table
 from relevo.planes.interface import PlaneEvent
@@ -38,95 +38,95 @@ LINK_CHANGES: Final = 0x1  # RTMGRP_LINK
 ADDRESS_CHANGES: Final = 0x10 | 0x40 | 0x100 | 0x400  # RTMGRP_IPV4_IFADDR, IPV4_ROUTE, IPV6_IFADDR, IPV6_ROUTE
 
 
-class Surroundings:
-    """The host setup of an instance. Callers of ``review`` and ``follow`` hold the lock ``busy``. Events go to ``report``."""
+class HostIntegration:
+    """The host setup of an instance. Callers of ``refresh`` and ``follow`` hold the lock ``lock``. Events go to ``report``."""
 
     def __init__(
-        self, instance: Instance, table: Table, hooks: str, busy: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
+        self, instance: Instance, table: Table, hooks: str, lock: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
     ) -> None:
         self._table = table
-        self._busy = busy
+        self._lock = lock
         self._report = report
         self._last_events: list[PlaneEvent] = []  # from the last ``follow``
         self.attacher = Attacher(instance, hooks)
-        self._filters = Filters(instance)
-        self._policies = Policies(instance.maps["policies"], instance.maps["neighbours"])
-        self._any_source = loopback_sysctls.AnySource()
+        self._netfilter = NetfilterProgram(instance)
+        self._policies = IpsecPolicies(instance.maps["policies"], instance.maps["neighbours"])
+        self._source_validation = loopback_sysctls.SourceValidation()
         self._local_ports = LocalPorts()
-        self._addresses = Changes(ROUTE, ADDRESS_CHANGES, self._on_address_change)
+        self._addresses = NetlinkMonitor(ROUTE, ADDRESS_CHANGES, self._on_address_change)
         self._addresses_changed = False
-        self._links = Changes(ROUTE, LINK_CHANGES, self._on_link_change)
+        self._links = NetlinkMonitor(ROUTE, LINK_CHANGES, self._on_link_change)
         self._links_changed = False
-        self._attaching: asyncio.Task[None] | None = None
+        self._attach_task: asyncio.Task[None] | None = None
 
-    async def review(self) -> None:
+    async def refresh(self) -> None:
         """Update the host's settings, the attachments, and the node addresses that the table uses."""
-        await self.follow()  # first: the choice of hooks depends on ``Filters.missing``
-        self._links.follow()
+        await self.configure()  # first: the choice of hooks depends on ``NetfilterProgram.attach_error``
+        self._links.subscribe()
         await self._attach()
         if self._addresses_changed:
             self._addresses_changed = False
-            await in_thread(self._table.follow_addresses)
+            await in_thread(self._table.refresh_addresses)
 
-    async def follow(self) -> None:
+    async def configure(self) -> None:
         """Apply the host settings that the table requires, and subscribe to the host's changes."""
-        self._policies.follow()
-        self._addresses.follow()
-        self._any_source.accept()
+        self._policies.monitor()
+        self._addresses.subscribe()
+        self._source_validation.relax()
         families = self._table.families()
-        events = loopback_sysctls.allow_look_ups(families)
-        events += await self._filters.follow(marks=self._table.has_marks, ipv6=6 in families)
-        if self._table.replaces_clients:
+        events = loopback_sysctls.enable_route_lookups(families)
+        events += await self._netfilter.update(marks=self._table.has_marks, ipv6=6 in families)
+        if self._table.uses_fullnat:
             ports, event = self._local_ports.claim()
             self._table.use_local_ports(ports)
             if event is not None:
                 events.append(event)
-        # A problem (``about``) is reported for as long as it lasts; a plain log line is reported once.
-        self._report([event for event in events if event.about or event not in self._last_events])
+        # A problem (``subject``) is reported for as long as it lasts; a plain log line is reported once.
+        self._report([event for event in events if event.subject or event not in self._last_events])
         self._last_events = events
 
     def _on_address_change(self) -> None:
         self._addresses_changed = True
 
     def _on_link_change(self) -> None:
-        """Attach without waiting for ``review``: the connections of a recreated interface stall until it has the program."""
+        """Attach without waiting for ``refresh``: the connections of a recreated interface stall until it has the program."""
         self._links_changed = True
-        if self._attaching is None or self._attaching.done():
-            self._attaching = asyncio.create_task(self._attach_while_changing())
+        if self._attach_task is None or self._attach_task.done():
+            self._attach_task = asyncio.create_task(self._attach_while_changing())
 
     async def _attach_while_changing(self) -> None:
         while self._links_changed:
-            async with self._busy:
-                begun = time.monotonic()
-                if self._links_changed:  # ``review`` may have attached while this task waited for the lock
-                    with contextlib.suppress(OSError):  # the next ``review`` gets the same error and raises it
+            async with self._lock:
+                started = time.monotonic()
+                if self._links_changed:  # ``refresh`` may have attached while this task waited for the lock
+                    with contextlib.suppress(OSError):  # the next ``refresh`` gets the same error and raises it
                         await self._attach()
-            await asyncio.sleep(time.monotonic() - begun)  # under container churn, hold the lock at most half the time
+            await asyncio.sleep(time.monotonic() - started)  # under container churn, hold the lock at most half the time
 
     async def _attach(self) -> None:
         self._links_changed = False
         # Without the netfilter program, only ``tc`` filters can set firewall marks, so they must run before Relevo's filter.
-        behind_filters = self._table.has_marks and bool(self._filters.missing)
-        self._report(await in_thread(self.attacher.audit, behind_filters=behind_filters))
+        after_tc_filters = self._table.has_marks and bool(self._netfilter.attach_error)
+        self._report(await in_thread(self.attacher.audit, after_tc_filters=after_tc_filters))
 
     async def _stop_attaching(self) -> None:
         self._links.close()
-        if self._attaching is not None and self._attaching.cancel():
-            await asyncio.wait({self._attaching})
+        if self._attach_task is not None and self._attach_task.cancel():
+            await asyncio.wait({self._attach_task})
 
     async def close(self) -> None:
         """Stop monitoring the host. The programs stay attached, and the sysctls stay set."""
         await self._stop_attaching()
-        self._filters.close()
+        self._netfilter.close()
         self._policies.close()
         self._addresses.close()
 
-    async def leave(self) -> None:
+    async def tear_down(self) -> None:
         """Stop monitoring the host, restore its sysctls, and detach all programs."""
         await self._stop_attaching()
-        self._filters.detach()
+        self._netfilter.detach()
         await self.close()
-        self._any_source.restore()
+        self._source_validation.restore()
         self._local_ports.restore()
         loopback_sysctls.restore()
         await in_thread(self.attacher.detach)
@@ -153,35 +153,35 @@ def local_address_towards(address: str) -> str:
 # IPsec policies: the programs send packets to a protected network through the kernel's stack.
 
 
-_LISTED: Final = b"\1\0\0\0"
+_PRESENT: Final = b"\1\0\0\0"
 """The value of every entry. The programs only test whether an entry exists."""
 
 
-class Policies:
+class IpsecPolicies:
     """Mirrors this network namespace's IPsec policies in the map ``policies``. ``neighbours`` is the programs' route cache."""
 
     def __init__(self, policies: Map, neighbours: Map) -> None:
         self._policies, self._neighbours = policies, neighbours
-        self._changes = Changes(XFRM, xfrm.POLICY_CHANGES, self._read)
+        self._changes = NetlinkMonitor(XFRM, xfrm.POLICY_CHANGES, self._read)
 
-    def follow(self) -> None:
+    def monitor(self) -> None:
         """Monitor the policies on the running event loop."""
-        self._changes.follow()
+        self._changes.subscribe()
 
     def _read(self) -> None:
         with contextlib.suppress(OSError):  # the kernel may have no IPsec support
-            self._store(xfrm.guarded_networks(ask_once(XFRM, xfrm.list_policies)))
+            self._store(xfrm.protected_networks(request_once(XFRM, xfrm.list_policies)))
 
     def _store(self, networks: Iterable[IPv4Network | IPv6Network]) -> None:
-        guarded = {_key(network) for network in networks}
+        protected = {_key(network) for network in networks}
         present = set(self._policies.keys())
-        for key in present - guarded:
+        for key in present - protected:
             self._policies.delete(key)
-        for key in guarded - present:
-            self._policies.update(key, _LISTED)
-        if guarded != present:  # flush the route cache, or packets would leave unencrypted for up to 0.1 s
-            for place in range(self._neighbours.max_entries):
-                self._neighbours.update(place.to_bytes(4, "little"), bytes(self._neighbours.value_size))
+        for key in protected - present:
+            self._policies.update(key, _PRESENT)
+        if protected != present:  # flush the route cache, or packets would leave unencrypted for up to 0.1 s
+            for index in range(self._neighbours.max_entries):
+                self._neighbours.update(index.to_bytes(4, "little"), bytes(self._neighbours.value_size))
 
     def close(self) -> None:
         """Stop monitoring the policies."""

@@ -52,8 +52,8 @@ SWEEP_BUCKETS: Final = 64
 """Buckets processed per program run. The kernel repeats the run on the same request, which stores the next bucket."""
 CHUNK: Final = 1024
 """Buckets read per system call: half a megabyte."""
-_RESULT_ROOM: Final = bytes(8)
-_RESULT: Final = Struct(f"<{ctypes.sizeof(InsertItem) - len(_RESULT_ROOM)}xII")
+_RESULT_PADDING: Final = bytes(8)
+_RESULT: Final = Struct(f"<{ctypes.sizeof(InsertItem) - len(_RESULT_PADDING)}xII")
 """Slot and outcome, after each connection of an ``InsertRequest``."""
 _OUTCOMES: Final = tuple(Outcome)
 """Indexed by number, which is faster than ``Outcome(number)`` for the million connections of a planned failover."""
@@ -74,7 +74,7 @@ class Instance:
     # These two are memory-mapped, not copies: each assignment is visible to the programs.
     settings: Settings = field(init=False)
     census: Census = field(init=False)
-    _switching: threading.Lock = field(init=False, default_factory=threading.Lock)
+    _flags_lock: threading.Lock = field(init=False, default_factory=threading.Lock)
 
     def __post_init__(self) -> None:
         self.settings = Settings.from_buffer(self.maps["settings"].mapped())
@@ -92,12 +92,12 @@ class Instance:
         self.census.done = self.census.begun
         return int(SweepRequest.from_buffer_copy(data).deleted)
 
-    def delete(self, place: int, client_port: int) -> bool:
-        """Delete the entry in slot ``place`` if it still has ``client_port`` (network order); return whether it did.
+    def delete(self, slot: int, client_port: int) -> bool:
+        """Delete the entry in slot ``slot`` if it still has ``client_port`` (network order); return whether it did.
 
         The port guards against a race: another connection may have taken the slot since the caller read the table.
         """
-        request = DeleteRequest(place=place, client_port=client_port)
+        request = DeleteRequest(place=slot, client_port=client_port)
         data = syscall.test_run(self.programs["relevo_delete"], bytes(request)).data
         return bool(DeleteRequest.from_buffer_copy(data).done)
 
@@ -112,10 +112,10 @@ class Instance:
         for first in range(0, len(connections), INSERT_MAX):
             batch = connections[first : first + INSERT_MAX]
             head = bytes(InsertRequest(count=len(batch)))[:begin]
-            request = (head + _RESULT_ROOM.join((*batch, b""))).ljust(size, b"\0")  # leaves space for each result
+            request = (head + _RESULT_PADDING.join((*batch, b""))).ljust(size, b"\0")  # leaves space for each result
             data = memoryview(syscall.test_run(self.programs["relevo_insert"], request).data)
-            answers = _RESULT.iter_unpack(data[begin : begin + len(batch) * _RESULT.size])
-            results += [(_OUTCOMES[outcome], place) for place, outcome in answers]
+            unpacked = _RESULT.iter_unpack(data[begin : begin + len(batch) * _RESULT.size])
+            results += [(_OUTCOMES[outcome], slot) for slot, outcome in unpacked]
         return results
 
     def export_connections(self, first: int, limit: int, which: SyncExport) -> int | None:
@@ -144,10 +144,10 @@ class Instance:
 
     def set_flag(self, flag: SettingFlag, *, on: bool) -> None:
         """Set or clear a flag, which takes effect with the next packet. Thread-safe."""
-        with self._switching:  # all flags share one word, so concurrent updates could lose a change
+        with self._flags_lock:  # all flags share one word, so concurrent updates could lose a change
             self.settings.flags = self.settings.flags | flag if on else self.settings.flags & ~flag
 
-    def forget_timeouts(self) -> None:
+    def reset_timeouts(self) -> None:
         """Reset all timeouts to IPVS's defaults, because a previous daemon may have changed them."""
         for state, seconds in TIMEOUT_S.items():
             self.settings.timeout[state] = jiffies_of(seconds, self.settings.hz)
@@ -224,9 +224,9 @@ class Instance:
         The remaining links keep the pass-through programs attached to NICs (``Attacher.detach``).
         """
         self.close()
-        for folder in self.path.iterdir():
-            if folder.name != LINKS:
-                remove_pins(folder)
+        for directory in self.path.iterdir():
+            if directory.name != LINKS:
+                remove_pins(directory)
         with contextlib.suppress(OSError):  # some links remain
             (self.path / LINKS).rmdir()
             self.path.rmdir()

@@ -29,7 +29,7 @@ LAST_SYNC_RETRIES: Final = 3
 
 
 class _Value(ctypes.LittleEndianStructure):
-    """A map's value. Ports are in network order: use ``port_to`` and ``port_from``."""
+    """A map's value. Ports are in network order: use ``port_to_network`` and ``port_from_network``."""
 
 
 class Address(_Value):
@@ -373,12 +373,12 @@ def signed(jiffies: int) -> int:
     return jiffies - (1 << 32) if jiffies >> 31 else jiffies
 
 
-def port_to(port: int) -> int:
+def port_to_network(port: int) -> int:
     """Return a port with its two bytes swapped (network order on a little-endian machine)."""
     return port >> 8 | (port & 0xFF) << 8
 
 
-port_from = port_to
+port_from_network = port_to_network
 
 
 MAPPED: Final = b"\0" * 10 + b"\xff\xff"

@@ -21,11 +21,11 @@ from relevo.errors import PlaneError
 from relevo.planes.ebpf.objects import PROGRAMS, object_file
 
 LOG_SIZE: Final = 1 << 20
-LOG_OF_REFUSALS: Final = 4
+LOG_LEVEL_STATS: Final = 4
 """BPF_LOG_STATS: the verifier logs statistics and the reason for a rejection, but not every instruction."""
 ANY_ALIGNMENT: Final = 1 << 1
 """BPF_F_ANY_ALIGNMENT: allow unaligned packet access regardless of the kernel's configuration."""
-READS_ANYWHERE: Final = frozenset(("x86_64", "aarch64"))
+UNALIGNED_ACCESS_ARCHITECTURES: Final = frozenset(("x86_64", "aarch64"))
 """Architectures that support unaligned access. User-mode Linux is configured without it even on these."""
 SHOWN_LINES: Final = 20
 """Number of verifier log lines to show. The last lines contain the reason."""
@@ -89,19 +89,19 @@ class Object:
             raise PlaneError(f"cannot read {path}: {os.strerror(ctypes.get_errno())}", hint="run 'make bpf' to build it")
         self._logs: dict[str, ctypes.Array[ctypes.c_char]] = {}  # verifier logs by program; the kernel writes into them
 
-    def _parts(self, next_part: str, name_of: str) -> dict[str, int]:
+    def _handles(self, next_function: str, name_function: str) -> dict[str, int]:
         """Return the handles of the object's programs or maps by name."""
-        parts: dict[str, int] = {}
+        handles: dict[str, int] = {}
         handle = None  # a null pointer requests the first one
-        while handle := getattr(self._library, next_part)(self._handle, handle):
-            parts[getattr(self._library, name_of)(handle).decode()] = handle
-        return parts
+        while handle := getattr(self._library, next_function)(self._handle, handle):
+            handles[getattr(self._library, name_function)(handle).decode()] = handle
+        return handles
 
     def _programs(self) -> dict[str, int]:
-        return self._parts("bpf_object__next_program", "bpf_program__name")
+        return self._handles("bpf_object__next_program", "bpf_program__name")
 
     def _maps(self) -> dict[str, int]:
-        return self._parts("bpf_object__next_map", "bpf_map__name")
+        return self._handles("bpf_object__next_map", "bpf_map__name")
 
     def size(self, sizes: Mapping[str, int]) -> None:
         """Set the number of entries of maps, by name."""
@@ -127,8 +127,8 @@ class Object:
         for name, handle in self._programs().items():
             log = self._logs[name] = ctypes.create_string_buffer(LOG_SIZE)
             self._library.bpf_program__set_log_buf(handle, ctypes.cast(log, ctypes.c_char_p), LOG_SIZE)
-            self._library.bpf_program__set_log_level(handle, LOG_OF_REFUSALS)
-            if os.uname().machine in READS_ANYWHERE:
+            self._library.bpf_program__set_log_level(handle, LOG_LEVEL_STATS)
+            if os.uname().machine in UNALIGNED_ACCESS_ARCHITECTURES:
                 self._library.bpf_program__set_flags(handle, self._library.bpf_program__flags(handle) | ANY_ALIGNMENT)
         result = self._library.bpf_object__load(self._handle)
         if result:

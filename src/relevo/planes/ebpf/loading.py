@@ -30,11 +30,11 @@ from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
 from relevo.planes.ebpf.libbpf import Object, require_programs
 from relevo.planes.ebpf.map_sizes import Sizes
-from relevo.planes.ebpf.objects import NEEDED, PROGRAMS, object_file
+from relevo.planes.ebpf.objects import PROGRAMS, REQUIRED, object_file
 from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
 from relevo.planes.ebpf.syscall import Map
 
-HERTZ: Final = (100, 250, 300, 1000)
+HZ_VALUES: Final = (100, 250, 300, 1000)
 """The possible values of CONFIG_HZ."""
 CLOCK_PAUSE_S: Final = 0.12
 """Delay between two readings of the kernel's clock: 30 ticks mean 250 Hz, and 36 mean 300 Hz."""
@@ -50,7 +50,7 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
     maps = _pinned_maps(path / "maps")
     adopted = bool(maps)
     # Loading takes over a second, so pinned programs of the same build are reused, unless a conversion has removed maps.
-    programs = _pinned_programs(path / build) if adopted and not lacks_maps(maps) else {}
+    programs = _pinned_programs(path / build) if adopted and not has_missing_maps(maps) else {}
     if not programs:
         if adopted:  # new per-service maps must have the same size as the adopted ones
             sizes = msgspec.structs.replace(sizes, services=maps["services"].max_entries)
@@ -58,27 +58,27 @@ def open_instance(path: Path, sizes: Sizes) -> Instance:
         for pinned in maps.values():
             pinned.close()
         maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
-        netfilter.renew(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC, which sends packets to it
+        netfilter.replace_program(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC, which sends packets to it
     instance = Instance(path, maps, programs, adopted)
     if not adopted:
         _initialise(instance)
     instance.settings.version = LAYOUT_VERSION  # set last, because it marks the instance as adoptable
-    _renew_links(path / LINKS, programs)
-    for folder in path.glob("programs-*"):
-        if folder.name != build:
-            remove_pins(folder)
+    _update_links(path / LINKS, programs)
+    for directory in path.glob("programs-*"):
+        if directory.name != build:
+            remove_pins(directory)
     return instance
 
 
 def try_load() -> float:
     """Load every program without attaching it; return the seconds it took. ``PlaneError`` with the end of the verifier's log."""
     path = ROOT / "relevo" / f"trial-{os.getpid()}"
-    begun = time.monotonic()
+    started = time.monotonic()
     try:
         open_instance(path, Sizes(connections=64, services=1, servers=2, server_lists=2, snat_addresses=1)).close()
     finally:
         remove_pins(path)
-    return time.monotonic() - begun
+    return time.monotonic() - started
 
 
 def fingerprint() -> str:
@@ -90,32 +90,32 @@ def fingerprint() -> str:
 # -- pinned objects ----------------------------------------------------------------------------------------------------
 
 
-def _pinned_maps(folder: Path) -> dict[str, Map]:
+def _pinned_maps(directory: Path) -> dict[str, Map]:
     """Open the pinned maps if they have this layout or can be converted to it; remove them if not."""
     try:
-        if convert(folder, _layout_version(folder)):
-            return _opened_maps(folder)
+        if convert(directory, _layout_version(directory)):
+            return _opened_maps(directory)
     except OSError:
         pass  # the maps are missing, incomplete or not Relevo's
-    remove_pins(folder)
+    remove_pins(directory)
     return {}
 
 
-def _opened_maps(folder: Path) -> dict[str, Map]:
-    return {file.name: Map.open(str(file)) for file in folder.iterdir()}
+def _opened_maps(directory: Path) -> dict[str, Map]:
+    return {file.name: Map.open(str(file)) for file in directory.iterdir()}
 
 
-def _layout_version(folder: Path) -> int:
+def _layout_version(directory: Path) -> int:
     """Return the layout version of the pinned maps, or 0 if the layout is unknown."""
-    with contextlib.closing(Map.open(str(folder / "settings"))) as settings:
+    with contextlib.closing(Map.open(str(directory / "settings"))) as settings:
         if settings.value_size != ctypes.sizeof(Settings):
             return 0
         return int(Settings.from_buffer_copy(settings.lookup(bytes(4)) or bytes(settings.value_size)).version)
 
 
-def _pinned_programs(folder: Path) -> dict[str, int]:
+def _pinned_programs(directory: Path) -> dict[str, int]:
     try:
-        return {file.name: syscall.get(str(file)) for file in folder.iterdir()}
+        return {file.name: syscall.get(str(file)) for file in directory.iterdir()}
     except OSError:
         return {}
 
@@ -136,7 +136,7 @@ def _load(maps: Path, programs: Path, sizes: Sizes, known: Mapping[str, int]) ->
             except OSError as error:
                 raise syscall.as_plane_error(f"cannot set up {maps.parent}", error) from error
             except PlaneError:
-                if name in NEEDED:
+                if name in REQUIRED:
                     raise
     finally:
         for name in descriptors.keys() - known.keys():
@@ -166,24 +166,24 @@ def _load_object(name: str, maps: Path, programs: Path, sizes: Sizes, descriptor
 
 def _initialise(instance: Instance) -> None:
     settings = instance.settings
-    settings.hz = hertz(instance)
+    settings.hz = measure_hz(instance)
     settings.tick_shift = (settings.hz // 3).bit_length() - 1  # the largest power of two that is at most a third of a second
     settings.key[0], settings.key[1] = secrets.randbits(64), secrets.randbits(64)
     settings.bucket_mask = instance.maps["buckets"].max_entries - 1
     settings.replies_per_second = REPLIES_PER_SECOND
-    ports = local_ports.choose(*local_ports.USUAL)  # a default; the host's range is read once FULLNAT needs ports
+    ports = local_ports.choose(*local_ports.DEFAULT_RANGE)  # a default; the host's range is read once FULLNAT needs ports
     settings.local_port_first, settings.local_port_count = ports.start, len(ports)
 
 
-def hertz(instance: Instance) -> int:
+def measure_hz(instance: Instance) -> int:
     """Measure the kernel's jiffies per second (CONFIG_HZ) against the monotonic clock; sysconf(3) always returns 100."""
-    jiffies, begun = instance.jiffies(), time.monotonic()
+    jiffies, started = instance.jiffies(), time.monotonic()
     time.sleep(CLOCK_PAUSE_S)
-    rate = (instance.jiffies() - jiffies & 0xFFFFFFFF) / (time.monotonic() - begun)
-    return min(HERTZ, key=lambda hz: abs(hz - rate))
+    rate = (instance.jiffies() - jiffies & 0xFFFFFFFF) / (time.monotonic() - started)
+    return min(HZ_VALUES, key=lambda hz: abs(hz - rate))
 
 
-def _renew_links(links: Path, programs: Mapping[str, int]) -> None:
+def _update_links(links: Path, programs: Mapping[str, int]) -> None:
     """Update existing links to the current programs."""
     for file in links.glob("*"):
         program = programs.get(f"relevo_{file.name.split('-')[0]}")
@@ -231,23 +231,23 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
 """Old names of the kept maps, by the layout version that used them."""
 
 
-def lacks_maps(pinned: Collection[str]) -> bool:
+def has_missing_maps(pinned: Collection[str]) -> bool:
     """Whether the layout has just been converted, so that the other maps must still be created by loading the programs."""
     return KEPT.issuperset(pinned)
 
 
-def convert(folder: Path, version: int) -> bool:
-    """Keep the pinned maps in ``folder`` that this layout can use; return whether their version is supported.
+def convert(directory: Path, version: int) -> bool:
+    """Keep the pinned maps in ``directory`` that this layout can use; return whether their version is supported.
 
     This is idempotent. It runs again if the daemon is killed before it has loaded its programs, because the maps keep their old
     version until then.
     """
     if version not in RENAMED:
         return version == LAYOUT_VERSION
-    for former, name in RENAMED[version].items():
-        if (folder / former).exists():
-            (folder / former).rename(folder / name)
-    for file in folder.iterdir():
+    for previous, name in RENAMED[version].items():
+        if (directory / previous).exists():
+            (directory / previous).rename(directory / name)
+    for file in directory.iterdir():
         if file.name not in KEPT:
             file.unlink()
     return True

@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Final
 
 from relevo.host.network.inbound_filters import LOOSE, STRICT
-from relevo.host.network.sysctl import KernelSetting
-from relevo.non_utf8 import text_of
+from relevo.host.network.sysctl import Sysctl
+from relevo.non_utf8 import decode_lossless
 from relevo.planes.interface import PlaneEvent
 
-_SWITCHES: Final = Path("/proc/sys/net")
+_SYSCTL_ROOT: Final = Path("/proc/sys/net")
 _ROUTES: Final = Path("/proc/thread-self/net/ipv6_route")
 RTF_DEFAULT: Final = 0x10000
 RTF_ADDRCONF: Final = 0x40000
@@ -32,26 +32,28 @@ ACCEPT_ALWAYS: Final = "2"
 """The value of ``accept_ra`` that accepts router advertisements even while forwarding is enabled."""
 
 
-def _switch(family: int, interface: str, name: str) -> Path:
-    return _SWITCHES / f"ipv{family}" / "conf" / interface / name
+def _sysctl_path(family: int, interface: str, name: str) -> Path:
+    return _SYSCTL_ROOT / f"ipv{family}" / "conf" / interface / name
 
 
 def _read(file: Path) -> str:
     return file.read_text(encoding="ascii").strip()
 
 
-class AnySource:
+class SourceValidation:
     """Makes ``lo`` accept IPv4 packets from any source that this node has a route to. IPv6 has no such sysctls."""
 
     def __init__(self) -> None:
-        self._accept_local = KernelSetting(_switch(4, "lo", "accept_local"))
-        self._rp_filter = KernelSetting(_switch(4, "lo", "rp_filter"))
+        self._accept_local = Sysctl(_sysctl_path(4, "lo", "accept_local"))
+        self._rp_filter = Sysctl(_sysctl_path(4, "lo", "rp_filter"))
 
-    def accept(self) -> None:
+    def relax(self) -> None:
         """Turn ``accept_local`` on, and loosen a strict ``rp_filter``."""
         with contextlib.suppress(OSError):  # if the sysctls are read-only, only packets sent through the stack are lost
             self._accept_local.change("1")
-            if max(_read(_switch(4, "all", "rp_filter")), self._rp_filter.read()) == STRICT:  # the kernel uses the larger value
+            if (
+                max(_read(_sysctl_path(4, "all", "rp_filter")), self._rp_filter.read()) == STRICT
+            ):  # the kernel uses the larger value
                 self._rp_filter.change(LOOSE)
 
     def restore(self) -> None:
@@ -60,38 +62,38 @@ class AnySource:
         self._rp_filter.restore()
 
 
-def allow_look_ups(families: Iterable[int]) -> list[PlaneEvent]:
+def enable_route_lookups(families: Iterable[int]) -> list[PlaneEvent]:
     """Enable forwarding on ``lo`` for each family (4, 6) for which it is off; return an event for each failure."""
-    problems = {f"IPv{family}": _allow(family) for family in sorted(families)}
-    return [PlaneEvent(text, about=version) for version, text in problems.items() if text]
+    problems = {f"IPv{family}": _enable_forwarding(family) for family in sorted(families)}
+    return [PlaneEvent(text, subject=version) for version, text in problems.items() if text]
 
 
-def _allow(family: int) -> str:
+def _enable_forwarding(family: int) -> str:
     """Enable forwarding on ``lo``; return why it stays off, or an empty string."""
-    switch = _switch(family, "lo", "forwarding")
+    sysctl = _sysctl_path(family, "lo", "forwarding")
     try:
-        if _read(switch) != "0":
+        if _read(sysctl) != "0":
             return ""
-        if family == 6 and (interface := advertised_route()):
+        if family == 6 and (interface := interface_with_ra_route()):
             return (
                 "IPv6 forwarding is off, and enabling it on lo would delete the routes learned from router advertisements "
                 f"on {interface}: set net.ipv6.conf.{interface}.accept_ra to 2, or net.ipv6.conf.all.forwarding to 1"
             )
-        switch.write_text("1", encoding="ascii")
+        sysctl.write_text("1", encoding="ascii")
     except OSError as error:
         return f"IPv{family} forwarding is off, and net.ipv{family}.conf.lo.forwarding cannot be set to 1: {error.strerror}"
     return ""
 
 
-def advertised_route() -> str:
+def interface_with_ra_route() -> str:
     """Return an interface with a route from a router advertisement and ``accept_ra`` below 2, or an empty string. The kernel
     deletes such routes when any interface begins to forward IPv6.
     """
     for route in _ROUTES.read_bytes().splitlines():  # the name of an interface may be in any encoding
         *_, flags, interface = route.split()
         is_advertised = int(flags, 16) & (RTF_DEFAULT | RTF_ADDRCONF)
-        if is_advertised and _read(_switch(6, os.fsdecode(interface), "accept_ra")) != ACCEPT_ALWAYS:
-            return text_of(interface)
+        if is_advertised and _read(_sysctl_path(6, os.fsdecode(interface), "accept_ra")) != ACCEPT_ALWAYS:
+            return decode_lossless(interface)
     return ""
 
 
@@ -101,7 +103,7 @@ def restore() -> None:
     This needs no saved value, so it also cleans up after a daemon that was killed.
     """
     for family in (4, 6):
-        lo = _switch(family, "lo", "forwarding")
+        lo = _sysctl_path(family, "lo", "forwarding")
         with contextlib.suppress(OSError):  # the address family is disabled, or the sysctls are read-only
-            if _read(_switch(family, "all", "forwarding")) == "0" and _read(lo) != "0":
+            if _read(_sysctl_path(family, "all", "forwarding")) == "0" and _read(lo) != "0":
                 lo.write_text("0", encoding="ascii")

@@ -25,20 +25,20 @@ from relevo.planes.ebpf.layout import (
     address_text,
     filter_bit,
     packed,
-    port_from,
-    port_to,
+    port_from_network,
+    port_to_network,
 )
 from relevo.planes.ebpf.requirements import SCHEDULERS, TUNNEL_KINDS
 
-NUMBERS: Final = {name: SchedulerNumber[name.upper()] for name in SCHEDULERS}
-NAMES: Final = {number: name for name, number in NUMBERS.items()}
+SCHEDULER_NUMBERS: Final = {name: SchedulerNumber[name.upper()] for name in SCHEDULERS}
+SCHEDULER_NAMES: Final = {number: name for name, number in SCHEDULER_NUMBERS.items()}
 PROTOCOLS: Final = {Protocol.TCP: 6, Protocol.UDP: 17}
 PROTOCOL_OF: Final = {number: protocol for protocol, number in PROTOCOLS.items()}
 FORWARDINGS: Final = {Forwarding.NAT: 0, Forwarding.DR: 1, Forwarding.TUN: 2, Forwarding.FULLNAT: 3}
 FORWARDING_OF: Final = {number: forwarding for forwarding, number in FORWARDINGS.items()}
 TUNNELS: Final = {kind: TunnelNumber[kind.name] for kind in TUNNEL_KINDS}
 TUNNEL_OF: Final = {number: kind for kind, number in TUNNELS.items()}
-TABLED: Final = frozenset((SchedulerNumber.SH, SchedulerNumber.DH, SchedulerNumber.MH))
+HASH_SCHEDULERS: Final = frozenset((SchedulerNumber.SH, SchedulerNumber.DH, SchedulerNumber.MH))
 """Schedulers that read a hash table."""
 
 _COUNTERS: Final = struct.Struct("<5Q")
@@ -47,7 +47,7 @@ COUNTER_NAMES: Final = ("connections", "packets_in", "packets_out", "bytes_in", 
 
 def known_scheduler(name: str) -> SchedulerNumber:
     """Return the number of a scheduler, or that of wlc if this data plane does not support it."""
-    return NUMBERS.get(name, SchedulerNumber.WLC)
+    return SCHEDULER_NUMBERS.get(name, SchedulerNumber.WLC)
 
 
 class Server(msgspec.Struct, eq=False):
@@ -74,12 +74,12 @@ class Service(msgspec.Struct, eq=False):
     """The slots of the servers in the list that the programs read."""
     dirty: bool = False
     """Whether that list must be written again."""
-    spared: dict[Endpoint, Server] = {}
+    retained: dict[Endpoint, Server] = {}
     """Removed servers that keep their slots, so that their connections are retained."""
 
-    def with_spared(self) -> list[Server]:
+    def all_servers(self) -> list[Server]:
         """Return all servers that may have connections."""
-        return [*self.servers, *self.spared.values()]
+        return [*self.servers, *self.retained.values()]
 
     def find(self, endpoint: Endpoint) -> Server | None:
         return next((server for server in self.servers if server.entry.endpoint == endpoint), None)
@@ -90,20 +90,20 @@ class AddressFilter:
 
     def __init__(self, bits: Any) -> None:
         self._bits = bits
-        self._held: Counter[int] = Counter()  # the number of addresses that share each bit
+        self._references: Counter[int] = Counter()  # the number of addresses that share each bit
 
     def add(self, address: str) -> None:
         """Set the bit of an address."""
         bit = filter_bit(packed(address))
-        self._held[bit] += 1
+        self._references[bit] += 1
         self._bits[bit >> 3] |= 1 << (bit & 7)
 
     def discard(self, address: str) -> None:
         """Remove an address; clear its bit when no other address has it."""
         bit = filter_bit(packed(address))
-        self._held[bit] -= 1
-        if self._held[bit] <= 0:
-            del self._held[bit]
+        self._references[bit] -= 1
+        if self._references[bit] <= 0:
+            del self._references[bit]
             self._bits[bit >> 3] &= ~(1 << (bit & 7)) & 0xFF
 
 
@@ -112,9 +112,9 @@ def counter_value(value: int) -> int:
     return value if value < 1 << 31 else 0
 
 
-def traffic_of(every_cpu: bytes) -> Traffic:
+def traffic_of(per_cpu_values: bytes) -> Traffic:
     """Return the sum of the ``Counters`` of every CPU."""
-    sums = map(sum, zip(*_COUNTERS.iter_unpack(every_cpu), strict=True))
+    sums = map(sum, zip(*_COUNTERS.iter_unpack(per_cpu_values), strict=True))
     return Traffic(**dict(zip(COUNTER_NAMES, sums, strict=True)))
 
 
@@ -131,7 +131,7 @@ def key_bytes(key: ServiceKey) -> bytes:
     if key.mark:
         value.address.bytes[:8] = key.mark.to_bytes(8, "little")
     else:
-        value.port, value.protocol = port_to(key.endpoint.port), PROTOCOLS[key.protocol]
+        value.port, value.protocol = port_to_network(key.endpoint.port), PROTOCOLS[key.protocol]
         value.address.bytes[:] = packed(key.endpoint.address)
     return bytes(value)
 
@@ -159,10 +159,10 @@ def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
     if value.family:  # a firewall mark, stored in place of the address
         key = ServiceKey.of_mark(int(IPv4Address(address)), ipv6=value.family == 6)
     else:
-        key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from(value.port)))
+        key = ServiceKey(PROTOCOL_OF[value.protocol], Endpoint(address, port_from_network(value.port)))
     return ServiceEntry(
         key=key,
-        scheduler=NAMES[value.scheduler],
+        scheduler=SCHEDULER_NAMES[value.scheduler],
         scheduler_flags=tuple(flags),
         one_packet=bool(value.flags & ServiceFlag.ONE_PACKET),
         refuses_by_reset=bool(value.flags & ServiceFlag.RESET),
@@ -175,10 +175,10 @@ def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
 def server_entry(value: ServerValue, local_addresses: tuple[str, ...]) -> ServerEntry:
     """Read a server back from its slot."""
     return ServerEntry(
-        endpoint=Endpoint(address_text(bytes(value.address.bytes)), port_from(value.port)),
+        endpoint=Endpoint(address_text(bytes(value.address.bytes)), port_from_network(value.port)),
         weight=value.weight,
         forwarding=FORWARDING_OF[value.forwarding],
-        tunnel=Tunnel(TUNNEL_OF[TunnelNumber(value.tunnel)], port_from(value.tunnel_port)),
+        tunnel=Tunnel(TUNNEL_OF[TunnelNumber(value.tunnel)], port_from_network(value.tunnel_port)),
         local_addresses=local_addresses,
         upper_threshold=value.upper,
         lower_threshold=value.lower,

@@ -9,12 +9,12 @@ import msgspec
 from relevo.model import Configuration
 from relevo.planes.ebpf.layout import BUCKET_SLOTS
 
-DISCOVERED: Final = 256
+DISCOVERY_SERVERS: Final = 256
 """Server slots reserved for every service that uses discovery."""
-CONNECTIONS_OF_A_CLIENT: Final = 8
+CONNECTIONS_PER_CLIENT: Final = 8
 """The flood protection maps hold one client (SYN challenge status and limits) per this many connection table entries."""
 MIN_CLIENTS: Final = 1024
-LOAD: Final = 0.5
+LOAD_FACTOR: Final = 0.5
 """Load factor of the table at its configured size. In simulation, one connection in 4,500 then finds both of its buckets full
 (one in 700 at 0.6, one in 60 at 0.8). Such a connection evicts a half-open connection, or is dropped and counted.
 """
@@ -33,7 +33,7 @@ class Sizes(msgspec.Struct, frozen=True):
 
     def entries(self) -> dict[str, int]:
         """Return the number of entries of each map that has a configured size."""
-        clients = max(MIN_CLIENTS, self.connections // CONNECTIONS_OF_A_CLIENT)
+        clients = max(MIN_CLIENTS, self.connections // CONNECTIONS_PER_CLIENT)
         return {
             "buckets": self.buckets(),
             "service_index": self.services,
@@ -52,8 +52,8 @@ class Sizes(msgspec.Struct, frozen=True):
 
     def buckets(self) -> int:
         """Return the number of buckets. It is a power of two, so that the programs can mask a hash."""
-        least = int(self.connections / BUCKET_SLOTS / LOAD)
-        return max(16, 1 << max(1, least - 1).bit_length())
+        minimum = int(self.connections / BUCKET_SLOTS / LOAD_FACTOR)
+        return max(16, 1 << max(1, minimum - 1).bit_length())
 
 
 def sizes_for(configuration: Configuration) -> Sizes:
@@ -64,16 +64,16 @@ def sizes_for(configuration: Configuration) -> Sizes:
         keys = len(service.keys)  # each address of a group is a separate service in the maps
         pool = len(service.real_servers) + 1  # with the sorry server
         if service.discovery is not None:
-            pool += DISCOVERED
+            pool += DISCOVERY_SERVERS
         services += keys
         servers += keys * pool
         list_entries += keys * (pool + hash_slots.get(service.scheduler, 0))
         snat_addresses += len(service.local_addresses) + 1
-    least = Sizes()
+    minimum = Sizes()
     return Sizes(
         connections=configuration.global_defs.connection_table_size,
-        services=max(least.services, 2 * services),
-        servers=max(least.servers, 2 * servers),
-        server_lists=max(least.server_lists, 2 * list_entries),
-        snat_addresses=max(least.snat_addresses, 2 * snat_addresses),
+        services=max(minimum.services, 2 * services),
+        servers=max(minimum.servers, 2 * servers),
+        server_lists=max(minimum.server_lists, 2 * list_entries),
+        snat_addresses=max(minimum.snat_addresses, 2 * snat_addresses),
     )

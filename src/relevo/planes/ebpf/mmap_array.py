@@ -13,30 +13,30 @@ from typing import Final, Generic, TypeVar
 
 from relevo.planes.ebpf.syscall import Map
 
-PART: Final = mmap.PAGESIZE // 8
+CHUNK: Final = mmap.PAGESIZE // 8
 """Values per chunk. Value sizes are multiples of 8 bytes, so a chunk is a whole number of pages (4 to 64 KiB each)."""
 
 Value = TypeVar("Value", bound=ctypes.Structure)
 
 
-class Slots(Generic[Value]):
-    """The values of an array by index; ``kind`` is their structure. A write takes effect with the next packet."""
+class MmapArray(Generic[Value]):
+    """The values of an array by index; ``value_type`` is their structure. A write takes effect with the next packet."""
 
-    def __init__(self, array: Map, kind: type[Value]) -> None:
+    def __init__(self, array: Map, value_type: type[Value]) -> None:
         self._array = array
-        self._kind = kind
-        self._size = ctypes.sizeof(kind)
-        self._parts: dict[int, mmap.mmap] = {}
+        self._value_type = value_type
+        self._size = ctypes.sizeof(value_type)
+        self._chunks: dict[int, mmap.mmap] = {}
 
     def __getitem__(self, number: int) -> Value:
-        part, place = divmod(number, PART)
-        memory = self._parts.get(part)
+        chunk, index = divmod(number, CHUNK)
+        memory = self._chunks.get(chunk)
         if memory is None:
-            memory = self._parts[part] = self._array.mapped(PART, first=part * PART)
-        return self._kind.from_buffer(memory, place * self._size)
+            memory = self._chunks[chunk] = self._array.mapped(CHUNK, first=chunk * CHUNK)
+        return self._value_type.from_buffer(memory, index * self._size)
 
     def copies(self) -> Iterator[tuple[int, Value]]:
         """Yield the number and a copy of each value, without mapping them."""
-        for first, memory in self._array.chunks(PART):
-            for place in range(len(memory) // self._size):
-                yield first + place, self._kind.from_buffer_copy(memory, place * self._size)
+        for first, memory in self._array.chunks(CHUNK):
+            for index in range(len(memory) // self._size):
+                yield first + index, self._value_type.from_buffer_copy(memory, index * self._size)

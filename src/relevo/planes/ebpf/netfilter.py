@@ -20,14 +20,14 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
-from relevo.host.network.inbound_filters import Filters as HostFilters
+from relevo.host.network.inbound_filters import InboundFilters as HostFilters
 from relevo.host.network.netlink import NETFILTER, ROUTE
-from relevo.host.network.netlink_monitor import Changes
+from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.planes.ebpf import syscall
 from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import SettingFlag
-from relevo.planes.ebpf.requirements import why_unfiltered
-from relevo.planes.ebpf.ring_buffer import Ring
+from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.threads import in_thread
 from relevo.wire import fragments, nftables, routes
@@ -43,7 +43,7 @@ DEFRAGMENT: Final = 1
 """BPF_F_NETFILTER_IP_DEFRAG (Linux 6.6). Without it, the kernel reassembles IPv6 fragments only after the hooks."""
 
 
-class Filters:
+class NetfilterProgram:
     """The netfilter program of one instance, which runs after the host's firewall."""
 
     def __init__(self, instance: Instance) -> None:
@@ -53,36 +53,36 @@ class Filters:
         self._defragments = False
         self._firewall = HostFilters()
         self._changes = (
-            Changes(NETFILTER, nftables.CHANGES, self._on_ruleset_change),
-            Changes(ROUTE, routes.IPV4_CHANGES, self._firewall.forget_routes),
+            NetlinkMonitor(NETFILTER, nftables.CHANGES, self._on_ruleset_change),
+            NetlinkMonitor(ROUTE, routes.IPV4_CHANGES, self._firewall.invalidate_routes),
         )
-        self._late: LatePackets | None = None
-        self.missing = ""
+        self._reinjector: Reinjector | None = None
+        self.attach_error = ""
         """Why the program is not attached; empty if it is."""
 
-    async def follow(self, *, marks: bool, ipv6: bool) -> list[PlaneEvent]:
+    async def update(self, *, marks: bool, ipv6: bool) -> list[PlaneEvent]:
         """Attach the program, and enable firewall checks if the host has a firewall; return any problems.
 
         ``marks`` is true if a service has a firewall mark, and ``ipv6`` if the table has IPv6 clients or servers.
         """
         self._attach()
-        if self.missing:
-            self._set_flags(consult=False, marks=False)
+        if self.attach_error:
+            self._set_flags(check_firewall=False, marks=False)
             return []
-        self._late = self._late or LatePackets(self._instance)
+        self._reinjector = self._reinjector or Reinjector(self._instance)
         for changes in self._changes:
-            changes.follow()
-        consult = marks or await self._has_firewall()
-        self._set_flags(consult=consult, marks=marks)
-        return self._defragment() if consult and ipv6 else []
+            changes.subscribe()
+        check_firewall = marks or await self._has_firewall()
+        self._set_flags(check_firewall=check_firewall, marks=marks)
+        return self._defragment() if check_firewall and ipv6 else []
 
     async def _has_firewall(self) -> bool:
         """Read the rules again, because iptables announces no changes. The 6,000 chains of a Kubernetes node take 0.2 s."""
         # Read ``chains_changed`` last, because ``_on_ruleset_change`` may set it while the thread runs.
         return await in_thread(self._firewall.present) or self._firewall.chains_changed
 
-    def _set_flags(self, *, consult: bool, marks: bool) -> None:
-        self._instance.set_flag(SettingFlag.FILTERS, on=consult)
+    def _set_flags(self, *, check_firewall: bool, marks: bool) -> None:
+        self._instance.set_flag(SettingFlag.FILTERS, on=check_firewall)
         self._instance.set_flag(SettingFlag.LATE_MARKS, on=marks)
 
     def _on_ruleset_change(self) -> None:
@@ -93,10 +93,13 @@ class Filters:
     def _attach(self) -> None:
         program = self._instance.programs.get(PROGRAM)
         if program is None:
-            self.missing = why_unfiltered() or "the kernel rejected the netfilter program (CONFIG_NETFILTER_BPF_LINK is required)"
+            self.attach_error = (
+                netfilter_unavailable_reason()
+                or "the kernel rejected the netfilter program (CONFIG_NETFILTER_BPF_LINK is required)"
+            )
         elif not self._attached:  # a previous daemon's link may belong to another network namespace
-            self.missing = attach(self._links, program)
-            self._attached = not self.missing
+            self.attach_error = attach(self._links, program)
+            self._attached = not self.attach_error
 
     def _defragment(self) -> list[PlaneEvent]:
         """Make the kernel reassemble IPv6 fragments before the firewall, as IPVS does once it has an IPv6 service."""
@@ -107,7 +110,7 @@ class Filters:
             _link(self._links / f"filters{NFPROTO_IPV6}", program, NFPROTO_IPV6, nftables.INPUT, DEFRAGMENT)
         except OSError as error:
             text = "fragmented IPv6 datagrams cannot open connections through this host's firewall: that requires Linux 6.6"
-            return [PlaneEvent(f"{text} and nf_defrag_ipv6 ({error.strerror})", about="IPv6 fragments")]
+            return [PlaneEvent(f"{text} and nf_defrag_ipv6 ({error.strerror})", subject="IPv6 fragments")]
         self._defragments = True
         return []
 
@@ -116,23 +119,23 @@ class Filters:
         for changes in self._changes:
             changes.close()
         self._firewall.close()
-        if self._late is not None:
-            self._late.close()
-            self._late = None
+        if self._reinjector is not None:
+            self._reinjector.close()
+            self._reinjector = None
 
     def detach(self) -> None:
         """Disable the firewall checks for new connections, then detach the program.
 
         The order matters: while the flag is set, a connection opens only if the program has admitted its first packet.
         """
-        self._set_flags(consult=False, marks=False)
+        self._set_flags(check_firewall=False, marks=False)
         self.close()
         for name in HOOKS:
             for family in (NFPROTO_IPV4, NFPROTO_IPV6):
                 (self._links / f"{name}{family}").unlink(missing_ok=True)
 
 
-def renew(links: Path, program: int | None) -> None:
+def replace_program(links: Path, program: int | None) -> None:
     """Replace an attached program with a newly loaded one, because the old program does not use the new maps."""
     if program is not None and (links / f"filters{NFPROTO_IPV4}").exists():
         attach(links, program)
@@ -160,7 +163,7 @@ def _link(file: Path, program: int, family: int, hook: int, flags: int = 0) -> N
             if error.errno != errno.EBUSY:  # the priority is in use, perhaps by the previous link
                 raise
         else:
-            syscall.pin_in_place(link, str(file))  # this releases any previous link, after the new one exists
+            syscall.replace_pin(link, str(file))  # this releases any previous link, after the new one exists
             return
     raise OSError(errno.EBUSY, "all netfilter hook priorities after the firewall are in use by other programs")
 
@@ -173,7 +176,7 @@ def _link(file: Path, program: int, family: int, hook: int, flags: int = 0) -> N
 
 HEADER: Final = Struct("<10xH2x")
 """``struct late_packet``, of which only ``largest`` is read here."""
-LONGEST: Final = HEADER.size + 0xFFFF
+MAX_RECORD: Final = HEADER.size + 0xFFFF
 ETHERNET_MTU: Final = 1500
 """Larger packets are fragmented: the kernel may have merged them from segments, and a test run takes less than a page."""
 SMALLEST_FRAGMENT: Final = 256
@@ -182,35 +185,35 @@ BATCH: Final = 64
 """Records read between two checks for a stop request."""
 
 
-class LatePackets:
+class Reinjector:
     """Reinjects the packets in an instance's ring buffer into the calling thread's network namespace, until ``close``."""
 
     def __init__(self, instance: Instance) -> None:
         self._program = instance.programs["relevo_resume"]
-        self._ring = Ring(instance.maps["late"], LONGEST)
-        self._ending = os.eventfd(0)
+        self._ring = RingBuffer(instance.maps["late"], MAX_RECORD)
+        self._stop_event = os.eventfd(0)
         self._thread = threading.Thread(target=self._run, name="late packets", daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
         poll = select.poll()
-        for descriptor in (self._ring.descriptor, self._ending):
+        for descriptor in (self._ring.descriptor, self._stop_event):
             poll.register(descriptor, select.POLLIN)
-        while self._ending not in dict(poll.poll()):
+        while self._stop_event not in dict(poll.poll()):
             for record in self._ring.read(BATCH):
                 with contextlib.suppress(OSError):  # out of memory, or a truncated packet: drop it
                     self._send(record)
 
     def _send(self, record: bytes) -> None:
-        header, packet = record[: HEADER.size], fragments.with_whole_checksum(record[HEADER.size :])
+        header, packet = record[: HEADER.size], fragments.complete_checksum(record[HEADER.size :])
         (largest,) = HEADER.unpack(header)
         size = max(SMALLEST_FRAGMENT, min(largest or ETHERNET_MTU, ETHERNET_MTU))
-        for fragment in fragments.cut(packet, size, secrets.randbits(32)):
+        for fragment in fragments.fragment_packet(packet, size, secrets.randbits(32)):
             syscall.test_run(self._program, header + fragment)
 
     def close(self) -> None:
         """Stop the thread. Unread records stay in the ring for the next daemon."""
-        os.eventfd_write(self._ending, 1)
+        os.eventfd_write(self._stop_event, 1)
         self._thread.join()
-        os.close(self._ending)
+        os.close(self._stop_event)
         self._ring.close()

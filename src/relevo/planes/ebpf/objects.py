@@ -8,8 +8,8 @@ from typing import Final
 HERE: Final = Path(__file__).parent
 SOURCES: Final = HERE / "bpf"
 OBJECTS: Final = HERE / "objects"
-NEEDED: Final = ("control", "tc", "xdp", "bare")
-PROGRAMS: Final = (*NEEDED, "filters")
+REQUIRED: Final = ("control", "tc", "xdp", "bare")
+PROGRAMS: Final = (*REQUIRED, "filters")
 """Kernels before Linux 6.4 reject ``filters``; the data plane then runs without it."""
 
 

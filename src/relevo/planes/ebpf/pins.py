@@ -30,22 +30,22 @@ def ensure_bpf_fs(root: Path = ROOT) -> None:
         raise PlaneError(f"cannot mount a BPF file system at {root}: {error.strerror}", hint=hint) from error
 
 
-def give_pins(path: Path, uid: int, gid: int) -> None:
+def chown_pins(path: Path, uid: int, gid: int) -> None:
     """Change the owner of an instance's directory tree and of its parent directory; ``OSError`` on failure.
 
     The balancer process switches to that user after loading the programs, and must still pin links for new interfaces.
     """
     os.chown(path.parent, uid, gid)
     os.chown(path, uid, gid)
-    for folder, folders, files in os.walk(path):
-        for name in (*folders, *files):
-            os.chown(os.path.join(folder, name), uid, gid)
+    for directory, directories, files in os.walk(path):
+        for name in (*directories, *files):
+            os.chown(os.path.join(directory, name), uid, gid)
 
 
 def remove_pins(path: Path) -> None:
     """Remove a directory of pins recursively, ignoring errors."""
-    for folder, _, files in os.walk(path, topdown=False):
+    for directory, _, files in os.walk(path, topdown=False):
         with contextlib.suppress(OSError):
             for name in files:
-                os.unlink(os.path.join(folder, name))
-            os.rmdir(folder)
+                os.unlink(os.path.join(directory, name))
+            os.rmdir(directory)

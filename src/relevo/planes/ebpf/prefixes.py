@@ -8,7 +8,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from relevo.errors import PlaneError
-from relevo.host.files.prefix_notation import prefix_of
+from relevo.host.files.prefix_notation import parse_prefix
 from relevo.planes.ebpf.layout import MAPPED
 
 KEY: Final = struct.Struct("<I16s")
@@ -20,7 +20,7 @@ IPV4_OFFSET: Final = 96
 
 def key_of(prefix: bytes) -> bytes:
     """Return the key for an address or prefix; ``ValueError`` or ``OSError`` if it is invalid."""
-    return KEY.pack(*prefix_of(prefix))
+    return KEY.pack(*parse_prefix(prefix))
 
 
 def canonical(key: bytes) -> bytes:

@@ -34,8 +34,8 @@ of IPVS's default (without ``expire_nodest_conn``, connections to a removed serv
 """
 SYNC_SYSCTLS: Final = ("sync_ports", "sync_refresh_period", "sync_retries", "sync_threshold")
 """The numeric sysctls, all of which control connection sync."""
-NEEDS: Final = "CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN are required"
-OLDEST_FILTERS: Final = (6, 4)
+MISSING_CAPABILITIES: Final = "CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN are required"
+MIN_NETFILTER_KERNEL: Final = (6, 4)
 """The first Linux version that supports eBPF programs at netfilter hooks."""
 
 
@@ -51,8 +51,8 @@ def capabilities_of_ebpf() -> Capabilities:
         marks=True,
         one_packet=True,
         tunnels=frozenset(TUNNEL_KINDS),
-        keeps_connections=True,
-        shield=True,
+        connection_sync=True,
+        flood_protection=True,
         sync_keys=True,
         sysctls=frozenset((*SYSCTL_FLAGS, *SYNC_SYSCTLS)),
     )
@@ -66,8 +66,8 @@ def unavailable_reason() -> str:
     the object files. Loading the programs would be conclusive, but takes a second.
     """
     try:
-        if not privileges.may_load_programs():  # first: some kernels let any user create a ring buffer, but no program
-            return NEEDS
+        if not privileges.can_load_bpf():  # first: some kernels let any user create a ring buffer, but no program
+            return MISSING_CAPABILITIES
         library()
         require_programs()
         syscall.try_ring_buffer()
@@ -75,12 +75,12 @@ def unavailable_reason() -> str:
     except PlaneError as error:
         return str(error)
     except OSError as error:
-        return f"{error.strerror}: {NEEDS}" if error.errno == errno.EPERM else str(error)
+        return f"{error.strerror}: {MISSING_CAPABILITIES}" if error.errno == errno.EPERM else str(error)
     return ""
 
 
-def why_unfiltered() -> str:
+def netfilter_unavailable_reason() -> str:
     """Return why this kernel cannot run the netfilter program, or an empty string. Only loading it is conclusive."""
-    if kernel_version() < OLDEST_FILTERS:
-        return f"netfilter does not support eBPF programs before Linux {'.'.join(map(str, OLDEST_FILTERS))}"
+    if kernel_version() < MIN_NETFILTER_KERNEL:
+        return f"netfilter does not support eBPF programs before Linux {'.'.join(map(str, MIN_NETFILTER_KERNEL))}"
     return "" if Path("/sys/kernel/btf/vmlinux").exists() else "this kernel has no BTF type information (CONFIG_DEBUG_INFO_BTF)"

@@ -28,11 +28,11 @@ WINDOW: Final = 64 << 10
 _WORD: Final = Struct("<I")
 
 
-class Ring:
-    """A ring with a single reader, and records of at most ``longest`` bytes. The programs count records that do not fit."""
+class RingBuffer:
+    """A ring with a single reader, and records of at most ``max_record`` bytes. The programs count records that do not fit."""
 
-    def __init__(self, ring: Map, longest: int = SYNC_ENTRY) -> None:
-        self._size, self._longest = ring.max_entries, HEADER + longest
+    def __init__(self, ring: Map, max_record: int = SYNC_ENTRY) -> None:
+        self._size, self._max_record = ring.max_entries, HEADER + max_record
         self.descriptor = ring.descriptor
         self._consumer_page = mmap.mmap(self.descriptor, mmap.PAGESIZE, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE)
         self._producer_page = self._mapped(mmap.PAGESIZE, mmap.PAGESIZE)
@@ -43,9 +43,9 @@ class Ring:
         self._data = self._producer_page  # a placeholder until then
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """How many of the largest records fit into an empty ring."""
-        return self._size // self._longest
+        return self._size // self._max_record
 
     def read(self, limit: int) -> list[bytes]:
         """Return up to ``limit`` records, oldest first, without waiting. The descriptor becomes readable with new ones."""
@@ -61,20 +61,20 @@ class Ring:
         self._consumed[0] = position  # only after copying, because the programs may now overwrite the records
         return records
 
-    def _data_at(self, place: int) -> tuple[mmap.mmap, int]:
+    def _data_at(self, offset: int) -> tuple[mmap.mmap, int]:
         """Return a mapping that contains the whole record at this data offset, and the record's offset in that mapping."""
-        begin = place % self._window_size
-        if place - begin != self._window_start:
+        begin = offset % self._window_size
+        if offset - begin != self._window_start:
             if self._window_start >= 0:
                 self._data.close()
-            self._window_start = place - begin
-            self._data = self._mapped(2 * mmap.PAGESIZE + self._window_start, self._window_size + self._longest)
+            self._window_start = offset - begin
+            self._data = self._mapped(2 * mmap.PAGESIZE + self._window_start, self._window_size + self._max_record)
         return self._data, begin
 
     def _mapped(self, offset: int, length: int) -> mmap.mmap:
         return mmap.mmap(self.descriptor, length, mmap.MAP_SHARED, mmap.PROT_READ, offset=offset)
 
-    def skip(self) -> None:
+    def discard_all(self) -> None:
         """Discard all records in the ring."""
         self._consumed[0] = self._produced[0]
 

@@ -20,14 +20,14 @@ from typing import Final
 
 from relevo.planes.ebpf.allocator import Allocator
 from relevo.planes.ebpf.layout import SchedulerNumber
-from relevo.planes.ebpf.map_entries import TABLED, Server, Service, known_scheduler
+from relevo.planes.ebpf.map_entries import HASH_SCHEDULERS, Server, Service, known_scheduler
 from relevo.planes.ebpf.syscall import Map
 from relevo.schedulers import destination_hash, maglev, source_hash
 from relevo.schedulers.base import fold
 
-FEW_ENTRIES: Final = 4096
+INITIAL_ENTRIES: Final = 4096
 """Entries that are mapped initially. Every mapped page adds to the process's memory usage, even if it is never accessed."""
-READING_S: Final = 0.01
+GRACE_PERIOD_S: Final = 0.01
 """Grace period after which no program still reads a replaced list. A read takes a few microseconds."""
 ENTRY_BYTES: Final = 8
 """Array values are 8 bytes apart, although these are 4 bytes long."""
@@ -39,7 +39,7 @@ class ServerLists:
     def __init__(self, array: Map, maglev_size: int) -> None:
         self._array = array
         self._maglev_size = maglev_size
-        self._memory = array.mapped(FEW_ENTRIES)
+        self._memory = array.mapped(INITIAL_ENTRIES)
         self._allocator = Allocator(array.max_entries)
 
     def adopt(self, service: Service) -> None:
@@ -58,34 +58,34 @@ class ServerLists:
         # ``value`` is shared with the programs. Each assignment takes effect at once, so the order matters.
         value, numbers = service.value, [server.number for server in service.servers]
         if numbers != service.written:
-            former, word = value.server_list, self._store(numbers, "server lists")
-            cursor = _moved(service.written, value.cursor, numbers)
+            previous, word = value.server_list, self._store(numbers, "server lists")
+            cursor = _adjusted_cursor(service.written, value.cursor, numbers)
             value.server_list = word
             value.cursor = cursor
-            self._free(former)
+            self._free(previous)
             service.written = numbers
         scheduler = known_scheduler(service.entry.scheduler)
-        if scheduler in TABLED:
+        if scheduler in HASH_SCHEDULERS:
             self._publish_table(service, scheduler)
         # After writing a new table and before freeing an old one: a hash scheduler without a table refuses all clients.
         value.scheduler = scheduler
-        if scheduler not in TABLED:
+        if scheduler not in HASH_SCHEDULERS:
             self._free(value.table)
             value.table = 0
         service.dirty = False
 
     def _publish_table(self, service: Service, scheduler: SchedulerNumber) -> None:
-        former, numbers = service.value.table, self._hash_table(service.servers, scheduler)
-        if former and numbers == self._read(former):
+        previous, numbers = service.value.table, self._hash_table(service.servers, scheduler)
+        if previous and numbers == self._read(previous):
             return  # typical after a weight changes to 0, because mh keeps that server's slots
         try:
             service.value.table = self._store(numbers, "hash tables")
-        except MemoryError:  # both tables do not fit: free the old one first, which refuses new clients for ``READING_S``
+        except MemoryError:  # both tables do not fit: free the old one first, which refuses new clients for ``GRACE_PERIOD_S``
             service.value.table = 0
-            self._free(former)
+            self._free(previous)
             service.value.table = self._store(numbers, "hash tables")
         else:
-            self._free(former)
+            self._free(previous)
 
     def drop(self, service: Service) -> None:
         """Clear a service's server list and hash table, and free their ranges."""
@@ -99,29 +99,31 @@ class ServerLists:
         numbers = [server.number for server in servers]
         match scheduler:
             case SchedulerNumber.SH:
-                return [numbers[place] for place in source_hash.fill([server.entry.weight for server in servers])]
+                return [numbers[index] for index in source_hash.fill([server.entry.weight for server in servers])]
             case SchedulerNumber.DH:
                 return destination_hash.fill(numbers)
             case SchedulerNumber.MH:
                 endpoints = [server.entry.endpoint for server in servers]
-                places = [(fold(int(ip_address(endpoint.address))), endpoint.port) for endpoint in endpoints]
-                table = maglev.fill(places, [server.last_weight for server in servers], self._maglev_size)
-                return [numbers[place] if place >= 0 else 0 for place in table]
+                server_keys = [(fold(int(ip_address(endpoint.address))), endpoint.port) for endpoint in endpoints]
+                table = maglev.fill(server_keys, [server.last_weight for server in servers], self._maglev_size)
+                return [numbers[index] if index >= 0 else 0 for index in table]
         return []
 
     # -- memory ------------------------------------------------------------------------------------------------
 
-    def _store(self, numbers: Sequence[int], what: str) -> int:
-        """Write server indices to a free range; return the word that describes it. ``MemoryError`` if ``what`` does not fit."""
+    def _store(self, numbers: Sequence[int], description: str) -> int:
+        """Write server indices to a free range; return the word that describes it. ``MemoryError`` if ``description`` does not
+        fit.
+        """
         if not numbers:
             return 0
         first = self._allocator.allocate(len(numbers))
         if first is None:  # the ranges of tables that this update has replaced are not reclaimed yet
-            time.sleep(READING_S)
+            time.sleep(GRACE_PERIOD_S)
             self._allocator.reclaim()
             first = self._allocator.allocate(len(numbers))
         if first is None:
-            raise MemoryError(f"the eBPF maps have no space left for {what}")
+            raise MemoryError(f"the eBPF maps have no space left for {description}")
         end = first + len(numbers)
         entries = b"".join(number.to_bytes(ENTRY_BYTES, "little") for number in numbers)
         self._mapped_to(end)[first * ENTRY_BYTES : end * ENTRY_BYTES] = entries
@@ -147,9 +149,9 @@ def _range(word: int) -> tuple[int, int]:
     return word >> 32, word & 0xFFFFFFFF
 
 
-def _moved(former: Sequence[int], cursor: int, numbers: Sequence[int]) -> int:
+def _adjusted_cursor(previous: Sequence[int], cursor: int, numbers: Sequence[int]) -> int:
     """Return the cursor in the new list: after the last pick or, if that was removed, after its nearest predecessor."""
-    for number in reversed(former[:cursor]):
+    for number in reversed(previous[:cursor]):
         if number in numbers:
             return numbers.index(number) + 1
     return 0

@@ -19,11 +19,11 @@ from typing import Final
 
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.service_table import ServerEntry
-from relevo.planes.ebpf.allocator import Numbers
+from relevo.planes.ebpf.allocator import SlotAllocator
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, Bucket, ServerValue
 from relevo.planes.ebpf.map_entries import FORWARDINGS, Server
-from relevo.planes.ebpf.mmap_array import Slots
+from relevo.planes.ebpf.mmap_array import MmapArray
 
 FIRST: Final = 1
 """Slot 0 means "no server" to the programs."""
@@ -37,10 +37,10 @@ class ServerSlots:
 
     def __init__(self, instance: Instance) -> None:
         self._maps = instance.maps
-        self._values = Slots(instance.maps["servers"], ServerValue)
-        self._free = Numbers(FIRST, self.capacity, ())
+        self._values = MmapArray(instance.maps["servers"], ServerValue)
+        self._free = SlotAllocator(FIRST, self.capacity, ())
         self._slot_of: dict[_ServerKey, int] = {}  # the last slot of each removed server, until it is reused
-        self._last_in: dict[int, _ServerKey] = {}  # the inverse
+        self._last_owner: dict[int, _ServerKey] = {}  # the inverse
 
     def __getitem__(self, number: int) -> ServerValue:
         return self._values[number]
@@ -50,39 +50,39 @@ class ServerSlots:
         return self._maps["servers"].max_entries
 
     @property
-    def are_full(self) -> bool:
+    def is_full(self) -> bool:
         return not self._free
 
     def adopt(self, used: set[int]) -> None:
         """Take over the array of a previous daemon, in which the slots in ``used`` are occupied."""
-        self._free = Numbers(FIRST, self.capacity, used)
+        self._free = SlotAllocator(FIRST, self.capacity, used)
         for number, copy in self._values.copies():
             if copy.is_spared:  # the new daemon cannot identify a retained server, so it would never end its connections
                 self._values[number].generation += 1
                 self._values[number].is_spared = False
 
-    def take(self, key: ServiceKey, entry: ServerEntry) -> tuple[int, ServerValue]:
+    def allocate(self, key: ServiceKey, entry: ServerEntry) -> tuple[int, ServerValue]:
         """Return a slot for a server, and the slot's memory, cleared except for its generation and counters."""
         number = self._slot_of.get((key, entry.endpoint), 0)
         # A server gets its old slot only with the same forwarding method: its connections' flags depend on that.
         if number and self._values[number].forwarding == FORWARDINGS[entry.forwarding]:
-            return number, self._take_again(number)
-        return self._take_another()
+            return number, self._reallocate(number)
+        return self._allocate_new()
 
-    def _take_again(self, number: int) -> ServerValue:
+    def _reallocate(self, number: int) -> ServerValue:
         """Give a returning server its old slot and generation. Connections that had no packet in the meantime continue."""
-        self._free.take_again(number)
-        del self._slot_of[self._last_in.pop(number)]
+        self._free.reallocate(number)
+        del self._slot_of[self._last_owner.pop(number)]
         value = self._values[number]
         counters = value.active, value.inactive, value.templates
         _clear(value, value.generation - 1)
         value.active, value.inactive, value.templates = counters
         return value
 
-    def _take_another(self) -> tuple[int, ServerValue]:
-        number = self._free.take()
+    def _allocate_new(self) -> tuple[int, ServerValue]:
+        number = self._free.allocate()
         value = self._values[number]
-        previous_owner = self._last_in.pop(number, None)
+        previous_owner = self._last_owner.pop(number, None)
         if previous_owner is not None:
             del self._slot_of[previous_owner]
         if value.forwarding == FORWARDINGS[Forwarding.FULLNAT]:
@@ -91,15 +91,15 @@ class ServerSlots:
         _clear(value, value.generation + 1 if value.generation & 1 else value.generation + 2)
         return number, value
 
-    def give_back(self, key: ServiceKey, server: Server) -> None:
+    def release(self, key: ServiceKey, server: Server) -> None:
         """Free a server's slot, which orphans its connections."""
         server.value.generation += 1
         server.value.weight = server.value.is_spared = 0
-        self._free.give(server.number)
+        self._free.release(server.number)
         server_key = (key, server.entry.endpoint)
-        self._last_in.pop(self._slot_of.get(server_key, 0), None)  # an older slot, from another forwarding method
+        self._last_owner.pop(self._slot_of.get(server_key, 0), None)  # an older slot, from another forwarding method
         self._slot_of[server_key] = server.number
-        self._last_in[server.number] = server_key
+        self._last_owner[server.number] = server_key
 
     def _release_ports(self, number: int, value: ServerValue) -> None:
         """Free the FULLNAT ports that connections to the slot's previous server have reserved.
@@ -109,11 +109,11 @@ class ServerSlots:
         translations, buckets = self._maps["translations"], self._maps["buckets"]
         remote = bytes(value.address.bytes)
         for key in list(translations.keys()):  # a copy, because the kernel restarts the iteration after a deleted key
-            place = int.from_bytes(translations.lookup(key) or NOWHERE.to_bytes(4, "little"), "little")
-            if key[: len(remote)] != remote or place == NOWHERE:
+            slot = int.from_bytes(translations.lookup(key) or NOWHERE.to_bytes(4, "little"), "little")
+            if key[: len(remote)] != remote or slot == NOWHERE:
                 continue
-            data = buckets.lookup((place // BUCKET_SLOTS).to_bytes(4, "little"))
-            if data and Bucket.from_buffer_copy(data).slot[place % BUCKET_SLOTS].server == number:
+            data = buckets.lookup((slot // BUCKET_SLOTS).to_bytes(4, "little"))
+            if data and Bucket.from_buffer_copy(data).slot[slot % BUCKET_SLOTS].server == number:
                 translations.delete(key)
 
 

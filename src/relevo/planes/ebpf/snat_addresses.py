@@ -22,7 +22,7 @@ class SnatAddresses:
         self.capacity = array.max_entries
         self._memory = array.mapped()
 
-    def place(self, addresses: Sequence[str]) -> int | None:
+    def find_or_add(self, addresses: Sequence[str]) -> int | None:
         """Return the first index of a range with these addresses, adding them if necessary; ``None`` if the array is full."""
         row = b"".join(map(packed, addresses))
         memory = bytes(self._memory)
@@ -37,7 +37,7 @@ class SnatAddresses:
         self._memory[used * ADDRESS_BYTES : used * ADDRESS_BYTES + len(row)] = row
         return used
 
-    def row(self, first: int, count: int) -> tuple[str, ...]:
+    def read_range(self, first: int, count: int) -> tuple[str, ...]:
         """Return the addresses in a range."""
-        begins = range(first * ADDRESS_BYTES, (first + count) * ADDRESS_BYTES, ADDRESS_BYTES)
-        return tuple(address_text(self._memory[begin : begin + ADDRESS_BYTES]) for begin in begins)
+        offsets = range(first * ADDRESS_BYTES, (first + count) * ADDRESS_BYTES, ADDRESS_BYTES)
+        return tuple(address_text(self._memory[begin : begin + ADDRESS_BYTES]) for begin in offsets)

@@ -20,7 +20,7 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.fsm import sync_states
 from relevo.fsm.sync_peers import SyncPeers
-from relevo.host.files.key_files import key_of
+from relevo.host.files.key_files import get_key
 from relevo.host.sockets.sync_socket import SyncReceiver, SyncSender, interface_index
 from relevo.model.service_table import SyncPeer, SyncRole, SyncState, SyncTask
 from relevo.node.flood_guard import SAMPLE, FloodGuard
@@ -49,8 +49,8 @@ def _new_guard() -> FloodGuard:
     return FloodGuard(sender_per_s=math.inf)
 
 
-class Synchroniser:
-    """Runs the synchronisation of one eBPF instance, from ``match`` to ``close``, on the running event loop.
+class SyncDaemon:
+    """Runs the synchronisation of one eBPF instance, from ``configure`` to ``close``, on the running event loop.
 
     ``in_sync`` is called with each change of ``SyncPeers.in_sync``.
     """
@@ -84,7 +84,7 @@ class Synchroniser:
         """Why synchronisation does not work now; empty when it does."""
         return self._open_problem or self._send_problem or self._sync_problem
 
-    def match(self, task: SyncTask) -> str:
+    def configure(self, task: SyncTask) -> str:
         """Open and close sockets as ``task`` requires; return the current problem, or an empty string.
 
         This is called every few seconds, so it also detects a recreated interface, on which the old sockets no longer work.
@@ -95,28 +95,28 @@ class Synchroniser:
         self.task, self._interface_index = task, index
         self._open_problem = ""
         try:
-            self._match_peers()
+            self._configure_peers()
             if self._guard.expire(time.monotonic()):
                 self._limit_senders()
             # With a key, both roles need both sockets: a backup sends hellos and requests, and a master receives them.
-            self._match_sender(SyncRole.MASTER in task.roles or bool(task.key_file))
-            self._match_receiver(SyncRole.BACKUP in task.roles or bool(task.key_file))
+            self._configure_sender(SyncRole.MASTER in task.roles or bool(task.key_file))
+            self._configure_receiver(SyncRole.BACKUP in task.roles or bool(task.key_file))
         except OSError as error:
             self._open_problem = f"{task.interface}: {error.strerror or error}"
         except HostError as error:
             self._open_problem = f"{error}" + (f" ({error.hint})" if error.hint else "")
         else:
-            self._match_roles()
+            self._configure_roles()
         return self.problem
 
-    def _match_sender(self, needed: bool) -> None:
+    def _configure_sender(self, needed: bool) -> None:
         if needed and self._sender is None:
             task = self.task
             self._sender = SyncSender(task.interface, task.group, task.port, task.ttl, task.peers)
         elif not needed and self._sender is not None:
             self._close_sender()
 
-    def _match_receiver(self, needed: bool) -> None:
+    def _configure_receiver(self, needed: bool) -> None:
         task = self.task
         if not needed:
             self._close_receivers()
@@ -126,15 +126,15 @@ class Synchroniser:
                 self._receivers.append(receiver)
                 asyncio.get_running_loop().add_reader(receiver.fileno(), self._receive, receiver)
 
-    def _match_roles(self) -> None:
-        self._exporter.switch(on=SyncRole.MASTER in self.task.roles)
+    def _configure_roles(self) -> None:
+        self._exporter.set_enabled(on=SyncRole.MASTER in self.task.roles)
         if self._peers is not None:
             roles = sync_states.SetRoles(SyncRole.MASTER in self.task.roles, SyncRole.BACKUP in self.task.roles)
             self._perform(self._peers.receive(roles, time.monotonic()))
 
     def _close_sender(self) -> None:
-        if self._exporter.is_on:  # otherwise the ring may hold a crashed worker's entries, which wait for the next sender
-            self._exporter.switch(on=False)
+        if self._exporter.is_enabled:  # otherwise the ring may hold a crashed worker's entries, which wait for the next sender
+            self._exporter.set_enabled(on=False)
         if self._sender is not None:
             self._sender.close()
             self._sender = None
@@ -189,7 +189,7 @@ class Synchroniser:
         if peers is None:
             return await self._exporter.send_table(SyncExport.HALF_OPEN)
         before = self._exporter.entries_sent
-        self._perform(peers.receive(sync_states.PrepareHandover(), time.monotonic()))
+        self._perform(peers.receive(sync_states.PrepareFailover(), time.monotonic()))
         while self._sync_task is not None and peers is self._peers:
             await asyncio.wait({self._sync_task})
         until = time.monotonic() + ACK_TIMEOUT_S
@@ -201,7 +201,7 @@ class Synchroniser:
 
     def _receive(self, receiver: SyncReceiver) -> None:
         entries: list[ipvs_sync.Entry] = []
-        with contextlib.suppress(OSError):  # the interface is gone: the next ``match`` reopens the socket
+        with contextlib.suppress(OSError):  # the interface is gone: the next ``configure`` reopens the socket
             for datagram, source in receiver.receive(RECEIVE_LIMIT):
                 self._window_messages += 1
                 messages = [datagram] if self._peers is None else self._verified(self._peers, datagram, source)
@@ -234,7 +234,7 @@ class Synchroniser:
         """Verify a datagram; return the IPVS sync messages to import."""
         message = sync_messages.verify(datagram, self._key)
         verified = isinstance(message, Message)
-        if self._guard.take(source, useful=verified, trusted=lambda: self.task.peers, now=time.monotonic()):
+        if self._guard.count_packet(source, useful=verified, trusted=lambda: self.task.peers, now=time.monotonic()):
             self._limit_senders()
         if not isinstance(message, Message):
             self._import.refused[message.value] += 1
@@ -252,12 +252,12 @@ class Synchroniser:
         if added:
             self._import.table_changed(time.monotonic())
         else:
-            self._import.forget_targets()
+            self._import.clear_targets()
 
     # -- authenticated sync ------------------------------------------------------------------------------------
 
-    def _match_peers(self) -> None:
-        key = key_of(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
+    def _configure_peers(self) -> None:
+        key = get_key(self.task.key_file) if self.task.key_file else b""  # a reload may have changed it
         if key == self._key and (self._peers is None or self._peers.sync_id == self.task.sync_id):
             return
         self._drop_peers()
@@ -312,7 +312,7 @@ class Synchroniser:
         peers, done = self._peers, False
         try:
             await self._exporter.send_table(selection)
-            done, self._sync_problem = self._exporter.is_on, ""
+            done, self._sync_problem = self._exporter.is_enabled, ""
         except OSError as error:
             self._sync_problem = f"cannot send all connections: {error.strerror or error}"
         if peers is not None and peers is self._peers:  # otherwise the key has changed, and the state machine was replaced
@@ -340,18 +340,18 @@ class Synchroniser:
             last_received_at=self._received_at,
             refused=dict(self._import.refused),
             in_sync=None if peers is None else peers.in_sync,
-            directors=() if peers is None else _directors(peers),
+            directors=() if peers is None else _peer_states(peers),
             problem=self.problem,
         )
 
 
-def _directors(peers: SyncPeers) -> tuple[SyncPeer, ...]:
+def _peer_states(peers: SyncPeers) -> tuple[SyncPeer, ...]:
     to_unix_time = time.time() - time.monotonic()
     return tuple(
         SyncPeer(
             address=peer.source,
             state=peer.state.value,
-            heard_at=peer.heard_at + to_unix_time,
+            heard_at=peer.received_at + to_unix_time,
             missing_here=peer.batches.lag,
             missing_there=max(0, peers.sent - peer.acked),
         )

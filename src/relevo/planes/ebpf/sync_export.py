@@ -12,7 +12,7 @@ from typing import Final
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import SettingFlag
-from relevo.planes.ebpf.ring_buffer import Ring
+from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.threads import in_thread
 
 BATCH_S: Final = 0.02
@@ -32,30 +32,30 @@ class Exporter:
     ) -> None:
         self._instance = instance
         self._assemble, self._send = assemble, send
-        self._ring = Ring(instance.maps["sync_ring"])
+        self._ring = RingBuffer(instance.maps["sync_ring"])
         self._left_over = bool(instance.settings.flags & SettingFlag.SYNC)  # set by a worker that crashed
         self._timer: asyncio.TimerHandle | None = None
-        self._whole_table = asyncio.Lock()
-        self.is_on = False
+        self._full_sync_lock = asyncio.Lock()
+        self.is_enabled = False
         self.entries_sent = 0
 
-    def switch(self, *, on: bool) -> None:
+    def set_enabled(self, *, on: bool) -> None:
         """Start or stop the programs writing entries to the ring."""
-        if on and not self.is_on:
+        if on and not self.is_enabled:
             if not self._left_over:
-                self._ring.skip()  # discard old entries, whose connections may have ended while export was off
+                self._ring.discard_all()  # discard old entries, whose connections may have ended while export was off
             self._instance.set_flag(SettingFlag.SYNC, on=True)
             self._watch()
-        elif not on and (self.is_on or self._left_over):
+        elif not on and (self.is_enabled or self._left_over):
             self._instance.set_flag(SettingFlag.SYNC, on=False)  # clear the flag first, so that the loop terminates
-            while self._send_some():
+            while self._send_batch():
                 pass
             self._unwatch()
-        self.is_on, self._left_over = on, False
+        self.is_enabled, self._left_over = on, False
 
     def close(self) -> None:
         """Send the entries left in the ring, and stop."""
-        self.switch(on=False)
+        self.set_enabled(on=False)
         self._ring.close()
 
     # -- incremental sync --------------------------------------------------------------------------------------
@@ -77,12 +77,12 @@ class Exporter:
     def _export(self) -> None:
         """Send the entries in the ring, ``READ_LIMIT`` at a time, so that other tasks can run in between."""
         self._timer = None
-        if self._send_some():
+        if self._send_batch():
             self._timer = asyncio.get_running_loop().call_later(0, self._export)
-        elif self.is_on:
+        elif self.is_enabled:
             self._watch()
 
-    def _send_some(self) -> bool:
+    def _send_batch(self) -> bool:
         """Send up to ``READ_LIMIT`` entries; return whether there may be more."""
         entries = self._ring.read(READ_LIMIT)
         for message in self._messages(entries):
@@ -97,20 +97,20 @@ class Exporter:
 
     async def send_table(self, which: SyncExport) -> int:
         """Send the table entries that ``which`` selects; return how many were sent, including concurrent incremental updates."""
-        async with self._whole_table:
-            if not self.is_on:
+        async with self._full_sync_lock:
+            if not self.is_enabled:
                 return 0
             self._unwatch()
             before = self.entries_sent
             try:
                 await self._send_in_bursts()
                 bucket: int | None = 0
-                while bucket is not None and self.is_on:
+                while bucket is not None and self.is_enabled:
                     # Leave half of the ring for incremental updates, which would otherwise be lost.
-                    bucket = await in_thread(self._instance.export_connections, bucket, self._ring.room // 2, which)
+                    bucket = await in_thread(self._instance.export_connections, bucket, self._ring.capacity // 2, which)
                     await self._send_in_bursts()
             finally:
-                if self.is_on:
+                if self.is_enabled:
                     self._watch()
             return self.entries_sent - before
 

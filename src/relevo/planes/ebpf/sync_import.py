@@ -30,7 +30,7 @@ from relevo.planes.ebpf.layout import (
     jiffies_of,
     mapped,
     packed,
-    port_to,
+    port_to_network,
 )
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF, Server, Service
 from relevo.planes.ebpf.table import Table
@@ -122,7 +122,7 @@ class SyncImport(msgspec.Struct):
 
     def table_changed(self, now: float) -> None:
         """Insert the waiting entries whose server has been added, with their remaining timeout."""
-        self.forget_targets()
+        self.clear_targets()
         self.waiting(now)
         # Thousands may wait for a server that is never added: look up only the entries whose address is in some service.
         servers = (server for service in self.table.services.values() for server in service.servers)
@@ -137,7 +137,7 @@ class SyncImport(msgspec.Struct):
                     connections.append(target.connection(entry.client, entry.client_port))
         self._insert(connections)
 
-    def forget_targets(self) -> None:
+    def clear_targets(self) -> None:
         """Clear the cache, because services, servers or timeouts have changed."""
         self._targets.clear()
 
@@ -186,7 +186,7 @@ class SyncImport(msgspec.Struct):
         if entry.is_template:
             flags |= ConnectionFlag.TEMPLATE | (ConnectionFlag.ASSURED if entry.state else 0)
             state, seconds = 0, entry.seconds or TEMPLATE_S
-            longest = jiffies_of(service.entry.persistence_timeout_s or TEMPLATE_S, settings.hz)
+            max_jiffies = jiffies_of(service.entry.persistence_timeout_s or TEMPLATE_S, settings.hz)
         else:
             if value.forwarding or value.is_local:  # DR, TUN, or this node itself: the replies bypass the eBPF programs
                 flags |= ConnectionFlag.NO_OUTPUT
@@ -195,14 +195,14 @@ class SyncImport(msgspec.Struct):
             if not entry.flags & ipvs_sync.INACTIVE and entry.protocol == ipvs_sync.TCP:
                 flags |= ConnectionFlag.ACTIVE
             state = entry.state if entry.protocol == ipvs_sync.TCP else TcpState.UDP
-            seconds, longest = entry.seconds, settings.timeout[state]
+            seconds, max_jiffies = entry.seconds, settings.timeout[state]
         # Cap the timeout at that of a local connection, so that a forged entry cannot stay indefinitely.
-        jiffies = min(jiffies_of(seconds, settings.hz) or longest, longest)
+        jiffies = min(jiffies_of(seconds, settings.hz) or max_jiffies, max_jiffies)
         virtual = entry.virtual
         if entry.is_template and not entry.protocol:  # a firewall-mark template has the mark in place of the address
             virtual = entry.mark.to_bytes(4, "big")
         connection = Connection(
-            virtual_port=port_to(entry.virtual_port),
+            virtual_port=port_to_network(entry.virtual_port),
             protocol=entry.protocol,
             state=state,
             flags=flags,

@@ -45,7 +45,7 @@ _libc = CDLL(None, use_errno=True)
 NETFILTER_PROGRAM: Final = 32  # BPF_PROG_TYPE_NETFILTER
 NETFILTER_ATTACH: Final = 45  # BPF_NETFILTER
 _RING_BUFFER: Final = 27  # BPF_MAP_TYPE_RINGBUF
-_MOST_AT_A_HOOK: Final = 64  # BPF_MPROG_MAX
+_MAX_PROGRAMS_PER_HOOK: Final = 64  # BPF_MPROG_MAX
 
 
 class Command(enum.IntEnum):
@@ -108,7 +108,7 @@ def pin(descriptor: int, path: str) -> None:
     bpf(Command.OBJ_PIN, _PinAttr(pathname=addressof(name), bpf_fd=descriptor), f"pin {path}")
 
 
-def pin_in_place(descriptor: int, path: str) -> None:
+def replace_pin(descriptor: int, path: str) -> None:
     """Pin an object, replacing any existing pin, and close its descriptor."""
     try:
         Path(path).unlink(missing_ok=True)
@@ -244,7 +244,7 @@ class Map:
 
     def batches(self, entries: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and the values of a hash or trie, up to ``entries`` at a time."""
-        keys, values = _untouched_buffer(self.key_size * entries), _untouched_buffer(self.value_size * entries)
+        keys, values = _lazy_buffer(self.key_size * entries), _lazy_buffer(self.value_size * entries)
         for count in self._read_into(keys, values, entries):
             yield string_at(keys, count * self.key_size), string_at(values, count * self.value_size)
 
@@ -301,7 +301,7 @@ def _possible_cpus() -> int:
     return int(last) + 1
 
 
-def _untouched_buffer(size: int) -> Array[c_char]:
+def _lazy_buffer(size: int) -> Array[c_char]:
     """Return a buffer that uses memory only for the pages that the kernel writes, and releases it when it is freed.
 
     ``create_string_buffer`` would zero the whole buffer. Reading an empty map would then use a megabyte, which malloc(3) keeps.
@@ -321,7 +321,7 @@ class _ProgramInfo(Structure):
     _fields_ = [("type", c_uint32), ("id", c_uint32)]
 
 
-def program_number(program: int) -> int:
+def program_id(program: int) -> int:
     """Return a program's kernel ID."""
     info = _ProgramInfo()
     read_info(program, info, "program info")
@@ -352,13 +352,13 @@ class TestRun(NamedTuple):
     duration_ns: int
 
 
-def test_run(program: int, data: bytes, *, repeat: int = 1, room: int = 512, context: bytes = b"") -> TestRun:
+def test_run(program: int, data: bytes, *, repeat: int = 1, max_growth: int = 512, context: bytes = b"") -> TestRun:
     """Run a program on a packet in the kernel; a run that a signal interrupts is repeated.
 
-    ``room`` is the number of bytes by which the packet may grow. ``context`` is a leading part of the program's context (``struct
-    __sk_buff`` or ``struct xdp_md``).
+    ``max_growth`` is the number of bytes by which the packet may grow. ``context`` is a leading part of the program's context
+    (``struct __sk_buff`` or ``struct xdp_md``).
     """
-    packet_in, packet_out = create_string_buffer(data, len(data)), create_string_buffer(len(data) + room)
+    packet_in, packet_out = create_string_buffer(data, len(data)), create_string_buffer(len(data) + max_growth)
     attr = _TestRunAttr(prog_fd=program, repeat=repeat, data_in=addressof(packet_in), data_size_in=len(data))
     if context:
         context_in = create_string_buffer(context, len(context))
@@ -426,7 +426,7 @@ class _QueryAttr(Structure):
 
 def attached_programs(interface: int, attach_type: int) -> list[int]:
     """Return the IDs of the programs at a hook of an interface, in execution order."""
-    numbers = (c_uint32 * _MOST_AT_A_HOOK)()
-    attr = _QueryAttr(target_ifindex=interface, attach_type=attach_type, prog_ids=addressof(numbers), prog_cnt=len(numbers))
+    ids = (c_uint32 * _MAX_PROGRAMS_PER_HOOK)()
+    attr = _QueryAttr(target_ifindex=interface, attach_type=attach_type, prog_ids=addressof(ids), prog_cnt=len(ids))
     bpf(Command.PROG_QUERY, attr, "program query")
-    return list(numbers[: attr.prog_cnt])
+    return list(ids[: attr.prog_cnt])

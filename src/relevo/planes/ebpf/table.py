@@ -24,15 +24,15 @@ from relevo.model.service_table import (
     EditServer,
     EditService,
     Operation,
+    RetainedServers,
     ServerEntry,
     ServerState,
     ServiceEntry,
     ServiceState,
-    Spared,
     Traffic,
 )
-from relevo.planes.ebpf.allocator import Numbers
-from relevo.planes.ebpf.flood_protection import Shields
+from relevo.planes.ebpf.allocator import SlotAllocator
+from relevo.planes.ebpf.flood_protection import FloodProtections
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import (
     MAX_SERVERS,
@@ -46,7 +46,7 @@ from relevo.planes.ebpf.layout import (
     address_text,
     jiffies_of,
     packed,
-    port_to,
+    port_to_network,
 )
 from relevo.planes.ebpf.map_entries import (
     COUNTER_NAMES,
@@ -66,7 +66,7 @@ from relevo.planes.ebpf.map_entries import (
     service_entry,
     traffic_of,
 )
-from relevo.planes.ebpf.mmap_array import Slots
+from relevo.planes.ebpf.mmap_array import MmapArray
 from relevo.planes.ebpf.server_lists import ServerLists, restart_wrr
 from relevo.planes.ebpf.server_slots import ServerSlots
 from relevo.planes.ebpf.snat_addresses import SnatAddresses
@@ -86,17 +86,17 @@ class Table:
     ) -> None:
         self._instance = instance
         self._source_towards = source_towards
-        self._service_values = Slots(instance.maps["services"], ServiceValue)
-        self._free_services = Numbers(0, instance.maps["services"].max_entries, ())
+        self._service_values = MmapArray(instance.maps["services"], ServiceValue)
+        self._free_services = SlotAllocator(0, instance.maps["services"].max_entries, ())
         self._slots = ServerSlots(instance)
         self._lists = ServerLists(instance.maps["server_lists"], maglev_size)
         self._snat_addresses = SnatAddresses(instance.maps["snat_addresses"])
-        self._shields = Shields(instance)
+        self._flood_protection = FloodProtections(instance)
         self._virtual_filter = AddressFilter(instance.settings.virtual_filter)
         self._server_filter = AddressFilter(instance.settings.server_filter)
         self._closed: frozenset[str] | None = None  # VIPs that another node holds; ``None`` until that is known
         self._removed: deque[tuple[Service, Server]] = deque()  # deleted by ``apply``, until ``_release_removed``
-        self._spared: Spared = frozenset()
+        self._retained: RetainedServers = frozenset()
         self._out_of_memory: MemoryError | None = None
         self.services: dict[ServiceKey, Service] = {}
         if adopt:
@@ -104,15 +104,15 @@ class Table:
 
     # -- operations --------------------------------------------------------------------------------------------
 
-    def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+    def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Apply operations in order; return those that were refused, with reasons. A refused operation changes nothing.
 
         If a service's server list does not fit, that service refuses new clients, and ``MemoryError`` is raised at the end.
         """
         self._out_of_memory = None
-        spared_before = self._spared
-        if spared is not None:
-            self._spared = spared
+        retained_before = self._retained
+        if retained is not None:
+            self._retained = retained
         self._lists.reclaim()  # by now no program still reads a list that the previous call has replaced
         refused = []
         for operation in operations:
@@ -121,7 +121,7 @@ class Table:
             if reason := self._apply(operation):
                 refused.append(Refused(operation, reason))
         self._release_removed()
-        self._free_spared(spared_before - self._spared)  # after the operations, which may have added such a server again
+        self._free_retained(retained_before - self._retained)  # after the operations, which may have added such a server again
         self._publish_changed()
         self._set_flags()
         if self._out_of_memory is not None:
@@ -174,14 +174,14 @@ class Table:
         if not (entry.key.endpoint.port or entry.key.mark or entry.persistence_timeout_s):
             return Refusal(Kind.NOT_PERSISTENT)
         if not self._free_services:
-            return Refusal(Kind.MANY_SERVICES, limit=self._instance.maps["services"].max_entries)
-        number = self._free_services.take()
+            return Refusal(Kind.TOO_MANY_SERVICES, limit=self._instance.maps["services"].max_entries)
+        number = self._free_services.allocate()
         value = self._service_values[number]
         ctypes.memset(ctypes.byref(value), 0, ctypes.sizeof(value))
         service = self.services[entry.key] = Service(entry, number, value)
         self._write_service(service)
         self._mark_changed(service)
-        self._serve_address(entry.key)
+        self._add_to_filter(entry.key)
         self._instance.maps["service_index"].update(key_bytes(entry.key), number.to_bytes(4, "little"))  # last: this publishes it
         return None
 
@@ -189,13 +189,13 @@ class Table:
         service = self.services.get(entry.key)
         if service is None:
             return Refusal(Kind.NO_SERVICE)
-        former, service.entry = service.entry, entry
+        previous, service.entry = service.entry, entry
         self._write_service(service)
-        if (former.scheduler, former.scheduler_flags) != (entry.scheduler, entry.scheduler_flags):
+        if (previous.scheduler, previous.scheduler_flags) != (entry.scheduler, entry.scheduler_flags):
             service.value.cursor = service.value.threshold = 0
             self._mark_changed(service)
-        regrouped = former.persistence_granularity != entry.persistence_granularity
-        if former.persistence_timeout_s and (regrouped or not entry.persistence_timeout_s):
+        granularity_changed = previous.persistence_granularity != entry.persistence_granularity
+        if previous.persistence_timeout_s and (granularity_changed or not entry.persistence_timeout_s):
             self._delete_templates(service)
         return None
 
@@ -207,13 +207,13 @@ class Table:
         service.value.flags = 0
         if not key.mark:
             self._virtual_filter.discard(key.endpoint.address)
-        for server in service.with_spared():
+        for server in service.all_servers():
             self._free_server(service, server)
         self._lists.drop(service)
-        self._free_services.give(service.number)
+        self._free_services.release(service.number)
         return None
 
-    def _serve_address(self, key: ServiceKey) -> None:
+    def _add_to_filter(self, key: ServiceKey) -> None:
         """Add a service's address to the programs' Bloom filter. A firewall-mark service has no address."""
         if not key.mark:
             self._virtual_filter.add(key.endpoint.address)
@@ -237,11 +237,11 @@ class Table:
             flags |= ServiceFlag.RESET
         if key.endpoint.address in (self._closed or ()):
             flags |= ServiceFlag.CLOSED
-        flags |= self._shields.write(service.number, value.flags, entry.shield, ipv6=key.is_ipv6)
+        flags |= self._flood_protection.write(service.number, value.flags, entry.shield, ipv6=key.is_ipv6)
         # Templates store a firewall mark as an address, as IPVS and its sync protocol do: mark 7 is 0.0.0.7.
         value.address.bytes[:] = packed(str(IPv4Address(key.mark)) if key.mark else key.endpoint.address)
         value.mask.bytes[:] = mask_bytes(entry.persistence_granularity, key.is_ipv6)
-        value.port = port_to(key.endpoint.port)
+        value.port = port_to_network(key.endpoint.port)
         value.protocol = 0 if key.mark else PROTOCOLS[key.protocol]
         value.family = family_of(key)
         value.persistence = jiffies_of(entry.persistence_timeout_s, self._instance.settings.hz)
@@ -250,11 +250,11 @@ class Table:
     def _delete_templates(self, service: Service) -> None:
         value = service.value
         virtual = (bytes(value.address.bytes), value.port, value.protocol)
-        for place, entry in self._instance.entries():
+        for slot, entry in self._instance.entries():
             if not entry.flags & ConnectionFlag.TEMPLATE:
                 continue
             if (bytes(entry.virtual.bytes), entry.virtual_port, entry.protocol) == virtual:
-                self._instance.delete(place, 0)  # a template has no client port
+                self._instance.delete(slot, 0)  # a template has no client port
 
     @staticmethod
     def _mark_changed(service: Service) -> None:
@@ -276,21 +276,21 @@ class Table:
         if present is not None:
             return Refusal(Kind.DESTINATION_EXISTS)
         if len(service.servers) >= MAX_SERVERS:
-            return Refusal(Kind.MANY_SERVERS_OF_SERVICE, limit=MAX_SERVERS)
-        if self._slots.are_full and entry.endpoint not in service.spared:
-            return Refusal(Kind.MANY_SERVERS, limit=self._slots.capacity)
-        if reason := self._cannot_carry(key, entry):
+            return Refusal(Kind.TOO_MANY_SERVERS_PER_SERVICE, limit=MAX_SERVERS)
+        if self._slots.is_full and entry.endpoint not in service.retained:
+            return Refusal(Kind.TOO_MANY_SERVERS, limit=self._slots.capacity)
+        if reason := self._unsupported_reason(key, entry):
             return reason
-        server = self._spared_server(service, entry) or self._new_server(service, entry)
+        server = self._reuse_retained_server(service, entry) or self._new_server(service, entry)
         server.value.is_spared = False
         self._write_server(server)
         service.servers.insert(0, server)
         self._mark_changed(service)
         return None
 
-    def _spared_server(self, service: Service, entry: ServerEntry) -> Server | None:
+    def _reuse_retained_server(self, service: Service, entry: ServerEntry) -> Server | None:
         """Return a retained server for reuse. If the forwarding method differs, free it: its connections use the old method."""
-        server = service.spared.pop(entry.endpoint, None)
+        server = service.retained.pop(entry.endpoint, None)
         if server is None:
             return None
         if server.entry.forwarding is not entry.forwarding:
@@ -299,7 +299,7 @@ class Table:
         return Server(entry, server.number, server.value, entry.weight)
 
     def _new_server(self, service: Service, entry: ServerEntry) -> Server:
-        number, value = self._slots.take(service.entry.key, entry)
+        number, value = self._slots.allocate(service.entry.key, entry)
         value.service = service.number
         self._instance.maps["traffic"].update(number.to_bytes(4, "little"), bytes(ctypes.sizeof(Counters)))
         self._server_filter.add(entry.endpoint.address)
@@ -309,7 +309,7 @@ class Table:
         service, server = self._find(key, entry.endpoint)
         if service is None or server is None:
             return Refusal(Kind.NO_DESTINATION)
-        if reason := self._cannot_carry(key, entry):
+        if reason := self._unsupported_reason(key, entry):
             return reason
         server.entry = entry
         server.last_weight = entry.weight or server.last_weight
@@ -332,58 +332,58 @@ class Table:
             self._publish(service)
         while self._removed:
             service, server = self._removed.popleft()
-            if (service.entry.key, server.entry.endpoint) in self._spared:
+            if (service.entry.key, server.entry.endpoint) in self._retained:
                 server.value.is_spared, server.value.weight = True, 0
-                service.spared[server.entry.endpoint] = server
+                service.retained[server.entry.endpoint] = server
             else:
                 self._free_server(service, server)
 
-    def _free_spared(self, servers: Spared) -> None:
+    def _free_retained(self, servers: RetainedServers) -> None:
         for key, endpoint in servers:
             service = self.services.get(key)
-            if service is not None and endpoint in service.spared:
-                self._free_server(service, service.spared.pop(endpoint))
+            if service is not None and endpoint in service.retained:
+                self._free_server(service, service.retained.pop(endpoint))
 
     def _free_server(self, service: Service, server: Server) -> None:
         """Free a removed server's slot, which orphans its connections, and add its traffic counters to the service's."""
         traffic = self._traffic(server.number)
-        former = service.value.former
+        previous = service.value.former
         for name in COUNTER_NAMES:
-            setattr(former, name, getattr(former, name) + getattr(traffic, name))
+            setattr(previous, name, getattr(previous, name) + getattr(traffic, name))
         self._server_filter.discard(server.entry.endpoint.address)
-        self._slots.give_back(service.entry.key, server)
+        self._slots.release(service.entry.key, server)
 
-    def _cannot_carry(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
+    def _unsupported_reason(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
         """Return why this data plane cannot forward to a server as configured, or ``None``."""
         if entry.forwarding is Forwarding.TUN:
             if entry.tunnel.kind not in TUNNELS:
                 return Refusal(Kind.NO_TUNNEL, entry.tunnel.kind)
             if entry.tunnel.checksum is not TunnelChecksum.NONE:
                 return Refusal(Kind.NO_TUNNEL_CHECKSUM)
-        elif (":" in entry.endpoint.address) != key.is_ipv6 and not _may_cross(entry):
+        elif (":" in entry.endpoint.address) != key.is_ipv6 and not _can_translate_family(entry):
             return Refusal(Kind.NO_TRANSLATION)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (self._source_towards(entry.endpoint.address),)
             # This already stores the addresses, for ``_write_server`` to find. If that is not called, they stay unused.
-            if self._snat_addresses.place(addresses) is None:
-                return Refusal(Kind.MANY_LOCAL_ADDRESSES, limit=self._snat_addresses.capacity)
+            if self._snat_addresses.find_or_add(addresses) is None:
+                return Refusal(Kind.TOO_MANY_LOCAL_ADDRESSES, limit=self._snat_addresses.capacity)
         return None
 
     def _write_server(self, server: Server) -> None:
         entry, value = server.entry, server.value
         source = self._source_towards(entry.endpoint.address)
         value.address.bytes[:] = packed(entry.endpoint.address)
-        value.port = port_to(entry.endpoint.port)
+        value.port = port_to_network(entry.endpoint.port)
         value.forwarding = FORWARDINGS[entry.forwarding]
         value.upper, value.lower = entry.upper_threshold, entry.lower_threshold
         value.weight = 0 if value.is_spared else entry.weight
         value.is_local = source == entry.endpoint.address
         if entry.forwarding is Forwarding.TUN:
             value.outer_source.bytes[:] = packed(source)
-            value.tunnel, value.tunnel_port = TUNNELS[entry.tunnel.kind], port_to(entry.tunnel.port)
+            value.tunnel, value.tunnel_port = TUNNELS[entry.tunnel.kind], port_to_network(entry.tunnel.port)
         if entry.forwarding is Forwarding.FULLNAT:
             addresses = entry.local_addresses or (source,)
-            first = self._snat_addresses.place(addresses)  # ``None`` only after the node's address has changed
+            first = self._snat_addresses.find_or_add(addresses)  # ``None`` only after the node's address has changed
             value.snat_first, value.snat_count = (0, 0) if first is None else (first, len(addresses))
         _update_overload(value)
 
@@ -391,12 +391,12 @@ class Table:
         """Return a server's configured local addresses, or none if it uses only the default, this node's own address."""
         if value.forwarding != FORWARDINGS[Forwarding.FULLNAT]:
             return ()
-        addresses = self._snat_addresses.row(value.snat_first, value.snat_count)
+        addresses = self._snat_addresses.read_range(value.snat_first, value.snat_count)
         return () if addresses == (self._source_towards(address_text(bytes(value.address.bytes))),) else addresses
 
     # -- addresses of this node --------------------------------------------------------------------------------
 
-    def follow_addresses(self) -> None:
+    def refresh_addresses(self) -> None:
         """Update which servers are local, and their source addresses, after this node's addresses or routes have changed."""
         addresses = {server.entry.endpoint.address for server in self._servers()}
         sources = {address: self._source_towards(address) for address in addresses}  # a system call each
@@ -413,7 +413,7 @@ class Table:
         if entry.forwarding is Forwarding.TUN:
             return bytes(value.outer_source.bytes) != packed(source)
         if entry.forwarding is Forwarding.FULLNAT and not entry.local_addresses:
-            return self._snat_addresses.row(value.snat_first, 1) != (source,)
+            return self._snat_addresses.read_range(value.snat_first, 1) != (source,)
         return False
 
     def close_addresses(self, closed: frozenset[str]) -> None:
@@ -435,31 +435,33 @@ class Table:
         return any(key.mark for key in self.services)
 
     @property
-    def replaces_clients(self) -> bool:
+    def uses_fullnat(self) -> bool:
         """Whether any server uses FULLNAT."""
         return any(server.entry.forwarding is Forwarding.FULLNAT for server in self._servers())
 
     def families(self) -> set[int]:
         """Return the address families (4, 6) of the servers and of their clients."""
-        clients = {6 if key.is_ipv6 else 4 for key, service in self.services.items() if service.with_spared()}
+        clients = {6 if key.is_ipv6 else 4 for key, service in self.services.items() if service.all_servers()}
         return clients | {6 if ":" in server.entry.endpoint.address else 4 for server in self._servers()}
 
     # -- observation -------------------------------------------------------------------------------------------
 
     def _servers(self) -> Iterator[Server]:
-        return (server for service in self.services.values() for server in service.with_spared())
+        return (server for service in self.services.values() for server in service.all_servers())
 
     def _traffic(self, number: int) -> Traffic:
         return traffic_of(self._instance.maps["traffic"].lookup(number.to_bytes(4, "little")) or bytes(ctypes.sizeof(Counters)))
 
     def observe(self) -> list[ServiceState]:
         """Return the whole table; servers in the order in which they were added, oldest first."""
-        self._shields.renew_keys()
-        if any(self._shields.refuses(service.number, service.value.flags) for service in self.services.values()):
-            self._shields.look_for_offenders()
+        self._flood_protection.rotate_keys()
+        if any(
+            self._flood_protection.refused_recently(service.number, service.value.flags) for service in self.services.values()
+        ):
+            self._flood_protection.find_offenders()
         return [self._service_state(service) for service in self.services.values()]
 
-    def without_room(self) -> list[ServiceKey]:
+    def unpublished_services(self) -> list[ServiceKey]:
         """Return the services whose server list did not fit in the map. Each ``apply`` retries them."""
         return [key for key, service in self.services.items() if service.dirty]
 
@@ -476,15 +478,15 @@ class Table:
             )
             for server, counted in zip(service.servers, traffic, strict=True)
         ]
-        spared = (self._traffic(server.number) for server in service.spared.values())
-        parts = [*traffic, *spared, service.value.former]  # include removed servers, so that the totals never decrease
+        retained = (self._traffic(server.number) for server in service.retained.values())
+        parts = [*traffic, *retained, service.value.former]  # include removed servers, so that the totals never decrease
         refused = int(service.value.refused)
         return ServiceState(
             service=service.entry,
             servers=tuple(reversed(servers)),
             traffic=Traffic(**{name: sum(getattr(part, name) for part in parts) for name in COUNTER_NAMES}),
             refused={"no_destination": refused} if refused else {},
-            shield=self._shields.state(service.number, service.value.flags),
+            shield=self._flood_protection.state(service.number, service.value.flags),
         )
 
     def server_numbers(self) -> dict[int, tuple[ServiceKey, ServerEntry, int]]:
@@ -492,7 +494,7 @@ class Table:
         return {
             server.number: (key, server.entry, int(server.value.generation))
             for key, service in self.services.items()
-            for server in service.with_spared()
+            for server in service.all_servers()
         }
 
     # -- adoption ----------------------------------------------------------------------------------------------
@@ -503,17 +505,17 @@ class Table:
             if copy.flags & ServiceFlag.USED:
                 self._adopt_service(number, self._service_values[number])
         numbers = {service.number for service in self.services.values()}
-        self._free_services = Numbers(0, self._instance.maps["services"].max_entries, numbers)
+        self._free_services = SlotAllocator(0, self._instance.maps["services"].max_entries, numbers)
         self._slots.adopt({server.number for server in self._servers()})
         self._set_flags()
 
     def _adopt_service(self, number: int, value: ServiceValue) -> None:
-        shield = self._shields.read(number, value.flags, ipv6=is_ipv6(value))
+        shield = self._flood_protection.read(number, value.flags, ipv6=is_ipv6(value))
         service = Service(service_entry(value, self._instance.settings.hz, shield), number, value)
         self._lists.adopt(service)
         service.servers = [self._adopted_server(slot, self._slots[slot]) for slot in service.written]
         self.services[service.entry.key] = service
-        self._serve_address(service.entry.key)
+        self._add_to_filter(service.entry.key)
 
     def _adopted_server(self, slot: int, value: ServerValue) -> Server:
         entry = server_entry(value, self._local_addresses(value))
@@ -521,7 +523,7 @@ class Table:
         return Server(entry, slot, value, last_weight=value.weight or 1)  # a drained server's previous weight is not stored
 
 
-def _may_cross(entry: ServerEntry) -> bool:
+def _can_translate_family(entry: ServerEntry) -> bool:
     """Whether a server can have clients of the other IP version. An incoming packet must not have a loopback address."""
     return entry.forwarding is Forwarding.FULLNAT and not ip_address(entry.endpoint.address).is_loopback
 

@@ -12,7 +12,7 @@ from typing import Final
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey, Tunnel, TunnelChecksum, TunnelKind
 from relevo.model.service_table import Connection, ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic, flag_names
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Counters, Destination, Identity, Method, Service, TunnelType
+from relevo.wire.ipvs_netlink import Counters, Destination, Method, Service, ServiceId, TunnelType
 from relevo.wire.ipvs_proc import ConnectionLine
 
 PROTOCOLS: Final = {Protocol.TCP: wire.TCP, Protocol.UDP: wire.UDP, Protocol.SCTP: wire.SCTP}
@@ -47,12 +47,12 @@ _TUNNEL_OF: Final[dict[int, TunnelKind]] = {number: kind for kind, number in TUN
 _CHECKSUM_OF: Final = {number: checksum for checksum, number in CHECKSUMS.items()}
 
 
-def identity_of(key: ServiceKey) -> Identity:
+def identity_of(key: ServiceKey) -> ServiceId:
     """Return the kernel's identity of a service."""
     family = wire.AF_INET6 if key.is_ipv6 else wire.AF_INET
     if key.mark:
-        return Identity(key.mark, family)
-    return Identity(0, family, PROTOCOLS[key.protocol], key.endpoint.address, key.endpoint.port)
+        return ServiceId(key.mark, family)
+    return ServiceId(0, family, PROTOCOLS[key.protocol], key.endpoint.address, key.endpoint.port)
 
 
 def service_of(entry: ServiceEntry) -> Service:
@@ -93,7 +93,7 @@ def destination_of(entry: ServerEntry) -> Destination:
     )
 
 
-def key_of(identity: Identity) -> ServiceKey | None:
+def key_of(identity: ServiceId) -> ServiceKey | None:
     """Return a service's key; ``None`` for one that no configuration can declare."""
     if identity.mark:
         return ServiceKey.of_mark(identity.mark, ipv6=identity.family == wire.AF_INET6)

@@ -13,17 +13,17 @@ from relevo.host.network import modules
 from relevo.host.network.generic_netlink import GenericNetlink
 from relevo.planes.errors import Kind, Refusal
 from relevo.wire import ipvs_netlink as wire
-from relevo.wire.ipvs_netlink import Command, Daemon, Destination, Identity, Info, Service, Timeouts
+from relevo.wire.ipvs_netlink import Command, Daemon, Destination, Info, Service, ServiceId, Timeouts
 from relevo.wire.netlink import Fault, Malformed
 
 PROC: Final = Path("/proc/thread-self/net")
 """The files of this thread's network namespace; ``/proc/net`` is that of the process's first thread."""
 MODULE: Final = "ip_vs"
-UNANSWERED_S: Final = 1.0
+STOP_DAEMON_TIMEOUT_S: Final = 1.0
 """How long ``stop_daemon`` waits for a reply, which the kernel may not send."""
 
 
-class Kernel:
+class KernelIpvs:
     """IPVS in this network namespace. Raises ``PlaneError`` if it is unavailable; commands raise ``OSError``."""
 
     def __init__(self) -> None:
@@ -36,11 +36,11 @@ class Kernel:
         """Return every service, in the kernel's order."""
         return [wire.read_service(body) for body in self._netlink.dump(Command.GET_SERVICE)]
 
-    def service(self, identity: Identity) -> Service:
+    def service(self, identity: ServiceId) -> Service:
         """Return one service; ``OSError`` ESRCH when there is none."""
-        return wire.read_service(self._answer(Command.GET_SERVICE, wire.encode_service_key(identity)))
+        return wire.read_service(self._query(Command.GET_SERVICE, wire.encode_service_key(identity)))
 
-    def destinations(self, identity: Identity) -> list[Destination]:
+    def destinations(self, identity: ServiceId) -> list[Destination]:
         """Return a service's servers, newest first; none for a missing service."""
         bodies = self._netlink.dump(Command.GET_DEST, wire.encode_service_key(identity))
         return [wire.read_destination(body, identity.family) for body in bodies]
@@ -50,11 +50,11 @@ class Kernel:
         return [wire.read_daemon(body) for body in self._netlink.dump(Command.GET_DAEMON)]
 
     def timeouts(self) -> Timeouts:
-        return wire.read_timeouts(self._answer(Command.GET_CONFIG))
+        return wire.read_timeouts(self._query(Command.GET_CONFIG))
 
     def info(self) -> Info:
         """Return version and table size."""
-        return wire.read_info(self._answer(Command.GET_INFO))
+        return wire.read_info(self._query(Command.GET_INFO))
 
     def change(self, requests: Sequence[tuple[int, bytes]]) -> list[int]:
         """Send commands with attributes; return the error number of each, 0 for success."""
@@ -62,14 +62,14 @@ class Kernel:
 
     def command(self, command: Command, body: bytes) -> None:
         """Send one command with attributes. Raises ``OSError`` if the kernel rejects it."""
-        self._netlink.ask(command, body)
+        self._netlink.request(command, body)
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
         """Change the timeouts; 0 leaves one unchanged."""
-        self._netlink.ask(Command.SET_CONFIG, wire.encode_timeouts(timeouts))
+        self._netlink.request(Command.SET_CONFIG, wire.encode_timeouts(timeouts))
 
     def start_daemon(self, daemon: Daemon) -> None:
-        self._netlink.ask(Command.NEW_DAEMON, wire.encode_daemon(daemon))
+        self._netlink.request(Command.NEW_DAEMON, wire.encode_daemon(daemon))
 
     def stop_daemon(self, state: int) -> None:
         """Stop a sync daemon.
@@ -78,27 +78,27 @@ class Kernel:
         for its own. After the timeout, the list of running daemons shows whether the daemon has stopped.
         """
         try:
-            self._netlink.ask(Command.DEL_DAEMON, wire.encode_daemon_key(state), limit_s=UNANSWERED_S)
+            self._netlink.request(Command.DEL_DAEMON, wire.encode_daemon_key(state), timeout_s=STOP_DAEMON_TIMEOUT_S)
         except TimeoutError:
             if any(daemon.state == state for daemon in self.daemons()):
                 raise
 
-    def zero(self, identity: Identity | None = None) -> None:
+    def zero(self, identity: ServiceId | None = None) -> None:
         """Zero the counters of a service, or of all."""
-        self._netlink.ask(Command.ZERO, b"" if identity is None else wire.encode_service_key(identity))
+        self._netlink.request(Command.ZERO, b"" if identity is None else wire.encode_service_key(identity))
 
     def flush(self) -> None:
         """Remove every service."""
-        self._netlink.ask(Command.FLUSH)
+        self._netlink.request(Command.FLUSH)
 
     def close(self) -> None:
         self._netlink.close()
 
-    def _answer(self, command: Command, body: bytes = b"") -> memoryview:
-        answer = self._netlink.ask(command, body)
-        if answer is None:
+    def _query(self, command: Command, body: bytes = b"") -> memoryview:
+        reply = self._netlink.request(command, body)
+        if reply is None:
             raise Malformed(Fault.MISSING, "answer")
-        return answer
+        return reply
 
 
 def _connect() -> GenericNetlink:
@@ -114,13 +114,13 @@ def _connect() -> GenericNetlink:
 def unavailable_reason() -> str:
     """Return why IPVS is unavailable on this host, or an empty string. Loads the kernel module if necessary."""
     try:
-        kernel = Kernel()
+        kernel = KernelIpvs()
     except PlaneError as error:
         return str(error)
     try:
         kernel.info()  # any user can open the socket: the kernel checks permissions per command (GENL_ADMIN_PERM)
     except OSError as error:
-        return str(Refusal(Kind.NO_RIGHT) if error.errno == errno.EPERM else error)
+        return str(Refusal(Kind.NO_PERMISSION) if error.errno == errno.EPERM else error)
     finally:
         kernel.close()
     return ""

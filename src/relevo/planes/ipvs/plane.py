@@ -33,10 +33,10 @@ from relevo.model.service_table import (
     Flow,
     Operation,
     PlaneSettings,
+    RetainedServers,
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    Spared,
     SyncRole,
     SyncState,
     SyncTask,
@@ -45,9 +45,9 @@ from relevo.model.service_table import (
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, sync
-from relevo.planes.ipvs.kernel import PROC, Kernel
+from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.planes.ipvs.trace import trace
-from relevo.planes.no_access_lists import NoLists
+from relevo.planes.no_access_lists import NoAccessLists
 from relevo.planes.threads import in_thread
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command, Destination, Timeouts
@@ -60,13 +60,13 @@ FALLBACK: Final = "wlc"
 SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 TIME_WAIT_S: Final = 120.0
 """How long a closed connection stays in the table, and keeps its persistence template alive (ip_vs_proto_tcp.c)."""
-TEMPLATE_AGAIN_S: Final = 60.0
+TEMPLATE_EXTENSION_S: Final = 60.0
 """The kernel extends a template by this if it expires while it still has connections (ip_vs_conn_expire)."""
 
 Result = TypeVar("Result")
 
 
-def capabilities_of_ipvs() -> Capabilities:
+def ipvs_capabilities() -> Capabilities:
     """Return the features of the kernel's IPVS."""
     return Capabilities(
         name="ipvs",
@@ -78,29 +78,29 @@ def capabilities_of_ipvs() -> Capabilities:
         one_packet=True,
         tunnels=frozenset(TunnelKind),
         tunnel_checksums=frozenset(TunnelChecksum),
-        keeps_connections=True,
+        connection_sync=True,
         sysctls=frozenset(sysctls.RANGES),
-        template_lag_s=TIME_WAIT_S + TEMPLATE_AGAIN_S,
+        template_lag_s=TIME_WAIT_S + TEMPLATE_EXTENSION_S,
         shared=True,
     )
 
 
-class IpvsPlane(NoLists):
+class IpvsPlane(NoAccessLists):
     """IPVS of this network namespace. The netlink socket is opened at the first use."""
 
     def __init__(self, timeouts: PlaneTimeouts | None = None) -> None:
         self._timeouts = timeouts or PlaneTimeouts()
-        self._kernel: Kernel | None = None
-        self._busy = asyncio.Lock()  # one request at a time on the socket
+        self._kernel: KernelIpvs | None = None
+        self._lock = asyncio.Lock()  # one request at a time on the socket
         self._events: list[PlaneEvent] = []
         self._declared: dict[ServiceKey, ServiceEntry] = {}  # the services as they were applied
         self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
         self._task: SyncTask | None = None
         self._sync_problem = ""
-        self._former_sysctls: dict[str, Sysctl] = {}  # the original values
+        self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
 
     def capabilities(self) -> Capabilities:
-        return capabilities_of_ipvs()
+        return ipvs_capabilities()
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Do nothing: the balancer keeps CAP_NET_ADMIN, which is all that the table needs."""
@@ -111,7 +111,7 @@ class IpvsPlane(NoLists):
         """Return the kernel's services, including those of other programs, except for unsupported protocols."""
         return await self._with_kernel(self._observe)
 
-    def _observe(self, kernel: Kernel) -> list[ServiceState]:
+    def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
         states = []
         for service in kernel.services():
             key = convert.key_of(service.identity)
@@ -122,7 +122,7 @@ class IpvsPlane(NoLists):
             if declared is not None and _matches(declared, entry):
                 if entry.scheduler == FALLBACK != declared.scheduler:
                     text = f"scheduler '{declared.scheduler}' is not available in this kernel: {key} uses {FALLBACK} instead"
-                    self._events.append(PlaneEvent(text, about=f"lb_algo {declared.scheduler}"))
+                    self._events.append(PlaneEvent(text, subject=f"lb_algo {declared.scheduler}"))
                 entry = declared
             servers = tuple(
                 convert.server_state(destination, self._server_entry(key, destination))
@@ -139,15 +139,15 @@ class IpvsPlane(NoLists):
             return declared
         return entry
 
-    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
         return await self._with_kernel(lambda kernel: self._apply(kernel, operations))
 
-    def _apply(self, kernel: Kernel, operations: Sequence[Operation]) -> list[Refused]:
+    def _apply(self, kernel: KernelIpvs, operations: Sequence[Operation]) -> list[Refused]:
         refused = {}  # the index of an operation → why it failed
         commands = {}
         for index, operation in enumerate(operations):
-            if reason := unfit(operation):
+            if reason := precheck(operation):
                 refused[index] = reason
             else:
                 commands[index] = command_of(operation)
@@ -160,7 +160,7 @@ class IpvsPlane(NoLists):
                 self._remember(operations[index])
         return [Refused(operations[index], refused[index]) for index in sorted(refused)]
 
-    def _apply_fallback(self, kernel: Kernel, operations: Sequence[Operation], errors: dict[int, int]) -> None:
+    def _apply_fallback(self, kernel: KernelIpvs, operations: Sequence[Operation], errors: dict[int, int]) -> None:
         """Retry with ``FALLBACK`` each service whose scheduler is missing, and then its servers. Update ``errors``."""
         retried: set[ServiceKey] = set()
         for index, error in errors.items():
@@ -186,7 +186,7 @@ class IpvsPlane(NoLists):
             case DeleteServer(key=key, endpoint=endpoint):
                 self._servers.get(key, {}).pop(endpoint, None)
 
-    def _set_timeouts(self, kernel: Kernel) -> None:
+    def _set_timeouts(self, kernel: KernelIpvs) -> None:
         timeouts = Timeouts(self._timeouts.tcp_s, self._timeouts.tcp_fin_s, self._timeouts.udp_s)
         if timeouts != Timeouts():
             kernel.set_timeouts(timeouts)
@@ -201,7 +201,7 @@ class IpvsPlane(NoLists):
         """Predict from the table and the connections what the kernel would do with a packet."""
         return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
 
-    def _trace(self, kernel: Kernel, flow: Flow) -> Trace:
+    def _trace(self, kernel: KernelIpvs, flow: Flow) -> Trace:
         keeps_quiesced = (SYSCTLS / "expire_quiescent_template").read_text(encoding="ascii").strip() == "0"
         return trace(flow, self._observe(kernel), list(_read_connections()), keeps_quiesced=keeps_quiesced)
 
@@ -218,7 +218,7 @@ class IpvsPlane(NoLists):
         """Make the kernel's sync daemons match the task. Until a task has been set, running daemons are left alone."""
         if task is not None or self._task is not None:
             self._task = task
-            self._sync_problem = await self._with_kernel(lambda kernel: sync.match_daemons(kernel, task))
+            self._sync_problem = await self._with_kernel(lambda kernel: sync.reconcile_daemons(kernel, task))
         return self._sync_problem
 
     async def complete_sync(self) -> int:
@@ -257,14 +257,14 @@ class IpvsPlane(NoLists):
 
     def _set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
         names = {sysctl.name for sysctl in sysctls}
-        restored = [self._former_sysctls.pop(name) for name in list(self._former_sysctls) if name not in names]
+        restored = [self._previous_sysctls.pop(name) for name in list(self._previous_sysctls) if name not in names]
         errors = []
         for sysctl in (*restored, *sysctls):
-            former, reason = _set_sysctl(sysctl)
+            previous, reason = _set_sysctl(sysctl)
             if reason:
                 errors.append(reason)
-            elif former is not None and sysctl.name in names:
-                self._former_sysctls.setdefault(sysctl.name, former)  # keep the first: a later value was set by us
+            elif previous is not None and sysctl.name in names:
+                self._previous_sysctls.setdefault(sysctl.name, previous)  # keep the first: a later value was set by us
         return errors
 
     def events(self) -> list[PlaneEvent]:
@@ -292,12 +292,12 @@ class IpvsPlane(NoLists):
             await self.apply(declared)
         await self.close()
 
-    async def _with_kernel(self, work: Callable[[Kernel], Result]) -> Result:
+    async def _with_kernel(self, work: Callable[[KernelIpvs], Result]) -> Result:
         """Run ``work`` in a thread, because ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
-        async with self._busy:
+        async with self._lock:
             try:
                 if self._kernel is None:
-                    self._kernel = await in_thread(Kernel)
+                    self._kernel = await in_thread(KernelIpvs)
                     await in_thread(self._set_timeouts, self._kernel)
                 return await in_thread(work, self._kernel)
             except Malformed as error:
@@ -312,18 +312,18 @@ def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:
     """Set a sysctl; return its previous value if that was different, and the error or an empty string."""
     path = SYSCTLS / sysctl.name
     try:
-        former = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
-        if former == sysctl:
+        previous = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
+        if previous == sysctl:
             return None, ""
         path.write_text(" ".join(map(str, sysctl.values)))
     except FileNotFoundError:
         return None, f"net.ipv4.vs.{sysctl.name} does not exist in this kernel"
     except OSError as error:
         return None, f"cannot set net.ipv4.vs.{sysctl}: {error.strerror}"
-    return former, ""
+    return previous, ""
 
 
-def _settings(kernel: Kernel) -> PlaneSettings:
+def _settings(kernel: KernelIpvs) -> PlaneSettings:
     timeouts = kernel.timeouts()
     return PlaneSettings(kernel.info().table_size, PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s))
 
@@ -356,14 +356,14 @@ _SERVICE_REFUSALS: Final = {
     errno.EEXIST: Kind.SERVICE_EXISTS,
     errno.ESRCH: Kind.NO_SERVICE,
     errno.ENOENT: Kind.NO_SCHEDULER,
-    errno.EPERM: Kind.NO_RIGHT,
+    errno.EPERM: Kind.NO_PERMISSION,
 }
 _SERVER_REFUSALS: Final = {
     errno.EEXIST: Kind.DESTINATION_EXISTS,
     errno.ENOENT: Kind.NO_DESTINATION,
     errno.ESRCH: Kind.UNDEFINED_SERVICE,
-    errno.EINVAL: Kind.WRONG_ADDRESS,
-    errno.ERANGE: Kind.WRONG_THRESHOLDS,
+    errno.EINVAL: Kind.INVALID_ADDRESS,
+    errno.ERANGE: Kind.INVALID_THRESHOLDS,
 }
 
 
@@ -393,7 +393,7 @@ def refusal_of(operation: Operation, error: int) -> Refusal:
     return Refusal(kinds[error]) if error in kinds else Refusal(Kind.SYSTEM, os.strerror(error))
 
 
-def unfit(operation: Operation) -> Refusal | None:
+def precheck(operation: Operation) -> Refusal | None:
     """Return why an operation is invalid, or ``None``. IPVS would accept some that cannot work, or reject them unclearly."""
     match operation:
         case AddService(service=entry) | EditService(service=entry):
@@ -404,7 +404,7 @@ def unfit(operation: Operation) -> Refusal | None:
             if server.forwarding not in convert.METHODS:
                 return Refusal(Kind.NO_FORWARDING, server.forwarding.value)
             if not 0 <= server.weight <= MAX_WEIGHT:
-                return Refusal(Kind.WRONG_WEIGHT, str(server.weight), MAX_WEIGHT)
+                return Refusal(Kind.INVALID_WEIGHT, str(server.weight), MAX_WEIGHT)
             if server.tunnel.kind is TunnelKind.GUE and not server.tunnel.port:
                 return Refusal(Kind.NO_TUNNEL_PORT)  # the kernel returns EINVAL, as for an invalid address
     return None

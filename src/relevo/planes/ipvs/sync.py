@@ -1,6 +1,6 @@
 """Connection sync for the IPVS data plane, using the kernel's sync daemons (``ipvsadm --start-daemon``).
 
-``match_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees its
+``reconcile_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees its
 packets, so ``send_connections`` sends the whole table in the kernel's protocol when a peer needs all connections immediately.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 from relevo.host.sockets.sync_socket import SyncSender
 from relevo.model.service_table import SyncRole, SyncState, SyncTask
 from relevo.planes.ipvs import convert
-from relevo.planes.ipvs.kernel import PROC, Kernel
+from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
@@ -32,7 +32,7 @@ _INVALID_PORT: Final = 65_535
 _ROLES: Final[dict[int, SyncRole]] = {DaemonState.MASTER: SyncRole.MASTER, DaemonState.BACKUP: SyncRole.BACKUP}
 
 
-def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool) -> SyncState | None:
+def state(kernel: KernelIpvs, task: SyncTask | None, problem: str, *, counted: bool) -> SyncState | None:
     """Return the state of the kernel's daemons; ``None`` if none runs and none is configured.
 
     With ``counted``, the connections are counted by origin, local or received from a peer. That reads the whole table.
@@ -61,7 +61,7 @@ def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool)
     )
 
 
-def match_daemons(kernel: Kernel, task: SyncTask | None) -> str:
+def reconcile_daemons(kernel: KernelIpvs, task: SyncTask | None) -> str:
     """Start and stop the kernel's daemons so that they match the task; return the error, or an empty string."""
     if task is not None and task.peers:
         return "the kernel's sync daemons send to a multicast group only: remove 'peer'"

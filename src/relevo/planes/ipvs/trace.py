@@ -7,7 +7,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.service_table import Connection, Flow, ServerEntry, ServiceState, Trace, Traced
+from relevo.model.service_table import Connection, Flow, ServerEntry, ServiceState, Trace, TraceDecision
 from relevo.planes.servers import Server, folded
 from relevo.planes.table import find_connection
 from relevo.schedulers import SCHEDULERS
@@ -31,14 +31,14 @@ def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Co
     known = find_connection(flow, (connection for connection in connections if connection.state not in CLOSED_STATES))
     if known is not None:
         if state is not None and _server_of(state, known) is None:
-            return Trace(by=Traced.NO_SERVER, service=key)  # it was removed: packets of its connections are dropped
-        return Trace(by=Traced.CONNECTION, service=key, server=known.server, expires_s=known.expires_s)
+            return Trace(by=TraceDecision.NO_SERVER, service=key)  # it was removed: packets of its connections are dropped
+        return Trace(by=TraceDecision.CONNECTION, service=key, server=known.server, expires_s=known.expires_s)
     if state is None:
-        return Trace(by=Traced.NO_SERVICE)
+        return Trace(by=TraceDecision.NO_SERVICE)
     template = _template(flow, state, connections)
     server = _server_of(state, template) if template is not None else None
     if template is not None and server is not None and (server.weight or keeps_quiesced):
-        return Trace(by=Traced.TEMPLATE, service=key, server=server.endpoint, expires_s=template.expires_s)
+        return Trace(by=TraceDecision.TEMPLATE, service=key, server=server.endpoint, expires_s=template.expires_s)
     return _schedule(flow, state)
 
 
@@ -48,17 +48,17 @@ def _schedule(flow: Flow, state: ServiceState) -> Trace:
     servers = _servers(state)
     candidates = tuple(server.entry.endpoint for server in servers if eligible(server))
     if not candidates:
-        return Trace(by=Traced.NO_SERVER, service=key)
+        return Trace(by=TraceDecision.NO_SERVER, service=key)
     if state.service.scheduler not in PREDICTABLE:
-        return Trace(by=Traced.SCHEDULER, service=key, candidates=candidates)
+        return Trace(by=TraceDecision.SCHEDULER, service=key, candidates=candidates)
     # Relevo's schedulers pick as the kernel's do: the conformance suite compares their sequences.
     scheduler = SCHEDULERS[state.service.scheduler](state.service.scheduler_flags)
     scheduler.changed(servers)
     picked = scheduler.pick(servers, folded(flow.client.address), flow.client.port)
     if picked is None:
-        return Trace(by=Traced.NO_SERVER, service=key)
+        return Trace(by=TraceDecision.NO_SERVER, service=key)
     assert isinstance(picked, Server)
-    return Trace(by=Traced.SCHEDULER, service=key, server=picked.entry.endpoint)
+    return Trace(by=TraceDecision.SCHEDULER, service=key, server=picked.entry.endpoint)
 
 
 def _service(flow: Flow, services: dict[ServiceKey, ServiceState]) -> ServiceState | None:

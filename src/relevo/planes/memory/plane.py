@@ -13,14 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.interface import Capabilities, PickRefusal, PlaneEvent, Refused
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.planes.interface import Capabilities, PlaneEvent, Refused, RejectReason
 from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment, ServiceTable
-from relevo.planes.user_space import UserSpace, capabilities_of_user_space
+from relevo.planes.user_space import UserSpacePlane, user_space_capabilities
 
 
-class MemoryPlane(UserSpace):
+class MemoryPlane(UserSpacePlane):
     """A data plane without packets. ``clock`` returns seconds; ``connect`` acts as a client."""
 
     def __init__(self, clock: Callable[[], float] = lambda: 0.0) -> None:
@@ -30,14 +30,14 @@ class MemoryPlane(UserSpace):
         self.table = ServiceTable(self._reset)
 
     def capabilities(self) -> Capabilities:
-        return capabilities_of_user_space("memory")
+        return user_space_capabilities("memory")
 
     async def observe(self) -> list[ServiceState]:
         self.table.expire(self._clock())
         return self.table.observe()
 
-    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
-        return self.table.apply(operations, spared)
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+        return self.table.apply(operations, retained)
 
     async def connections(self) -> list[Connection]:
         """Return the connections that ``connect`` opened, and the templates."""
@@ -45,7 +45,7 @@ class MemoryPlane(UserSpace):
 
     async def drop(self, selection: ConnectionFilter) -> int:
         """Close connections and remove templates that match; return how many."""
-        matches = selection.test()
+        matches = selection.predicate()
         handles = [handle for handle, opened in self._open.items() if matches(_to_connection(opened))]
         return sum(map(self.disconnect, handles)) + self.table.drop_templates(matches, self._clock())
 
@@ -66,14 +66,14 @@ class MemoryPlane(UserSpace):
         self._open.clear()
         self.table = ServiceTable(self._reset)
 
-    def connect(self, key: ServiceKey, client: Endpoint) -> tuple[int, Endpoint] | PickRefusal:
+    def connect(self, key: ServiceKey, client: Endpoint) -> tuple[int, Endpoint] | RejectReason:
         """Open a connection; return its handle and server, or the reason why it was rejected."""
         service = self.table.services.get(key)
         if service is None:
-            return PickRefusal.NO_SERVICE
+            return RejectReason.NO_SERVICE
         address = address_number(client.address)
         assignment = self.table.open(service, address, client.port, self._clock(), active=key.protocol == "TCP")
-        if isinstance(assignment, PickRefusal):
+        if isinstance(assignment, RejectReason):
             return assignment
         handle, self._next = self._next, self._next + 1
         self._open[handle] = (assignment, client)

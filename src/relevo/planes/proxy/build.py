@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.planes.build_objects import Target, build
-from relevo.planes.proxy.objects import MACHINES, SOURCE, object_file
+from relevo.planes.proxy.objects import ARCHITECTURES, SOURCE, object_file
 
 COMPILE: Final = ("-c", "-O2", "-fPIC", "-Wall", "-Wextra", "-Werror")
 LINK: Final = ("-shared", "-nostdlib", "-s", "-Wl,--build-id=none")
@@ -30,7 +30,7 @@ def _commands(machine: str, target: Path) -> list[list[str]]:
 
 def main() -> int:
     """Build the stale objects; return 0, or print the error and return 1."""
-    return build(Target(object_file(machine), (SOURCE,), partial(_commands, machine)) for machine in MACHINES)
+    return build(Target(object_file(machine), (SOURCE,), partial(_commands, machine)) for machine in ARCHITECTURES)
 
 
 if __name__ == "__main__":

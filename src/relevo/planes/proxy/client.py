@@ -13,7 +13,16 @@ from typing import Final
 
 from relevo.errors import PlaneError
 from relevo.model import PlaneTimeouts
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, Spared, Trace
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    Flow,
+    Operation,
+    PlaneSettings,
+    RetainedServers,
+    ServiceState,
+    Trace,
+)
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.proxy.messages import (
     Apply,
@@ -28,63 +37,63 @@ from relevo.planes.proxy.messages import (
     decode_reply,
     pack,
 )
-from relevo.planes.user_space import IDLE, UserSpace, capabilities_of_user_space
+from relevo.planes.user_space import DEFAULT_TIMEOUTS, UserSpacePlane, user_space_capabilities
 from relevo.wire.framing import LENGTH_SIZE, body_size
 
 TIMEOUT_S: Final = 5.0
 """Request timeout. After a timeout, the next call reconnects."""
 
 
-class ProxyPlane(UserSpace):
+class ProxyPlane(UserSpacePlane):
     """The proxy process behind the Unix socket at ``path``. Every call raises ``PlaneError`` if it does not respond."""
 
-    def __init__(self, path: str, timeouts: PlaneTimeouts = IDLE) -> None:
+    def __init__(self, path: str, timeouts: PlaneTimeouts = DEFAULT_TIMEOUTS) -> None:
         self._path = path
-        self._timeouts = _completed(timeouts, IDLE)
+        self._timeouts = _merge_timeouts(timeouts, DEFAULT_TIMEOUTS)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._lock = asyncio.Lock()
         self._events: list[PlaneEvent] = []  # the process never pushes events: they arrive in the replies to ``observe``
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Keep the socket reachable after access to its parent directories is lost. Raises ``PlaneError`` on failure."""
-        folder, name = os.path.split(self._path)
+        directory, name = os.path.split(self._path)
         try:
-            descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            descriptor = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
-            raise PlaneError(f"cannot open {folder}: {error.strerror}") from error
+            raise PlaneError(f"cannot open {directory}: {error.strerror}") from error
         # Resolves through the descriptor, bypassing the parent directories (proc(5)).
         self._path = f"/proc/self/fd/{descriptor}/{name}"
 
     def capabilities(self) -> Capabilities:
-        return capabilities_of_user_space("proxy")
+        return user_space_capabilities("proxy")
 
     async def observe(self) -> list[ServiceState]:
-        reply = await self._ask(Observe())
+        reply = await self._request(Observe())
         self._events += reply.events
         return reply.services
 
-    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
-        reply = await self._ask(Apply(tuple(operations), spared))
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+        reply = await self._request(Apply(tuple(operations), retained))
         return [Refused(operations[index], reason) for index, reason in reply.refused.items()]
 
     async def connections(self) -> list[Connection]:
         """Return open connections, datagram sessions and templates."""
-        return (await self._ask(ListConnections())).connections
+        return (await self._request(ListConnections())).connections
 
     async def drop(self, selection: ConnectionFilter) -> int:
         """Reset connections, drop sessions and templates that match; return how many."""
-        return (await self._ask(DropConnections(selection))).dropped
+        return (await self._request(DropConnections(selection))).dropped
 
     async def trace(self, flow: Flow) -> Trace:
         """Query the proxy process, which has the scheduler's state."""
-        trace = (await self._ask(TraceFlow(flow))).trace
+        trace = (await self._request(TraceFlow(flow))).trace
         if trace is None:
             raise PlaneError("the proxy data plane cannot trace connections")
         return trace
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
         """Send the proxy process the VIPs that are on this node."""
-        await self._ask(SetLocal(local, floating - local))
+        await self._request(SetLocal(local, floating - local))
 
     async def settings(self) -> PlaneSettings:
         """Return the timeouts; there is no table size."""
@@ -92,8 +101,8 @@ class ProxyPlane(UserSpace):
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
         """Set the timeouts that are not 0."""
-        self._timeouts = _completed(timeouts, self._timeouts)
-        await self._ask(SetTimeouts(self._timeouts))
+        self._timeouts = _merge_timeouts(timeouts, self._timeouts)
+        await self._request(SetTimeouts(self._timeouts))
         return ""
 
     def events(self) -> list[PlaneEvent]:
@@ -111,7 +120,7 @@ class ProxyPlane(UserSpace):
         """Close the connection; the supervisor stops the process."""
         await self.close()
 
-    async def _ask(self, request: Request) -> Reply:
+    async def _request(self, request: Request) -> Reply:
         async with self._lock:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
@@ -126,7 +135,7 @@ class ProxyPlane(UserSpace):
     async def _exchange(self, request: Request) -> Reply:
         if self._streams is None:
             self._streams = await asyncio.open_unix_connection(self._path)
-            if self._timeouts != IDLE:  # a restarted process has the default timeouts
+            if self._timeouts != DEFAULT_TIMEOUTS:  # a restarted process has the default timeouts
                 await self._exchange(SetTimeouts(self._timeouts))
         reader, writer = self._streams
         writer.write(pack(request))
@@ -136,6 +145,6 @@ class ProxyPlane(UserSpace):
         return reply
 
 
-def _completed(timeouts: PlaneTimeouts, former: PlaneTimeouts) -> PlaneTimeouts:
-    """Return ``timeouts``, with each 0 replaced by the value from ``former``."""
-    return PlaneTimeouts(*(getattr(timeouts, name) or getattr(former, name) for name in timeouts.__struct_fields__))
+def _merge_timeouts(timeouts: PlaneTimeouts, previous: PlaneTimeouts) -> PlaneTimeouts:
+    """Return ``timeouts``, with each 0 replaced by the value from ``previous``."""
+    return PlaneTimeouts(*(getattr(timeouts, name) or getattr(previous, name) for name in timeouts.__struct_fields__))

@@ -21,28 +21,28 @@ from typing import Final
 
 from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.interface import PickRefusal, Refused
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.proxy.keepalive import Keepalives
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
 from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.native_relay import CompiledMover
-from relevo.planes.proxy.relay import PythonMover
-from relevo.planes.proxy.relay_interface import MAX_TRIES, Mover, Relay
-from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
+from relevo.planes.proxy.native_relay import NativeBackend
+from relevo.planes.proxy.relay import PythonBackend
+from relevo.planes.proxy.relay_interface import MAX_TRIES, Relay, RelayBackend
+from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
 from relevo.planes.proxy.splice_pipes import PipePool
 from relevo.planes.proxy.udp import UdpListener
 from relevo.planes.proxy.udp_sessions import Address, Session, Sessions
 from relevo.planes.servers import Server, client_address
 from relevo.planes.table import Assignment, Service, ServiceTable
-from relevo.planes.user_space import IDLE
+from relevo.planes.user_space import DEFAULT_TIMEOUTS
 from relevo.wire.proxy_protocol import header
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """If a connection to a server is not established within this time, another server is tried."""
-OVERDUE_S: Final = 0.1
+CONNECT_SCAN_S: Final = 0.1
 """Minimum interval between two scans for such connections."""
-AWAY_TCP_S: Final = 30.0
+MOVED_VIP_IDLE_S: Final = 30.0
 """Idle timeout of connections whose VIP has moved to another node. That node resets any that a client uses; the idle ones can
 continue if the VIP returns in time.
 """
@@ -52,7 +52,7 @@ SPARE_DESCRIPTORS: Final = 256
 """Descriptors kept free for the control socket, pipes and reconnects."""
 
 
-def room() -> int:
+def connection_limit() -> int:
     """Return how many connections the descriptor limit allows: each relay takes two descriptors."""
     return max(16, (raise_descriptor_limit() - SPARE_DESCRIPTORS) // 2)
 
@@ -65,19 +65,21 @@ class Engine(Loop):
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
         self.sessions = Sessions(self, self.table)
-        self.unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None  # called for datagrams with no server
-        self.shortages = Shortages()
+        self.on_unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: (
+            None
+        )  # called for datagrams with no server
+        self.exhaustion = ExhaustionLog()
         self._ports = PortQueue()
         self._keepalives = Keepalives()
         self.local: frozenset[str] | None = None
         self._elsewhere: frozenset[str] = frozenset()
-        self.timeouts = IDLE
-        self._away: dict[str, float] = {}  # when each VIP left this node
-        self.max_connections = room()
+        self.timeouts = DEFAULT_TIMEOUTS
+        self._vip_left_at: dict[str, float] = {}  # when each VIP left this node
+        self.max_connections = connection_limit()
         self._relays: set[Relay] = set()
         # Our ``_poll`` delegates to the relay backend, so the Python backend gets the ``_poll`` of the base class.
-        self.mover: Mover = (
-            CompiledMover(self, library, self._epoll.fileno()) if library else PythonMover(self, self._relays, super()._poll)
+        self.backend: RelayBackend = (
+            NativeBackend(self, library, self._epoll.fileno()) if library else PythonBackend(self, self._relays, super()._poll)
         )
         self._listeners: dict[ServiceKey, TcpListener | UdpListener] = {}
         self._next_overdue = self.now + CONNECT_TIMEOUT_S
@@ -87,10 +89,10 @@ class Engine(Loop):
 
     # -- data plane operations ---------------------------------------------------------------------------------
 
-    def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+    def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Change the table, then open and close listeners to match."""
-        refused = self.table.apply(operations, spared)
-        self._match_listeners()
+        refused = self.table.apply(operations, retained)
+        self._reconcile_listeners()
         return refused
 
     def set_local(self, addresses: frozenset[str], elsewhere: frozenset[str]) -> None:
@@ -99,9 +101,9 @@ class Engine(Loop):
         No listener is opened on a loopback address that is ``elsewhere``: two daemons on one host both have that address.
         """
         departed = dict.fromkeys((self.local or frozenset()) - addresses, self.clock())
-        self._away = {address: at for address, at in (self._away | departed).items() if address in elsewhere}
+        self._vip_left_at = {address: at for address, at in (self._vip_left_at | departed).items() if address in elsewhere}
         self.local, self._elsewhere = addresses, elsewhere
-        self._match_listeners()
+        self._reconcile_listeners()
 
     def set_timeouts(self, timeouts: PlaneTimeouts) -> None:
         """Set the idle timeouts, also for existing connections and sessions."""
@@ -111,7 +113,7 @@ class Engine(Loop):
 
     def observe(self) -> list[ServiceState]:
         """Return the table with counters that include open connections."""
-        self.mover.count()
+        self.backend.update_counters()
         self.table.expire(self.clock())
         return self.table.observe()
 
@@ -120,7 +122,7 @@ class Engine(Loop):
         return [*self._open_connections(), *self.table.templates(self.clock())]
 
     def _open_connections(self) -> Iterator[Connection]:
-        self.mover.count()
+        self.backend.update_counters()
         yield from map(self._to_connection, self._relays)
         for listener in self._listeners.values():
             if isinstance(listener, UdpListener):
@@ -132,8 +134,8 @@ class Engine(Loop):
 
     def drop(self, selection: ConnectionFilter) -> int:
         """Reset connections, drop sessions and templates; return how many."""
-        self.mover.count()
-        matches = selection.test()
+        self.backend.update_counters()
+        matches = selection.predicate()
         chosen = [relay for relay in self._relays if matches(self._to_connection(relay))]
         for relay in chosen:
             relay.abort()
@@ -153,37 +155,37 @@ class Engine(Loop):
             virtual=relay.assignment.service.entry.key.endpoint,
             server=relay.assignment.server.entry.endpoint,
             state=state,
-            expires_s=max(0.0, self._ends_at(relay) - self.now),
+            expires_s=max(0.0, self._expires_at(relay) - self.now),
         )
 
     # -- timers ------------------------------------------------------------------------------------------------
 
-    def _poll(self, limit_s: float | None) -> Sequence[tuple[int, int]]:
-        assert limit_s is not None, "there is always a next sweep"
-        return self.mover.wait(limit_s)
+    def _poll(self, timeout_s: float | None) -> Sequence[tuple[int, int]]:
+        assert timeout_s is not None, "there is always a next sweep"
+        return self.backend.wait(timeout_s)
 
-    def _wait_s(self, limit_s: float | None) -> float:
-        if self._later:
+    def _wait_s(self, timeout_s: float | None) -> float:
+        if self._deferred:
             return 0.0
         wait = max(0.0, min(self._next_sweep, self._next_overdue, self._next_bind, self._ports.retry_at) - self.clock())
-        return wait if limit_s is None else min(wait, limit_s)
+        return wait if timeout_s is None else min(wait, timeout_s)
 
     def _timers(self) -> None:
         if self._ports.retry_at <= self.now:
             for relay in self._ports.due():
                 self._resume(relay)
-        self.mover.flush()  # starts the connections that this round of events has requested
+        self.backend.flush()  # starts the connections that this round of events has requested
         if self._next_overdue <= self.now:
-            self._end_overdue_attempts()
+            self._expire_connect_attempts()
         if self._next_bind <= self.now:
-            self._match_listeners()
+            self._reconcile_listeners()
         if self._next_sweep <= self.now:
             self._next_sweep = self.now + min(SWEEP_S, self.timeouts.tcp_s / 4)  # ``Keepalives`` needs sweeps within a timeout
             self._sweep()
 
-    def _end_overdue_attempts(self) -> None:
+    def _expire_connect_attempts(self) -> None:
         """Fail the connection attempts that have timed out. Nearly all succeed immediately, so none has its own timer."""
-        self.mover.count()
+        self.backend.update_counters()
         earliest = self.now + CONNECT_TIMEOUT_S  # deadline of attempts that start after this scan
         for relay in [relay for relay in self._relays if not relay.connected]:
             if relay.connect_by <= self.now:
@@ -191,12 +193,12 @@ class Engine(Loop):
                 self.connect_failed(relay)
             else:
                 earliest = min(earliest, relay.connect_by)
-        self._next_overdue = max(earliest, self.now + OVERDUE_S)
+        self._next_overdue = max(earliest, self.now + CONNECT_SCAN_S)
 
     def _sweep(self) -> None:
-        self.mover.count()
+        self.backend.update_counters()
         self._keepalives.review(self._relays, self.timeouts, self.now)
-        for relay in [relay for relay in self._relays if self._ends_at(relay) <= self.now]:
+        for relay in [relay for relay in self._relays if self._expires_at(relay) <= self.now]:
             relay.abort()  # this removes it from ``_relays``, hence the copy
         self.sessions.expire(self.now)
         for listener in self._listeners.values():
@@ -204,12 +206,12 @@ class Engine(Loop):
                 listener.count_dropped()
         self.table.expire(self.now)
 
-    def _ends_at(self, relay: Relay) -> float:
+    def _expires_at(self, relay: Relay) -> float:
         """Return when a connection is reset if it stays idle."""
-        left_at = self._away.get(relay.assignment.service.entry.key.endpoint.address)
-        limit_s = self.timeouts.tcp_fin_s if relay.assignment.inactive else self.timeouts.tcp_s
-        ends_at = self._keepalives.heard_at(relay) + limit_s
-        return ends_at if left_at is None else min(ends_at, max(relay.seen, left_at) + AWAY_TCP_S)
+        left_at = self._vip_left_at.get(relay.assignment.service.entry.key.endpoint.address)
+        timeout_s = self.timeouts.tcp_fin_s if relay.assignment.inactive else self.timeouts.tcp_s
+        expires_at = self._keepalives.last_activity(relay) + timeout_s
+        return expires_at if left_at is None else min(expires_at, max(relay.seen, left_at) + MOVED_VIP_IDLE_S)
 
     def close(self) -> None:
         for listener in self._listeners.values():
@@ -217,26 +219,26 @@ class Engine(Loop):
         for relay in list(self._relays):
             relay.abort()
         for relay in self._ports.due():
-            relay.turn_away()
-        self.mover.close()
+            relay.reject()
+        self.backend.close()
         super().close()
 
     # -- listeners ---------------------------------------------------------------------------------------------
 
-    def _wants_listener(self, service: Service) -> bool:
+    def _needs_listener(self, service: Service) -> bool:
         address = service.entry.key.endpoint.address
         if address in self._elsewhere and ip_address(address).is_loopback:
             return False
         return bool(service.servers)
 
     def pause(self, listener: TcpListener, pause_s: float) -> None:
-        """Stop watching a listener that cannot accept now, whose event would recur at once. ``_match_listeners`` resumes it."""
+        """Stop watching a listener that cannot accept now, or its event would recur. ``_reconcile_listeners`` resumes it."""
         assert listener.socket is not None
         self.unwatch(listener.socket.fileno())
         self._paused.append(listener)
         self._next_bind = min(self._next_bind, self.now + pause_s)
 
-    def _match_listeners(self) -> None:
+    def _reconcile_listeners(self) -> None:
         """Resume paused listeners, and give each service with servers a listener. A failed bind is retried after ``REBIND_S``."""
         self._next_bind = math.inf
         for paused in self._paused:
@@ -246,7 +248,7 @@ class Engine(Loop):
         for key in self._listeners.keys() - self.table.services.keys():
             self._listeners.pop(key).close()
         for key, service in self.table.services.items():
-            listener, wanted = self._listeners.get(key), self._wants_listener(service)
+            listener, wanted = self._listeners.get(key), self._needs_listener(service)
             # A service that was deleted and added again has the same key, but its listener belongs to the old object.
             if listener is not None and (listener.service is not service or not wanted):
                 self._listeners.pop(key).close()
@@ -269,14 +271,14 @@ class Engine(Loop):
 
     # -- connections -------------------------------------------------------------------------------------------
 
-    def room(self) -> int:
+    def free_connections(self) -> int:
         """Return how many more connections the free descriptors allow. If there are none, UDP sessions are evicted."""
-        limit = self.room_for_sessions()
-        while self.sessions.count >= limit and self.sessions.make_room():
+        limit = self.session_capacity()
+        while self.sessions.count >= limit and self.sessions.evict():
             self.sessions.close_spare()
         return (limit - self.sessions.count + 1) // 2
 
-    def room_for_sessions(self) -> int:
+    def session_capacity(self) -> int:
         """Return the number of descriptors not used by connections and listeners."""
         return 2 * (self.max_connections - len(self._relays) - len(self._ports.waiting)) - len(self._listeners)
 
@@ -288,13 +290,13 @@ class Engine(Loop):
                 relay.assignment = assignment
                 self._connect(relay)
             else:
-                relay.turn_away()  # the table has counted it
+                relay.reject()  # the table has counted it
 
     def _connect(self, relay: Relay) -> None:
         server = relay.assignment.server
         entry = server.entry
-        if self._ports.used_up and entry.endpoint in self._ports.used_up:
-            self._leave_server(relay, PickRefusal.NO_PORT)
+        if self._ports.exhausted and entry.endpoint in self._ports.exhausted:
+            self._handle_failed_attempt(relay, RejectReason.NO_PORT)
             return
         preface = b""
         if entry.proxy_protocol:
@@ -308,16 +310,16 @@ class Engine(Loop):
         """Handle a failed connection attempt; none of the client's data has been sent yet."""
         relay.assignment.server.connections.discard(relay)
         self._relays.discard(relay)
-        self._leave_server(relay, reason_of(error))
+        self._handle_failed_attempt(relay, reason_for_errno(error))
 
-    def _leave_server(self, relay: Relay, reason: PickRefusal) -> None:
+    def _handle_failed_attempt(self, relay: Relay, reason: RejectReason) -> None:
         """Queue a client whose attempt failed until a source port is free, or else try another server."""
         server = relay.assignment.server
-        self.shortages.note(reason, server.entry.endpoint, refused=False)
-        if reason is not PickRefusal.NO_PORT or not self._ports.keep(relay, self.now):
+        self.exhaustion.record(reason, server.entry.endpoint, refused=False)
+        if reason is not RejectReason.NO_PORT or not self._ports.enqueue(relay, self.now):
             self.table.close(relay.assignment)
             relay.tried = (*relay.tried, server)
-            self.later(lambda: self._retry(relay, reason))
+            self.defer(lambda: self._retry(relay, reason))
 
     def _resume(self, relay: Relay) -> None:
         """Connect a client that was queued for a source port, unless its server has been removed."""
@@ -325,20 +327,20 @@ class Engine(Loop):
         if self._serves(service) and service.find(server.entry.endpoint) is server:
             self._connect(relay)
         else:
-            self._leave_server(relay, PickRefusal.CONNECT_FAILED)
+            self._handle_failed_attempt(relay, RejectReason.CONNECT_FAILED)
 
-    def _retry(self, relay: Relay, reason: PickRefusal) -> None:
-        former = relay.assignment
+    def _retry(self, relay: Relay, reason: RejectReason) -> None:
+        previous = relay.assignment
         # Another server may still have free ports. But local resource exhaustion must not move a persistent client.
-        may_move = reason in (PickRefusal.CONNECT_FAILED, PickRefusal.NO_ROUTE) or (
-            reason is PickRefusal.NO_PORT and former.template is None
+        may_move = reason in (RejectReason.CONNECT_FAILED, RejectReason.NO_ROUTE) or (
+            reason is RejectReason.NO_PORT and previous.template is None
         )
-        assignment: Assignment | PickRefusal = reason
-        if may_move and len(relay.tried) < MAX_TRIES and self._serves(former.service):
-            assignment = self.table.open(former.service, relay.address, relay.port, self.clock(), tried=relay.tried)
-        if isinstance(assignment, PickRefusal):
-            self.refuse(former.service, reason, former.server.entry.endpoint)
-            relay.turn_away()
+        assignment: Assignment | RejectReason = reason
+        if may_move and len(relay.tried) < MAX_TRIES and self._serves(previous.service):
+            assignment = self.table.open(previous.service, relay.address, relay.port, self.clock(), tried=relay.tried)
+        if isinstance(assignment, RejectReason):
+            self.reject(previous.service, reason, previous.server.entry.endpoint)
+            relay.reject()
             return
         relay.assignment = assignment
         self._connect(relay)
@@ -346,16 +348,16 @@ class Engine(Loop):
     def _serves(self, service: Service) -> bool:
         return self.table.services.get(service.entry.key) is service
 
-    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+    def reject(self, service: Service, reason: RejectReason, endpoint: Endpoint) -> None:
         """Count a client that gets no server. ``at`` is the server or service where the reason arose."""
         service.refused[reason] += 1
-        self.shortages.note(reason, at, refused=True)
+        self.exhaustion.record(reason, endpoint, refused=True)
 
     def half_closed(self, relay: Relay) -> None:
         """Count a relay as inactive: one direction has ended."""
         self.table.half_close(relay.assignment)
 
-    def forget(self, relay: Relay) -> None:
+    def relay_closed(self, relay: Relay) -> None:
         """Remove a relay from the engine and from its server's counts."""
         server = relay.assignment.server
         server.connections.discard(relay)
@@ -382,7 +384,7 @@ def _client_of(relay: Relay) -> Endpoint:
 
 RETRY_S: Final = 0.25
 """Delay between two attempts. The kernel scans all ports before it fails, which stalls forwarding for milliseconds."""
-COMES_BACK_S: Final = 2.0
+PORT_REUSE_S: Final = 2.0
 """With net.ipv4.tcp_tw_reuse, a port is reusable at most this long after its connection ends (tcp_twsk_unique())."""
 
 
@@ -390,24 +392,24 @@ class PortQueue:
     """Servers with no free source port, and the queued clients. Call ``due`` at ``retry_at``, which is normally infinite."""
 
     def __init__(self) -> None:
-        self.used_up: set[Endpoint] = set()
+        self.exhausted: set[Endpoint] = set()
         self.retry_at = math.inf
         self.waiting: dict[Relay, float] = {}  # the time at which each was queued
         self._retried: dict[Relay, float] = {}
 
-    def keep(self, relay: Relay, now: float) -> bool:
+    def enqueue(self, relay: Relay, now: float) -> bool:
         """Record that a relay found no source port; queue it and return True if a port will soon be free."""
         server = relay.assignment.server
-        self.used_up.add(server.entry.endpoint)
+        self.exhausted.add(server.entry.endpoint)
         self.retry_at = min(self.retry_at, now + RETRY_S)
         since = self._retried.get(relay, now)
-        if now - min(since, server.ended_at) >= COMES_BACK_S:
+        if now - min(since, server.ended_at) >= PORT_REUSE_S:
             return False
         self.waiting[relay] = since
         return True
 
     def due(self) -> list[Relay]:
         """Allow all servers to be tried again; return the queued relays, oldest first."""
-        self.used_up.clear()
+        self.exhausted.clear()
         self._retried, self.waiting, self.retry_at = self.waiting, {}, math.inf
         return list(self._retried)

@@ -20,56 +20,56 @@ import msgspec
 from relevo.model import PlaneTimeouts
 from relevo.planes.proxy.relay_interface import Relay
 
-PROBING: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6))
+KEEPALIVE_OPTIONS: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 6))
 """The proxy's probes detect a dead peer within two minutes."""
-SILENT_S: Final = 130.0
+IDLE_BEFORE_COUNT_S: Final = 130.0
 """Idle time before step 1. The proxy's probes would have detected a dead peer by then."""
 _SEGMENTS_IN: Final = struct.Struct("=140xI")  # tcpi_segs_in of struct tcp_info
 
 
-class _Silence(msgspec.Struct):
+class _IdleState(msgspec.Struct):
     since: float  # the relay's ``seen``; if that has changed, the relay is no longer idle
     segments: int  # at the last count
-    heard_at: float  # when the idle timeout last started
+    last_activity: float  # when the idle timeout last started
 
 
 class Keepalives:
     """Tracks the relays that have been idle for a while."""
 
     def __init__(self) -> None:
-        self._silent: dict[Relay, _Silence] = {}
+        self._idle: dict[Relay, _IdleState] = {}
 
-    def heard_at(self, relay: Relay) -> float:
+    def last_activity(self, relay: Relay) -> float:
         """Return when a relay last carried data, or was found to receive probes."""
-        silence = self._silent.get(relay)
-        return relay.seen if silence is None else max(relay.seen, silence.heard_at)
+        idle = self._idle.get(relay)
+        return relay.seen if idle is None else max(relay.seen, idle.last_activity)
 
     def review(self, relays: Iterable[Relay], timeouts: PlaneTimeouts, now: float) -> None:
         """Advance each idle relay by one step, and stop tracking all others."""
-        former, self._silent = self._silent, {}
+        previous, self._idle = self._idle, {}
         for relay in relays:
-            limit_s = timeouts.tcp_fin_s if relay.assignment.inactive else timeouts.tcp_s
+            timeout_s = timeouts.tcp_fin_s if relay.assignment.inactive else timeouts.tcp_s
             # With a short timeout, step 1 comes after a quarter of it: probes are only detected after that step.
-            if now - relay.seen < min(SILENT_S, limit_s / 4) or not relay.connected:
+            if now - relay.seen < min(IDLE_BEFORE_COUNT_S, timeout_s / 4) or not relay.connected:
                 continue
-            silence = former.get(relay)
-            if silence is None or silence.since != relay.seen:
-                silence = _Silence(since=relay.seen, segments=_count(relay, probing=False), heard_at=relay.seen)
-            elif silence.heard_at + limit_s <= now:
-                segments = _count(relay, probing=True)
-                if segments != silence.segments:
-                    silence.segments, silence.heard_at = segments, now
-            self._silent[relay] = silence
+            idle = previous.get(relay)
+            if idle is None or idle.since != relay.seen:
+                idle = _IdleState(since=relay.seen, segments=_count_segments(relay, probing=False), last_activity=relay.seen)
+            elif idle.last_activity + timeout_s <= now:
+                segments = _count_segments(relay, probing=True)
+                if segments != idle.segments:
+                    idle.segments, idle.last_activity = segments, now
+            self._idle[relay] = idle
 
 
-def probe(sock: socket.SocketType) -> None:
+def enable(sock: socket.SocketType) -> None:
     """Enable TCP keepalive on a socket. Sockets accepted from a listener inherit the setting."""
-    for option, value in PROBING:
+    for option, value in KEEPALIVE_OPTIONS:
         sock.setsockopt(socket.IPPROTO_TCP, option, value)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
 
-def _count(relay: Relay, *, probing: bool) -> int:
+def _count_segments(relay: Relay, *, probing: bool) -> int:
     """Return the segments that both sockets of a relay have received, and turn their own probes on or off."""
     segments = 0
     for descriptor in relay.descriptors():
@@ -78,7 +78,7 @@ def _count(relay: Relay, *, probing: bool) -> int:
             state = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_IN.size)
             segments += _SEGMENTS_IN.unpack(state.ljust(_SEGMENTS_IN.size))[0]  # a sandboxed kernel may return less
             if probing:
-                probe(sock)
+                enable(sock)
             else:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
         finally:

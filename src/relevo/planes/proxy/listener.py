@@ -10,20 +10,20 @@ from typing import Final, Protocol
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.planes.interface import PickRefusal
+from relevo.planes.interface import RejectReason
 from relevo.planes.proxy import keepalive
 from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.relay_interface import Mover, Relay
-from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
+from relevo.planes.proxy.relay_interface import Relay, RelayBackend
+from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
 from relevo.planes.table import Service
 
-ACCEPTS: Final = 64
+MAX_ACCEPTS: Final = 64
 """Maximum connections accepted from one listener before the others are served."""
 BACKLOG: Final = 4096
 """Length of the accept queue; net.core.somaxconn caps it."""
-ROOM_PAUSE_S: Final = 0.01
+FULL_PAUSE_S: Final = 0.01
 """A full proxy leaves new connections in the accept queue and tries again after this long."""
-QUEUED_S: Final = 1.0
+MAX_QUEUED_S: Final = 1.0
 """Once the proxy has been full for this long, new clients are rejected instead of left in the queue."""
 _IP_FREEBIND: Final = 15  # the socket module has no names for these two
 _IPV6_FREEBIND: Final = 78
@@ -36,16 +36,16 @@ REBIND_S: Final = 1.0
 class Acceptor(Protocol):
     """The engine methods that a listener uses."""
 
-    mover: Mover
-    shortages: Shortages
+    backend: RelayBackend
+    exhaustion: ExhaustionLog
 
-    def room(self) -> int:
+    def free_connections(self) -> int:
         """Return how many further connections can be accepted now."""
 
     def pause(self, listener: TcpListener, pause_s: float) -> None:
         """Stop watching the listener for a while."""
 
-    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+    def reject(self, service: Service, reason: RejectReason, endpoint: Endpoint) -> None:
         """Count a client that gets no server."""
 
     def accepted(self, service: Service, relays: Iterable[Relay]) -> None:
@@ -78,37 +78,37 @@ class TcpListener:
 
     def on_event(self, mask: int) -> None:
         """Accept pending connections, at the end of the batch."""
-        self.loop.later(self.accept)
+        self.loop.defer(self.accept)
 
     def accept(self) -> None:
         """Accept a bounded number of connections."""
         if self.socket is None:
             return  # closed after the event, in the same batch
-        room = self.acceptor.room()
-        if room > 0:
+        capacity = self.acceptor.free_connections()
+        if capacity > 0:
             self._full_since = None
         else:
             self._full_since = self._full_since or self.loop.now
-            if self.loop.now - self._full_since < QUEUED_S:
-                self._pause(PickRefusal.TOO_MANY, ROOM_PAUSE_S)
+            if self.loop.now - self._full_since < MAX_QUEUED_S:
+                self._pause(RejectReason.TOO_MANY_CONNECTIONS, FULL_PAUSE_S)
                 return
         try:
-            relays = self.acceptor.mover.accept(self.socket, room if 0 < room < ACCEPTS else ACCEPTS)
+            relays = self.acceptor.backend.accept(self.socket, capacity if 0 < capacity < MAX_ACCEPTS else MAX_ACCEPTS)
         except OSError as error:
             if error.errno not in _TRANSIENT:
-                self.service.refused[reason_of(error.errno)] += 1
-                self._pause(reason_of(error.errno), REBIND_S)
+                self.service.refused[reason_for_errno(error.errno)] += 1
+                self._pause(reason_for_errno(error.errno), REBIND_S)
             return
-        if room > 0:
+        if capacity > 0:
             self.acceptor.accepted(self.service, relays)
             return
         for relay in relays:
-            self.acceptor.refuse(self.service, PickRefusal.TOO_MANY, self.service.entry.key.endpoint)
-            relay.turn_away()
+            self.acceptor.reject(self.service, RejectReason.TOO_MANY_CONNECTIONS, self.service.entry.key.endpoint)
+            relay.reject()
 
-    def _pause(self, reason: PickRefusal, pause_s: float) -> None:
+    def _pause(self, reason: RejectReason, pause_s: float) -> None:
         """Record the resource exhaustion, and leave the clients in the accept queue for a while."""
-        self.acceptor.shortages.note(reason, self.service.entry.key.endpoint, refused=False)
+        self.acceptor.exhaustion.record(reason, self.service.entry.key.endpoint, refused=False)
         self.acceptor.pause(self, pause_s)
 
 
@@ -121,7 +121,7 @@ def bound_socket(key: ServiceKey) -> socket.socket:
         if kind == socket.SOCK_STREAM:
             # Connections of a previous process stay in TIME_WAIT for a minute, and would block the bind.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            keepalive.probe(sock)  # a client may have ended its connection while another node had the VIP
+            keepalive.enable(sock)  # a client may have ended its connection while another node had the VIP
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # [::]:80 and 0.0.0.0:80 are two services
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)

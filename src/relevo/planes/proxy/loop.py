@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-EDGES: Final = select.EPOLLIN | select.EPOLLPRI | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
+RELAY_EVENTS: Final = select.EPOLLIN | select.EPOLLPRI | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 """Events of a relayed socket, edge-triggered."""
 BATCH: Final = 512
 """Maximum events per batch."""
@@ -26,7 +26,7 @@ class Loop:
         self.now = clock()
         self._epoll = select.epoll()
         self._handlers: dict[int, Callable[[int], None]] = {}
-        self._later: list[Callable[[], None]] = []
+        self._deferred: list[Callable[[], None]] = []
         self._stopped = False
 
     def watch(self, descriptor: int, mask: int, handler: Callable[[int], None]) -> None:
@@ -44,9 +44,9 @@ class Loop:
         for descriptor in descriptors:
             self._handlers.pop(descriptor, None)
 
-    def later(self, task: Callable[[], None]) -> None:
+    def defer(self, task: Callable[[], None]) -> None:
         """Run ``task`` when the current batch of events is done."""
-        self._later.append(task)
+        self._deferred.append(task)
 
     def stop(self) -> None:
         """Leave ``run`` after the current batch."""
@@ -55,29 +55,29 @@ class Loop:
     def run(self) -> None:
         """Serve until ``stop``, then close everything."""
         while not self._stopped:
-            self.turn(None)
+            self.run_once(None)
         self.close()
 
-    def turn(self, limit_s: float | None) -> None:
-        """Wait for events, at most ``limit_s``, and handle one batch."""
-        for descriptor, mask in self._poll(self._wait_s(limit_s)):
+    def run_once(self, timeout_s: float | None) -> None:
+        """Wait for events, at most ``timeout_s``, and handle one batch."""
+        for descriptor, mask in self._poll(self._wait_s(timeout_s)):
             handler = self._handlers.get(descriptor)
             if handler is not None:  # otherwise an earlier event of this batch closed the descriptor
                 handler(mask)
-        tasks, self._later = self._later, []  # tasks added by these tasks run after the next batch
+        tasks, self._deferred = self._deferred, []  # tasks added by these tasks run after the next batch
         for task in tasks:
             task()
         self._timers()
 
-    def _poll(self, limit_s: float | None) -> Sequence[tuple[int, int]]:
+    def _poll(self, timeout_s: float | None) -> Sequence[tuple[int, int]]:
         """Wait for a batch of events, and set ``now``."""
-        events = self._epoll.poll(limit_s, BATCH)
+        events = self._epoll.poll(timeout_s, BATCH)
         self.now = self.clock()
         return events
 
-    def _wait_s(self, limit_s: float | None) -> float | None:
+    def _wait_s(self, timeout_s: float | None) -> float | None:
         """Return how long to wait for events: not at all when tasks are due, else until the next timer."""
-        return 0.0 if self._later else limit_s
+        return 0.0 if self._deferred else timeout_s
 
     def _timers(self) -> None:
         """Run the timers that are due at ``now``; called after every batch."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from relevo.model import Endpoint, PlaneTimeouts
-from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, ServiceState, Spared, Trace
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
 from relevo.planes.errors import Refusal
 from relevo.planes.interface import PlaneEvent
 from relevo.wire.framing import decoder, frame
@@ -15,7 +15,7 @@ class Apply(msgspec.Struct, frozen=True, tag=True):
     """Apply operations."""
 
     operations: tuple[Operation, ...]
-    spared: Spared | None = None
+    retained: RetainedServers | None = None
 
 
 class Observe(msgspec.Struct, frozen=True, tag=True):

@@ -1,6 +1,6 @@
 """The Python side of ``relay.c``, which copies the data of the proxy's TCP connections in this process and thread.
 
-``CompiledMover`` and ``CompiledRelay`` implement the interfaces of ``relay_interface.py``; ``relay.py`` does so in Python.
+``NativeBackend`` and ``NativeRelay`` implement the interfaces of ``relay_interface.py``; ``relay.py`` does so in Python.
 So that one call of the library serves many connections, the two sides exchange three kinds of records:
 
     clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
@@ -20,7 +20,7 @@ import struct
 from typing import Final
 
 from relevo.model import Endpoint
-from relevo.planes.proxy.objects import MACHINES, object_file
+from relevo.planes.proxy.objects import ARCHITECTURES, object_file
 from relevo.planes.proxy.relay_interface import Owner
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment
@@ -28,7 +28,9 @@ from relevo.planes.table import Assignment
 # The records, and how many of each the buffers hold. These and the states must agree with relay.c.
 _CLIENT: Final = struct.Struct("@iIQQ")  # descriptor, port, the two halves of the address
 _MAX_CLIENTS: Final = 64
-_ORDER: Final = struct.Struct("@i28s??110p")  # descriptor, server's address, delays ACKs, eager, preface with its length
+_CONNECT_REQUEST: Final = struct.Struct(
+    "@i28s??110p"
+)  # descriptor, server's address, delays ACKs, eager, preface with its length
 _REPORT: Final = struct.Struct("@iB?HQQd")  # descriptor, state, needs ACK, detail, bytes up, bytes down, time of the last data
 _MAX_REPORTS: Final = 1024
 
@@ -53,7 +55,7 @@ def load() -> ctypes.CDLL:
     """Load the native relay and declare its functions. Raises ``OSError`` if it is unavailable."""
     machine = platform.machine()
     path = object_file(machine)
-    if machine not in MACHINES:
+    if machine not in ARCHITECTURES:
         raise OSError(f"architecture {machine} is not supported")
     if not path.exists():
         raise OSError("the library has not been built: run make bpf")
@@ -66,7 +68,7 @@ def load() -> ctypes.CDLL:
     return library
 
 
-class CompiledRelay:
+class NativeRelay:
     """A client, and its connection to a server."""
 
     __slots__ = ("address", "assignment", "client", "closed", "connect_by", "connected", "mover", "port", "seen", "tried")
@@ -74,7 +76,7 @@ class CompiledRelay:
     assignment: Assignment
     connect_by: float
 
-    def __init__(self, mover: CompiledMover, client: int, address: int, port: int, now: float) -> None:
+    def __init__(self, mover: NativeBackend, client: int, address: int, port: int, now: float) -> None:
         self.mover = mover
         self.client = client
         self.address = address
@@ -90,12 +92,12 @@ class CompiledRelay:
         delays_acks = server.bytes_out > 0 and not server.needs_ack  # so far the server has only sent responses
         eager = self.assignment.service.scheduler.counts_connections
         self.mover.relays[self.client] = self
-        self.mover.orders.append(_ORDER.pack(self.client, server.sockaddr, delays_acks, eager, preface))
+        self.mover.connect_requests.append(_CONNECT_REQUEST.pack(self.client, server.sockaddr, delays_acks, eager, preface))
 
     def disconnect(self) -> None:
         self.mover.library.relevo_disconnect(self.mover.handle, self.client)
 
-    def turn_away(self) -> None:
+    def reject(self) -> None:
         self.closed = True
         self.mover.relays.pop(self.client, None)
         self.mover.library.relevo_reset(self.mover.handle, self.client)
@@ -108,41 +110,44 @@ class CompiledRelay:
         return self.client, self.mover.library.relevo_server(self.mover.handle, self.client)
 
 
-class CompiledMover:
+class NativeBackend:
     """The relays of one epoll set."""
 
     def __init__(self, owner: Owner, library: ctypes.CDLL, epoll: int) -> None:
         self.owner = owner
         self.library = library
-        self.relays: dict[int, CompiledRelay] = {}  # by the client's descriptor
+        self.relays: dict[int, NativeRelay] = {}  # by the client's descriptor
         self._wait = library.relevo_wait
         # The library keeps pointers to these two buffers, so they must live as long as ``handle``.
         reports = ctypes.create_string_buffer(_MAX_REPORTS * _REPORT.size)
         clients = ctypes.create_string_buffer(_MAX_CLIENTS * _CLIENT.size)
         self._reports, self._clients = memoryview(reports).cast("B"), memoryview(clients).cast("B")
-        self.orders: list[bytes] = []  # queued until ``flush``
+        self.connect_requests: list[bytes] = []  # queued until ``flush``
         self.handle = _POINTER(library.relevo_open(epoll, reports, clients))
         if not self.handle:
             raise MemoryError
 
-    def accept(self, listener: socket.socket, limit: int) -> list[CompiledRelay]:
+    def accept(self, listener: socket.socket, limit: int) -> list[NativeRelay]:
         count = self.library.relevo_accept(self.handle, listener.fileno(), limit)
         if count < 0:
             raise OSError(-count, os.strerror(-count))
         now = self.owner.now
         clients = _CLIENT.iter_unpack(self._clients[: count * _CLIENT.size])
-        return [CompiledRelay(self, client, high << 64 | low if high else low, port, now) for client, port, high, low in clients]
+        return [NativeRelay(self, client, high << 64 | low if high else low, port, now) for client, port, high, low in clients]
 
     def flush(self) -> None:
         """Start the queued connections."""
-        while self.orders:
-            orders, self.orders = self.orders[:_MAX_REPORTS], self.orders[_MAX_REPORTS:]  # each may have a report
-            self.read_reports(self.library.relevo_connect(self.handle, b"".join(orders), len(orders)))
+        while self.connect_requests:
+            connect_requests, self.connect_requests = (
+                self.connect_requests[:_MAX_REPORTS],
+                self.connect_requests[_MAX_REPORTS:],
+            )  # each may have a report
+            self.read_reports(self.library.relevo_connect(self.handle, b"".join(connect_requests), len(connect_requests)))
 
-    def wait(self, limit_s: float) -> list[tuple[int, int]]:
+    def wait(self, timeout_s: float) -> list[tuple[int, int]]:
         """Let the library copy data until it has something to report; return the events of Python's descriptors."""
         owner = self.owner
-        count = self._wait(self.handle, owner.clock(), limit_s)
+        count = self._wait(self.handle, owner.clock(), timeout_s)
         owner.now = owner.clock()
         return self.read_reports(count)
 
@@ -164,7 +169,7 @@ class CompiledMover:
             if state == _ENDED:
                 del relays[client]
                 relay.closed = True
-                owner.forget(relay)
+                owner.relay_closed(relay)
             elif state == _FAILED:
                 owner.connect_failed(relay, detail)
             else:
@@ -174,7 +179,7 @@ class CompiledMover:
                     owner.half_closed(relay)
         return events
 
-    def count(self) -> None:
+    def update_counters(self) -> None:
         """Collect a report for every relay that was active since its last report."""
         cursor = ctypes.c_int(0)  # each call fills the buffer and advances this; -1 after the last relay
         while cursor.value >= 0:

@@ -8,7 +8,7 @@ from typing import Final
 HERE: Final = Path(__file__).parent
 SOURCE: Final = HERE / "relay.c"
 OBJECTS: Final = HERE / "objects"
-MACHINES: Final = ("x86_64", "aarch64")
+ARCHITECTURES: Final = ("x86_64", "aarch64")
 """The supported architectures, as uname(2) names them."""
 
 

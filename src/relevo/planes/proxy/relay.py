@@ -21,7 +21,7 @@ from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI, EPOLLRDHUP
 from typing import Final, Protocol
 
 from relevo.planes.proxy import relay_interface
-from relevo.planes.proxy.loop import EDGES
+from relevo.planes.proxy.loop import RELAY_EVENTS
 from relevo.planes.proxy.splice_pipes import Pipe, PipePool
 from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment
@@ -56,7 +56,7 @@ class Owner(relay_interface.Owner, Protocol):
     def closing(self, *descriptors: int) -> None:
         """Remove the handlers of descriptors that are about to be closed."""
 
-    def later(self, task: Callable[[], None]) -> None:
+    def defer(self, task: Callable[[], None]) -> None:
         """Run ``task`` when the current batch of events is done."""
 
 
@@ -74,7 +74,7 @@ class Flow:
         self.pipe: Pipe | None = None  # once the flow splices
         self.piped = 0  # bytes in the pipe
         self.full_reads = 0
-        self.transferred = 0  # bytes since the last ``Relay.count``
+        self.transferred = 0  # bytes since the last ``Relay.update_counters``
         self.writes = 0
         self.eof = False  # the source has reached EOF
         self.shut = False  # the sink has been shut down
@@ -99,7 +99,7 @@ class Flow:
             if self.full_reads >= FULL_READS_BEFORE_SPLICE and self._take_pipe():
                 self._splice()
                 return
-        self.relay.owner.later(self._resume)
+        self.relay.owner.defer(self._resume)
 
     def _copy(self) -> int:
         """Read and write once; return the bytes moved, 0 when there is nothing more to do now."""
@@ -175,7 +175,7 @@ class Flow:
             except OSError:
                 self.relay.abort()
                 return
-        self.relay.owner.later(self._resume)
+        self.relay.owner.defer(self._resume)
 
     def _resume(self) -> None:
         """Continue a flow that yielded to other connections: no new event will arrive for this data."""
@@ -261,9 +261,9 @@ class Relay:
         try:
             with contextlib.suppress(BlockingIOError):
                 sock.connect((endpoint.address, endpoint.port))
-            self.owner.watch(sock.fileno(), EDGES, self.on_server)
+            self.owner.watch(sock.fileno(), RELAY_EVENTS, self.on_server)
             if not self.watched:  # otherwise this is a retry with another server
-                self.owner.watch(self.client.fileno(), EDGES, self.on_client)
+                self.owner.watch(self.client.fileno(), RELAY_EVENTS, self.on_client)
                 self.watched = True
         except OSError as error:
             self.disconnect()
@@ -276,7 +276,7 @@ class Relay:
     def descriptors(self) -> tuple[int, int]:
         return self.client.fileno(), self.server.fileno()
 
-    def turn_away(self) -> None:
+    def reject(self) -> None:
         """Reset a client that has no server."""
         self.closed = True
         self.owner.closing(self.client.fileno())
@@ -326,7 +326,7 @@ class Relay:
         except OSError:
             self.abort()
 
-    def count(self) -> None:
+    def update_counters(self) -> None:
         """Add the bytes transferred since the last call to the server's counters."""
         self.assignment.server.bytes_in += self.up.transferred
         self.assignment.server.bytes_out += self.down.transferred
@@ -349,7 +349,7 @@ class Relay:
         if self.closed:
             return
         self.closed = True
-        self.count()
+        self.update_counters()
         for flow in (self.up, self.down):
             flow.eof = flow.shut = True
             if flow.pipe is not None:
@@ -360,12 +360,12 @@ class Relay:
         self.owner.closing(self.client.fileno(), self.server.fileno())
         self.client.close()
         self.server.close()
-        self.owner.forget(self)
+        self.owner.relay_closed(self)
         # Break the reference cycle with the flows; otherwise each connection stays in memory until garbage collection.
         self.up = self.down = NO_FLOW
 
 
-class PythonMover:
+class PythonBackend:
     """The relay backend that copies data in Python."""
 
     def __init__(
@@ -391,11 +391,11 @@ class PythonMover:
     def flush(self) -> None:
         """Do nothing: a relay connects at once."""
 
-    def count(self) -> None:
+    def update_counters(self) -> None:
         """Bring the counters of the servers up to date."""
         for relay in self._relays:
             assert isinstance(relay, Relay)
-            relay.count()
+            relay.update_counters()
 
     def close(self) -> None:
         """Close the idle pipes."""

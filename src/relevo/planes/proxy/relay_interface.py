@@ -31,7 +31,7 @@ class Relay(Protocol):
     def disconnect(self) -> None:
         """Abandon the connection attempt; another server may be tried next."""
 
-    def turn_away(self) -> None:
+    def reject(self) -> None:
         """Reset a client that has no server, without notifying the owner."""
 
     def abort(self) -> None:
@@ -55,11 +55,11 @@ class Owner(Protocol):
     def half_closed(self, relay: Relay) -> None:
         """One direction has ended."""
 
-    def forget(self, relay: Relay) -> None:
+    def relay_closed(self, relay: Relay) -> None:
         """The relay has ended, and its sockets are closed."""
 
 
-class Mover(Protocol):
+class RelayBackend(Protocol):
     """A relay backend, which creates relays and waits for events."""
 
     def accept(self, listener: socket.socket, limit: int) -> Sequence[Relay]:
@@ -68,10 +68,10 @@ class Mover(Protocol):
     def flush(self) -> None:
         """Start the queued connections."""
 
-    def wait(self, limit_s: float) -> Sequence[tuple[int, int]]:
+    def wait(self, timeout_s: float) -> Sequence[tuple[int, int]]:
         """Wait for events, and set the owner's ``now``; return those of other descriptors, as descriptor and mask."""
 
-    def count(self) -> None:
+    def update_counters(self) -> None:
         """Update ``seen``, ``connected`` and the half-close state of all relays, and the byte counters of their servers."""
 
     def close(self) -> None:

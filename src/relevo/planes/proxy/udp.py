@@ -4,7 +4,8 @@
     client ◀─ the service's socket ◀───────────── _reply ◀───────────── the session's socket ◀─ server
 
 A client keeps its server while its session lasts, as with IPVS. If a server's port turns out to be closed before its first
-reply, ``_pass_on`` resends the client's requests to another server. ``Host.unserved`` is called for clients with no server.
+reply, ``_redispatch`` resends the client's requests to another server. ``SessionOwner.on_unserved`` is called for clients with no
+server.
 
 A batch of datagrams is first read, then assigned, then sent, because the interpreter is slower right after a system call.
 """
@@ -22,53 +23,53 @@ from typing import Final, Protocol
 from relevo.model import Endpoint
 from relevo.model import Protocol as Transport
 from relevo.model.service_table import Connection
-from relevo.planes.interface import PickRefusal
+from relevo.planes.interface import RejectReason
 from relevo.planes.proxy.listener import bound_socket
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.relay_interface import MAX_TRIES
-from relevo.planes.proxy.resource_exhaustion import Shortages, reason_of
-from relevo.planes.proxy.udp_sessions import BRIEF, Address, Session, Sessions
+from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
+from relevo.planes.proxy.udp_sessions import SHORT_FLOW_DATAGRAMS, Address, Session, Sessions
 from relevo.planes.servers import Server, address_number
 from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
-DATAGRAMS: Final = 64
+MAX_BATCH: Final = 64
 """Maximum datagrams read from one socket before the others are served."""
 MAX_DATAGRAM: Final = 65_535
 RECEIVE_BUFFER: Final = 4 << 20
 """Receive buffer of a service, capped by net.core.rmem_max. The default size is full after 256 small datagrams."""
-KEPT_SIZE: Final = 1500
+MAX_RESEND_SIZE: Final = 1500
 """Requests up to this size are kept, so that they can be resent to another server."""
-MANY_DROPS: Final = 100
+OVERLOAD_DROPS: Final = 100
 """Drops between two sweeps that indicate overload. A few are normal: the kernel also counts bad checksums."""
 _SO_MEMINFO: Final = 55
 _DROPS: Final = struct.Struct("=32xI")  # the field SK_MEMINFO_DROPS of that option
 
 
-class Host(Protocol):
+class SessionOwner(Protocol):
     """The engine members that a UDP listener uses."""
 
     table: ServiceTable
     sessions: Sessions
-    shortages: Shortages
-    unserved: Callable[[Address, Endpoint], None]
+    exhaustion: ExhaustionLog
+    on_unserved: Callable[[Address, Endpoint], None]
 
-    def room_for_sessions(self) -> int:
+    def session_capacity(self) -> int:
         """Return how many sessions the descriptors allow, including the open ones."""
 
-    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+    def reject(self, service: Service, reason: RejectReason, endpoint: Endpoint) -> None:
         """Count a client that gets no server."""
 
 
 class UdpListener:
     """The socket of a UDP service, and the forwarding of its datagrams."""
 
-    def __init__(self, loop: Loop, host: Host, service: Service) -> None:
+    def __init__(self, loop: Loop, owner: SessionOwner, service: Service) -> None:
         self.loop = loop
-        self.host = host
+        self.owner = owner
         self.service = service
         self.socket: socket.socket | None = None
-        self._sessions = host.sessions
+        self._sessions = owner.sessions
         self._by_client: dict[Address, Session] = {}
         self._readable: list[Session | None] = []  # in this loop iteration; ``None`` is the service's own socket
         self._unsent: list[tuple[Session, bytes]] = []
@@ -93,7 +94,7 @@ class UdpListener:
     def _on_event(self, session: Session | None, mask: int) -> None:
         """Queue a readable socket until the end of the batch, when new sockets may be opened (``loop.py``)."""
         if not self._readable:
-            self.loop.later(self._serve)
+            self.loop.defer(self._serve)
         self._readable.append(session)
 
     def _serve(self) -> None:
@@ -107,23 +108,23 @@ class UdpListener:
     def _receive(self, listener: socket.socket) -> None:
         datagrams = []
         with contextlib.suppress(OSError):  # normally EAGAIN: no more datagrams
-            for _ in range(DATAGRAMS):
+            for _ in range(MAX_BATCH):
                 datagrams.append(listener.recvfrom(MAX_DATAGRAM))
         self._forward(datagrams)
 
     def _forward(self, datagrams: Iterable[tuple[bytes, Address]], tried: tuple[Server, ...] = ()) -> None:
         """Send datagrams to the servers of their clients."""
         sessions, virtual = self._sessions, self.service.entry.key.endpoint
-        limit = min(sessions.max_sessions, self.host.room_for_sessions())
+        limit = min(sessions.max_sessions, self.owner.session_capacity())
         for data, client in datagrams:
             session = self._by_client.get(client)
             if session is not None:
                 session.from_client += 1
-                sessions.used(session)
+                sessions.touch(session)
             elif (session := self._open(client, tried, limit)) is None:
-                self.host.unserved(client[:2], virtual)
+                self.owner.on_unserved(client[:2], virtual)
                 continue
-            if not session.from_server and session.from_client <= BRIEF and len(data) <= KEPT_SIZE:
+            if not session.from_server and session.from_client <= SHORT_FLOW_DATAGRAMS and len(data) <= MAX_RESEND_SIZE:
                 session.requests += (data,)
             version = session.assignment.server.entry.proxy_protocol  # not in the kept requests: the next server may have none
             preface = header(version, Endpoint(*client[:2]), virtual, stream=False) if version else b""
@@ -143,16 +144,16 @@ class UdpListener:
 
     def _open(self, client: Address, tried: tuple[Server, ...], limit: int) -> Session | None:
         """Return a new session with a server that was not ``tried``; on failure, count the reason and return ``None``."""
-        host, sessions, service = self.host, self._sessions, self.service
+        owner, sessions, service = self.owner, self._sessions, self.service
         while sessions.count >= limit:
-            if not sessions.make_room():
-                lack = PickRefusal.NO_PORT if limit == sessions.max_sessions else PickRefusal.TOO_MANY
-                host.refuse(service, lack, service.entry.key.endpoint)
+            if not sessions.evict():
+                reason = RejectReason.NO_PORT if limit == sessions.max_sessions else RejectReason.TOO_MANY_CONNECTIONS
+                owner.reject(service, reason, service.entry.key.endpoint)
                 return None
-        assignment = host.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
+        assignment = owner.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
         if not isinstance(assignment, Assignment):
             if tried:  # otherwise the table has counted it
-                service.refused[PickRefusal.CONNECT_FAILED] += 1
+                service.refused[RejectReason.CONNECT_FAILED] += 1
             return None
         server = assignment.server
         if spare := sessions.spare.get(server):
@@ -161,8 +162,8 @@ class UdpListener:
             try:
                 session = Session(self._connect(server.entry.endpoint), self._by_client)
             except OSError as error:
-                host.refuse(service, reason_of(error.errno), server.entry.endpoint)
-                host.table.close(assignment)
+                owner.reject(service, reason_for_errno(error.errno), server.entry.endpoint)
+                owner.table.close(assignment)
                 return None
             server.connections.add(session)
             self.loop.watch(session.socket.fileno(), select.EPOLLIN, partial(self._on_event, session))
@@ -178,7 +179,7 @@ class UdpListener:
                 sock.connect((server.address, server.port))
             except BlockingIOError:  # other programs have used up the ports: release one of ours
                 self._flush()
-                self._sessions.make_room()
+                self._sessions.evict()
                 self._sessions.close_spare()
                 sock.connect((server.address, server.port))
         except OSError:
@@ -188,41 +189,41 @@ class UdpListener:
 
     def _reply(self, listener: socket.socket, sessions: Iterable[Session]) -> None:
         """Forward the servers' replies to their clients."""
-        answers, refused = [], []
+        replies, refused = [], []
         for session in sessions:
             if session.has_ended:  # its next client must not receive replies meant for the previous one
                 self._sessions.close_spare()
                 continue
             try:
                 # A first reply is rarely followed by more. If it is, epoll reports the socket again.
-                for _ in range(DATAGRAMS if session.from_server else 1):
+                for _ in range(MAX_BATCH if session.from_server else 1):
                     data = session.socket.recv(MAX_DATAGRAM)
-                    answers.append((session, len(data)))
+                    replies.append((session, len(data)))
                     listener.sendto(data, session.client)
             except ConnectionRefusedError:
                 refused.append(session)
             except OSError:
                 pass  # nothing more, another ICMP error of an earlier datagram, or a full buffer
-        for session, size in answers:
+        for session, size in replies:
             session.from_server += 1
             session.requests = ()  # the server works, so they will not be resent
-            self._sessions.used(session)
+            self._sessions.touch(session)
             session.assignment.server.bytes_out += size
         for session in refused:
             self._refused(session)
 
     def _refused(self, session: Session) -> None:
         """End a session whose server's port is closed."""
-        if not session.has_ended:  # ``make_room`` may have ended it meanwhile
+        if not session.has_ended:  # ``evict`` may have ended it meanwhile
             self._sessions.close(session)
-            self.loop.later(lambda: self._pass_on(session))
+            self.loop.defer(lambda: self._redispatch(session))
 
-    def _pass_on(self, session: Session) -> None:
+    def _redispatch(self, session: Session) -> None:
         """Resend the requests of a refused session to another server, so that the client does not have to time out."""
         tried = (*session.tried, session.assignment.server)
         if self.socket is None or not session.requests or len(tried) == MAX_TRIES:
-            self.service.refused[PickRefusal.CONNECT_FAILED] += 1
-            self.host.unserved(session.client[:2], self.service.entry.key.endpoint)
+            self.service.refused[RejectReason.CONNECT_FAILED] += 1
+            self.owner.on_unserved(session.client[:2], self.service.entry.key.endpoint)
             return
         self._forward([(request, session.client) for request in session.requests], tried)
 
@@ -231,12 +232,12 @@ class UdpListener:
         assert self.socket is not None
         with contextlib.suppress(OSError, struct.error):  # a sandboxed kernel may not support this
             (dropped,) = _DROPS.unpack(self.socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _DROPS.size))
-            lately = (dropped - self._dropped) % 2**32  # the counter wraps around
+            new_drops = (dropped - self._dropped) % 2**32  # the counter wraps around
             self._dropped = dropped
-            if lately:
-                self.service.refused[PickRefusal.TOO_BUSY] += lately
-            if lately >= MANY_DROPS:
-                self.host.shortages.note(PickRefusal.TOO_BUSY, self.service.entry.key.endpoint, refused=True)
+            if new_drops:
+                self.service.refused[RejectReason.TOO_BUSY] += new_drops
+            if new_drops >= OVERLOAD_DROPS:
+                self.owner.exhaustion.record(RejectReason.TOO_BUSY, self.service.entry.key.endpoint, refused=True)
 
     def connections(self) -> list[Connection]:
         """Return the sessions as connections."""
@@ -256,5 +257,5 @@ class UdpListener:
             virtual=self.service.entry.key.endpoint,
             server=session.assignment.server.entry.endpoint,
             state="UDP",
-            expires_s=max(0.0, self._sessions.ends_at(session) - self.loop.now),
+            expires_s=max(0.0, self._sessions.expires_at(session) - self.loop.now),
         )

@@ -2,11 +2,12 @@
 
 Every session uses a local port and a descriptor, and UDP does not signal its end. A DNS resolver uses a new port for each query:
 with IPVS's timeout of five minutes, a hundred queries per second would use up all ports. Each session is therefore in one of
-three queues, based on its datagram counts, and ``make_room`` first evicts those that have probably finished:
+three queues, based on its datagram counts, and ``evict`` first evicts those that have probably finished:
 
     unanswered   the client has sent more datagrams than the server
     answered     the server has sent at least as many as the client
-    streams      the server has replied, one side has sent more than ``BRIEF`` datagrams, and the service is not DNS
+    streams      the server has replied, one side has sent more than ``SHORT_FLOW_DATAGRAMS`` datagrams, and the service is not
+    DNS
 
 The eBPF data plane uses the same rules.
 """
@@ -23,15 +24,15 @@ from typing import Final
 from relevo.planes.proxy.loop import Loop
 from relevo.planes.servers import Server
 from relevo.planes.table import Assignment, ServiceTable
-from relevo.planes.user_space import IDLE
+from relevo.planes.user_space import DEFAULT_TIMEOUTS
 
-BRIEF: Final = 2
+SHORT_FLOW_DATAGRAMS: Final = 2
 """Maximum datagrams each way in a short UDP flow: resolvers send their A and AAAA queries together."""
 DNS_PORT: Final = 53
 """A DNS session is never a stream, although a busy resolver reuses the same port repeatedly."""
-DNS_S: Final = 10.0
+DNS_IDLE_S: Final = 10.0
 """Idle timeout for DNS. Other sessions end early only by eviction: a SIP phone registers, and is called minutes later."""
-STREAM_S: Final = 120.0
+STREAM_MIN_IDLE_S: Final = 120.0
 """A stream is not evicted until it has been idle for this long (RFC 4787 REQ-5)."""
 MAX_SPARE: Final = 64
 """Maximum sockets kept for reuse. Servers reply in bursts, so sessions do not end in the order that new ones need."""
@@ -76,7 +77,7 @@ class Sessions:
     """The sessions of all UDP services."""
 
     def __init__(self, loop: Loop, table: ServiceTable) -> None:
-        self.idle_s: float = IDLE.udp_s
+        self.idle_s: float = DEFAULT_TIMEOUTS.udp_s
         self.max_sessions = 20_000  # fallback if the kernel's port range cannot be read
         self.count = 0
         self._loop = loop
@@ -88,7 +89,7 @@ class Sessions:
         """Evicted sessions by server; those under ``None`` must not be reused. A new client of the same server reuses the socket:
         opening, registering and closing one is a third of the cost of a request.
         """
-        self._follow_port_range()
+        self._update_session_limit()
 
     def begin(self, session: Session, client: Address, assignment: Assignment, tried: tuple[Server, ...]) -> None:
         """Assign a new or reused session to a client, and count its first datagram."""
@@ -118,10 +119,14 @@ class Sessions:
             for session in self.spare.popitem()[1]:
                 self._close_socket(session)
 
-    def used(self, session: Session) -> None:
+    def touch(self, session: Session) -> None:
         """Move a session to the end of its queue, after its datagram has been counted."""
         session.seen = self._loop.now
-        if session.from_server and (session.from_client > BRIEF or session.from_server > BRIEF) and not session.is_dns:
+        if (
+            session.from_server
+            and (session.from_client > SHORT_FLOW_DATAGRAMS or session.from_server > SHORT_FLOW_DATAGRAMS)
+            and not session.is_dns
+        ):
             queue = self._streams
         elif session.from_server < session.from_client:
             queue = self._unanswered
@@ -133,9 +138,9 @@ class Sessions:
         del session.queue[session]
         queue[session] = None
         session.queue = queue
-        self._table.settle(session.assignment, settled=queue is self._answered)
+        self._table.set_answered(session.assignment, answered=queue is self._answered)
 
-    def make_room(self) -> bool:
+    def evict(self) -> bool:
         """Evict the session that is least likely to be used again into ``spare``; return whether there was one.
 
         It is taken from the longer of ``answered`` and ``unanswered``. A flood of answered requests then leaves slow servers time
@@ -144,7 +149,7 @@ class Sessions:
         longer = self._answered if len(self._answered) >= len(self._unanswered) else self._unanswered
         queue = longer or self._streams
         oldest = next(iter(queue), None)
-        if oldest is None or (queue is self._streams and self._loop.now - oldest.seen < STREAM_S):
+        if oldest is None or (queue is self._streams and self._loop.now - oldest.seen < STREAM_MIN_IDLE_S):
             return False
         self._end(oldest)
         # Do not reuse a socket on which a reply may still arrive, or that has an unsent datagram from this batch.
@@ -152,19 +157,19 @@ class Sessions:
         self.spare[oldest.assignment.server if is_reusable else None].append(oldest)
         return True
 
-    def ends_at(self, session: Session) -> float:
+    def expires_at(self, session: Session) -> float:
         """Return when a session expires if it stays idle."""
-        return session.seen + (min(DNS_S, self.idle_s) if session.is_dns else self.idle_s)
+        return session.seen + (min(DNS_IDLE_S, self.idle_s) if session.is_dns else self.idle_s)
 
     def expire(self, now: float) -> None:
         """Close the sessions that were idle for too long."""
-        self._follow_port_range()  # an administrator may widen the range while this runs
+        self._update_session_limit()  # an administrator may widen the range while this runs
         self.close_spare()
         # Only the front of each queue can have expired. Scanning all sessions would delay a busy DNS service.
-        silent_since = now - min(DNS_S, self.idle_s)
+        idle_since = now - min(DNS_IDLE_S, self.idle_s)
         for queue in (self._streams, self._answered, self._unanswered):
-            for session in list(takewhile(lambda session: session.seen <= silent_since, queue)):
-                if self.ends_at(session) <= now:
+            for session in list(takewhile(lambda session: session.seen <= idle_since, queue)):
+                if self.expires_at(session) <= now:
                     self.close(session)
 
     def close(self, session: Session) -> None:
@@ -183,7 +188,7 @@ class Sessions:
         self._loop.closing(session.socket.fileno())
         session.socket.close()
 
-    def _follow_port_range(self) -> None:
+    def _update_session_limit(self) -> None:
         """Allow three quarters of the node's ports: other programs and the health checks need UDP too."""
         with contextlib.suppress(OSError, ValueError):
             first, last = map(int, PORT_RANGE.read_bytes().split())

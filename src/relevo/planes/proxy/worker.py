@@ -34,7 +34,7 @@ from relevo.planes.proxy.udp_sessions import Address
 from relevo.wire.framing import Deframer
 
 READ_SIZE: Final = 1 << 16
-REFUSALS_PER_S: Final = 200
+ICMP_ERRORS_PER_S: Final = 200
 """Rate limit for ICMP errors, like the kernel's. Further datagrams without a server are dropped silently."""
 
 
@@ -66,13 +66,13 @@ class ControlConnection:
 
     def _handle(self, body: bytes) -> Reply:
         match decode_request(body):
-            case Apply(operations=operations, spared=spared):
+            case Apply(operations=operations, retained=retained):
                 # By identity, because two operations may be equal.
-                reasons = {id(refused.operation): refused.reason for refused in self.engine.apply(operations, spared)}
+                reasons = {id(refused.operation): refused.reason for refused in self.engine.apply(operations, retained)}
                 identities = enumerate(map(id, operations))
                 return Reply(refused={index: reasons[identity] for index, identity in identities if identity in reasons})
             case Observe():
-                return Reply(services=self.engine.observe(), events=self.engine.shortages.take())
+                return Reply(services=self.engine.observe(), events=self.engine.exhaustion.take())
             case ListConnections():
                 return Reply(connections=self.engine.connections())
             case DropConnections(wanted=wanted):
@@ -98,7 +98,7 @@ class ControlConnection:
         self.connection.close()
 
 
-class Refuser:
+class IcmpErrorRequester:
     """Requests ICMP errors for unserved datagrams from the supervisor: this process must not have CAP_NET_RAW."""
 
     def __init__(self, engine: Engine, alive: socket.socket) -> None:
@@ -110,7 +110,7 @@ class Refuser:
     def __call__(self, client: Address, virtual: Endpoint) -> None:
         if self._second != int(self._engine.now):
             self._second, self._sent = int(self._engine.now), 0
-        if self._sent < REFUSALS_PER_S:
+        if self._sent < ICMP_ERRORS_PER_S:
             self._sent += 1
             # Frames are never split: a Unix socket accepts such small writes whole or not at all.
             with contextlib.suppress(OSError):
@@ -125,7 +125,7 @@ def serve(
     ``library`` is the native relay; without it, Python copies the data.
     """
     engine = Engine(library=library)
-    engine.unserved = Refuser(engine, alive)
+    engine.on_unserved = IcmpErrorRequester(engine, alive)
     commands.setblocking(False)
 
     def accept_balancer() -> None:
@@ -135,9 +135,9 @@ def serve(
             return  # the balancer has closed it, or no descriptor is left: it connects again
         ControlConnection(engine, connection)  # the engine keeps it alive through its handler
 
-    engine.watch(commands.fileno(), select.EPOLLIN, lambda mask: engine.later(accept_balancer))
+    engine.watch(commands.fileno(), select.EPOLLIN, lambda mask: engine.defer(accept_balancer))
     engine.watch(alive.fileno(), select.EPOLLIN | select.EPOLLRDHUP, lambda mask: engine.stop())
-    libc.settle_memory()
+    libc.freeze_and_trim_memory()
     # Collect garbage rarely: closed relays leave no cycles, and a full collection over 10 000 connections would delay every
     # packet by tens of milliseconds.
     gc.set_threshold(200_000, 50, 1000)

@@ -18,8 +18,8 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from relevo.wire.ipvs_netlink import Daemon, DaemonState, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
-from tests.unit.complexity import grows_evenly
-from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, Running, connection, relevo
+from tests.unit.complexity import grows_linearly
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, relevo
 
 RATES = """\
 Prot LocalAddress:Port                 CPS    InPPS   OutPPS    InBPS   OutBPS
@@ -41,11 +41,11 @@ def listed(*options: str) -> str:
     return out.getvalue()
 
 
-def answering(monkeypatch: pytest.MonkeyPatch, tables: Iterator[list[ServiceState]]) -> None:
+def mock_daemon_tables(monkeypatch: pytest.MonkeyPatch, tables: Iterator[list[ServiceState]]) -> None:
     def ask(_run_dir: Path, _request: Any) -> TableAnswer:
         return TableAnswer(table=TableView(next(tables)))
 
-    monkeypatch.setattr(daemon_table, "ask", ask)
+    monkeypatch.setattr(daemon_table, "send_request", ask)
 
 
 def test_rates_are_computed_from_two_samples(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -53,7 +53,7 @@ def test_rates_are_computed_from_two_samples(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(daemon_table.time, "monotonic", lambda: next(times))
     monkeypatch.setattr(daemon_table.time, "sleep", lambda seconds: None)
     readings = (Traffic(connections=5, bytes_in=1000), Traffic(connections=25, bytes_in=9000))
-    answering(monkeypatch, iter([states(1, traffic) for traffic in readings]))
+    mock_daemon_tables(monkeypatch, iter([states(1, traffic) for traffic in readings]))
     assert listed("--rate").partition("\n")[2] == RATES
 
 
@@ -69,7 +69,7 @@ def test_change_without_daemon_reports_that_no_daemon_is_running(tmp_path: Path)
 
 
 def test_rejected_timeouts_print_the_daemons_reason(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(daemon_table, "ask", lambda *_: TableAnswer(problem="the proxy has ended"))
+    monkeypatch.setattr(daemon_table, "send_request", lambda *_: TableAnswer(problem="the proxy has ended"))
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(["--set", "1", "2", "3"]) == 255
     assert errors.getvalue() == "the proxy has ended\n"
@@ -92,7 +92,7 @@ def test_connections_timeouts_and_daemons_are_listed_as_json(monkeypatch: pytest
 
 def test_save_warns_that_fullnat_is_restored_as_nat(monkeypatch: pytest.MonkeyPatch) -> None:
     server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT))
-    answering(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))
+    mock_daemon_tables(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))
     out, errors = io.StringIO(), io.StringIO()
     assert Program(lambda: DaemonTable(Path()), io.StringIO(), out, errors).run(["-S", "-n"]) == 0
     assert (out.getvalue().endswith(" -m -w 1\n"), "would be restored as NAT" in errors.getvalue()) == (True, True)
@@ -100,14 +100,14 @@ def test_save_warns_that_fullnat_is_restored_as_nat(monkeypatch: pytest.MonkeyPa
 
 def test_listing_time_is_linear_in_the_number_of_services(monkeypatch: pytest.MonkeyPatch) -> None:
     def listing(count: int) -> Callable[[], object]:
-        answering(monkeypatch, iter([states(count)]))
+        mock_daemon_tables(monkeypatch, iter([states(count)]))
         return lambda: listed("--nosort")
 
-    assert grows_evenly(listing, times=3)
+    assert grows_linearly(listing, times=3)
 
 
 def test_daemon_table_supports_the_same_changes_as_the_kernel_table(
-    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+    running: RunningDaemon, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RELEVO_RUN_DIR", str(running.run_dir))
     manual = f"-t 127.0.41.101:{served_port}"
@@ -130,18 +130,18 @@ def test_daemon_table_supports_the_same_changes_as_the_kernel_table(
     for zero, connections in ((f"-Z -t {VIRTUAL}:{served_port}", "1"), ("-Z", "0")):
         assert (ipvsadm(zero), ipvsadm(f"-Ln {manual} --stats").split()[-5]) == ("", connections)
     assert ipvsadm(f"-D {manual}") + ipvsadm("-L --daemon") + ipvsadm(f"-Z {manual}") == "No such service\n"
-    for impossible in (
+    for unsupported in (
         f"-A {manual} -p --pe sip",
         "-A --sctp-service 127.0.41.101:80",
         "--start-daemon master",
         "--stop-daemon master",
     ):
-        assert ipvsadm(impossible) != ""
+        assert ipvsadm(unsupported) != ""
     assert running.relevo("status", "-L").out == ipvsadm("-Ln")
     assert ipvsadm("-Ln --nosort").split()[-5] == f"{FIRST}:{served_port}", "the newest comes first"
     assert ipvsadm(f"-A {manual}") == ""
-    for undone in (f"-e -t {VIRTUAL}:{served_port} -r {FIRST} -m -w 0", "-C"):
-        status, out, err = relevo("ipvsadm", *undone.split())
+    for reverted in (f"-e -t {VIRTUAL}:{served_port} -r {FIRST} -m -w 0", "-C"):
+        status, out, err = relevo("ipvsadm", *reverted.split())
         assert (status, out, f"TCP {VIRTUAL}:{served_port} is in the daemon's configuration" in err, "drain" in err) == (
             0,
             "",

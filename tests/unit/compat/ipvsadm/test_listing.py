@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 
 from relevo.compat.ipvsadm import listing
-from relevo.compat.ipvsadm.grammar import Names, parse
-from relevo.wire.ipvs_netlink import TCP, Counters, Destination, Identity, Service
+from relevo.compat.ipvsadm.grammar import Resolvers, parse
+from relevo.wire.ipvs_netlink import TCP, Counters, Destination, Service, ServiceId
 
-WEB = Identity(protocol=TCP, address="192.0.2.10", port=80)
-NUMBERS = listing.Naming()
+WEB = ServiceId(protocol=TCP, address="192.0.2.10", port=80)
+NUMBERS = listing.NameFormatter()
 
 
-def listed(options: str, counters: Counters, naming: listing.Naming = NUMBERS) -> list[str]:
+def listed(options: str, counters: Counters, naming: listing.NameFormatter = NUMBERS) -> list[str]:
     """Return the lines of a service and of its server."""
     server = Destination(address="10.0.0.1", port=80, weight=21, active=22, inactive=23, persistent=24, counters=counters)
     table = [(Service(identity=WEB, counters=counters), [server])]
-    return listing.services(table, parse(["-L", *options.split()], Names()), naming).splitlines()[2:]
+    return listing.services(table, parse(["-L", *options.split()], Resolvers()), naming).splitlines()[2:]
 
 
 @pytest.mark.parametrize(
@@ -54,5 +54,5 @@ def test_counter_is_scaled_to_nine_columns_unless_exact(number: int, scaled: str
 
 
 def test_long_name_is_truncated_to_column_width() -> None:
-    service, server = listed("", Counters(), listing.Naming(lambda address: "n" * 40))
+    service, server = listed("", Counters(), listing.NameFormatter(lambda address: "n" * 40))
     assert (service.split()[1], server.split()[1]) == ("n" * 33, "n" * 28)

@@ -116,18 +116,18 @@ def test_connections_are_read_from_ip_vs_conn(ipvsadm: Ipvsadm, tmp_path: Path) 
 
 
 def test_names_are_resolved_in_both_directions_with_numeric_fallback(ipvsadm: Ipvsadm, monkeypatch: pytest.MonkeyPatch) -> None:
-    def knows(answers: dict[tuple[object, ...], object]) -> Callable[..., object]:
-        def look_up(*question: object) -> object:
-            if question not in answers:
+    def fake_resolver(answers: dict[tuple[object, ...], object]) -> Callable[..., object]:
+        def look_up(*query: object) -> object:
+            if query not in answers:
                 raise OSError("not found")
-            return answers[question]
+            return answers[query]
 
         return look_up
 
-    monkeypatch.setattr(socket, "gethostbyname", knows({("dns.example",): "192.0.2.53"}))
-    monkeypatch.setattr(socket, "gethostbyaddr", knows({("192.0.2.53",): ("dns.example", [], [])}))
-    monkeypatch.setattr(socket, "getservbyname", knows({("domain", "udp"): 53}))
-    monkeypatch.setattr(socket, "getservbyport", knows({(53, "udp"): "domain"}))
+    monkeypatch.setattr(socket, "gethostbyname", fake_resolver({("dns.example",): "192.0.2.53"}))
+    monkeypatch.setattr(socket, "gethostbyaddr", fake_resolver({("192.0.2.53",): ("dns.example", [], [])}))
+    monkeypatch.setattr(socket, "getservbyname", fake_resolver({("domain", "udp"): 53}))
+    monkeypatch.setattr(socket, "getservbyport", fake_resolver({(53, "udp"): "domain"}))
     saved = "-A -u dns.example:domain -s rr\n-a -u dns.example:domain -r 10.2.0.53:5353 -m -w 1\n"
     assert ipvsadm("-R", saved)[0] == 0
     assert ipvsadm("-S")[1] == saved

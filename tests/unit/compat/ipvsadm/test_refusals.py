@@ -21,7 +21,7 @@ def printed(monkeypatch: pytest.MonkeyPatch, line: str, answer: TableAnswer) -> 
     def ask(_run_dir: Path, _request: Any) -> TableAnswer:
         return answer
 
-    monkeypatch.setattr(daemon_table, "ask", ask)
+    monkeypatch.setattr(daemon_table, "send_request", ask)
     errors = io.StringIO()
     assert Program(lambda: daemon_table.DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(line.split())
     return errors.getvalue().rstrip("\n")
@@ -36,7 +36,7 @@ def printed(monkeypatch: pytest.MonkeyPatch, line: str, answer: TableAnswer) -> 
         (f"-a {SERVICE} {SERVER}", Kind.DESTINATION_EXISTS, "Destination already exists"),
         (f"-a {SERVICE} {SERVER}", Kind.UNDEFINED_SERVICE, "Service not defined"),
         (f"-d {SERVICE} {SERVER}", Kind.NO_DESTINATION, "No such destination"),
-        (f"-A {SERVICE}", Kind.MANY_SERVICES, INVALID),
+        (f"-A {SERVICE}", Kind.TOO_MANY_SERVICES, INVALID),
     ],
 )
 def test_error_kind_selects_the_ipvsadm_message(monkeypatch: pytest.MonkeyPatch, line: str, kind: Kind, text: str) -> None:

@@ -18,7 +18,7 @@ from relevo.wire.ipvs_netlink import Command
 from tests.unit.in_process_daemon import until
 
 SAVED = "-A -t 192.0.2.1:80 -s rr\n-a -t 192.0.2.1:80 -r 10.0.0.1:80 -m -w 1\n"
-WAYS = {
+ENCODINGS = {
     "plain": SAVED.encode(),
     "with BOM": codecs.BOM_UTF8 + SAVED.encode(),
     "Windows": SAVED.replace("\n", "\r\n").encode(),
@@ -28,40 +28,40 @@ WAYS = {
 }
 
 
-class Recorded:
+class RecordingTable:
     """A fake table that records the changes."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[Command, str]] = []
+        self.changes_made: list[tuple[Command, str]] = []
         self.batches: list[int] = []
 
     def change(self, changes: Sequence[Change]) -> list[int]:
         self.batches.append(len(changes))
         for command, service, server in changes:
             of_service = f"{service.identity.address}:{service.identity.port} {service.scheduler}"
-            self.told.append((command, f"{server.address}:{server.port}" if server else of_service))
+            self.changes_made.append((command, f"{server.address}:{server.port}" if server else of_service))
         return [0] * len(changes)
 
     def flush(self) -> None:
         self.batches.append(0)
 
 
-def restore(data: bytes) -> tuple[int, Recorded, str]:
-    table, errors = Recorded(), io.StringIO()
-    inside = io.TextIOWrapper(io.BytesIO(data), "ascii")
-    return Program(lambda: cast(Any, table), inside, io.StringIO(), errors).run(["-R"]), table, errors.getvalue()
+def restore(data: bytes) -> tuple[int, RecordingTable, str]:
+    table, errors = RecordingTable(), io.StringIO()
+    stdin = io.TextIOWrapper(io.BytesIO(data), "ascii")
+    return Program(lambda: cast(Any, table), stdin, io.StringIO(), errors).run(["-R"]), table, errors.getvalue()
 
 
-@pytest.mark.parametrize("data", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("data", ENCODINGS.values(), ids=ENCODINGS)
 def test_restore_accepts_any_encoding_and_line_ending(data: bytes) -> None:
     status, table, errors = restore(data)
     assert (status, errors) == (0, "")
-    assert table.told == [(Command.NEW_SERVICE, "192.0.2.1:80 rr"), (Command.NEW_DEST, "10.0.0.1:80")]
+    assert table.changes_made == [(Command.NEW_SERVICE, "192.0.2.1:80 rr"), (Command.NEW_DEST, "10.0.0.1:80")]
 
 
 def test_undecodable_input_is_rejected_with_the_cause() -> None:
     status, table, errors = restore(codecs.BOM_UTF16_LE + b"-")
-    assert (status, table.told) == (REFUSED, [])
+    assert (status, table.changes_made) == (REFUSED, [])
     assert errors == "cannot read the saved table: invalid UTF-16 at byte 3: save the file as UTF-8\n"
 
 
@@ -73,12 +73,12 @@ def test_changes_are_batched_until_another_command_or_a_syntax_error() -> None:
 
 
 def test_lines_are_applied_while_the_input_pipe_stays_open() -> None:
-    table, (ours, theirs) = Recorded(), os.pipe()
-    with open(ours) as inside:
-        program = Program(lambda: cast(Any, table), inside, io.StringIO(), io.StringIO())
+    table, (ours, theirs) = RecordingTable(), os.pipe()
+    with open(ours) as stdin:
+        program = Program(lambda: cast(Any, table), stdin, io.StringIO(), io.StringIO())
         restoring = threading.Thread(target=program.run, args=(["-R"],))
         restoring.start()
         with open(theirs, "wb", 0) as writer:
             writer.write(SAVED.encode())
-            until(lambda: len(table.told) == 2, "both lines")
+            until(lambda: len(table.changes_made) == 2, "both lines")
         restoring.join()

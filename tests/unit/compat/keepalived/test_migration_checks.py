@@ -35,7 +35,7 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
     """Run a strict check of ``usual.conf`` while a fake keepalived runs with the given options and files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(migration_checks, "DEFAULT_CONFIGURATION", "usual.conf")
-    for name, file in ("PROCESSES", "pid"), ("OWN_UNIT", "unit"), ("DEFAULTS", "defaults"):
+    for name, file in ("UNIT_PIDS_FILE", "pid"), ("UNIT_ALIAS", "unit"), ("DEFAULTS", "defaults"):
         monkeypatch.setattr(migration_checks, name, Path(file))
     Path("unit.d").mkdir()
 
@@ -71,8 +71,8 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
 def test_option_and_unit_conflicts_are_reported(
     checked: Checked, options: str, files: dict[str, str], status: int, said: str
 ) -> None:
-    ended, findings = checked(options, files)
-    assert (ended, said in findings) == (status, True), findings
+    exit_status, diagnostics = checked(options, files)
+    assert (exit_status, said in diagnostics) == (status, True), diagnostics
 
 
 @pytest.mark.parametrize(

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from relevo.compat.keepalived.options import HELP, BadOption, read
+from relevo.compat.keepalived.options import HELP, BadOption, parse_arguments
 
 
 def test_short_long_and_abbreviated_options_are_parsed() -> None:
-    arguments = read(["-nlD", "-ffile", "-p", "pid", "--vrrp_pid=v", "--config-i", "me", "-tlog", "--dont-fork", "--", "-x"])
+    arguments = parse_arguments(
+        ["-nlD", "-ffile", "-p", "pid", "--vrrp_pid=v", "--config-i", "me", "-tlog", "--dont-fork", "--", "-x"]
+    )
     flags = {"dont-fork": "", "log-console": "", "log-detail": ""}
     assert arguments.given == flags | {"use-file": "file", "pid": "pid", "vrrp_pid": "v", "config-id": "me", "config-test": "log"}
     assert arguments.rest == ["-x"]
-    assert read(["-t", "-f", "x"]).given == {"config-test": "", "use-file": "x"}
+    assert parse_arguments(["-t", "-f", "x"]).given == {"config-test": "", "use-file": "x"}
     for wrong in ("--no", "--p"):  # ambiguous prefixes
         with pytest.raises(BadOption):
-            read([wrong])
+            parse_arguments([wrong])
 
 
 @pytest.mark.parametrize(
@@ -30,7 +32,7 @@ def test_short_long_and_abbreviated_options_are_parsed() -> None:
     ],
 )
 def test_option_values_are_separated_from_positional_arguments(words: str, values: dict[str, str], rest: list[str]) -> None:
-    arguments = read(words.split())
+    arguments = parse_arguments(words.split())
     assert (arguments.given, arguments.rest) == (values, rest)
 
 
@@ -47,9 +49,9 @@ def test_option_values_are_separated_from_positional_arguments(words: str, value
 )
 def test_invalid_option_error_names_the_option(words: str, said: str) -> None:
     with pytest.raises(BadOption, match=f"^{said}$"):
-        read(words.split())
+        parse_arguments(words.split())
 
 
 def test_every_no_effect_option_in_the_help_is_accepted() -> None:
     for word in HELP.partition("Accepted without effect:")[2].split():
-        read([word, "value"])
+        parse_arguments([word, "value"])

@@ -15,8 +15,8 @@ from msgspec.structs import asdict
 
 from relevo.compat.keepalived import command
 from relevo.compat.keepalived import command as places
-from relevo.compat.keepalived.command import pid_files_of, run_folder
-from relevo.compat.keepalived.options import read
+from relevo.compat.keepalived.command import pid_files_of, run_directory
+from relevo.compat.keepalived.options import parse_arguments
 from relevo.daemon.launch import Start
 from relevo.daemon.options import Scope
 from relevo.host.files import run_dir
@@ -25,37 +25,37 @@ from relevo.model.process import PlaneAtStop, Processes
 SERVICE = "virtual_server 127.0.9.1 80 {\nprotocol TCP\nreal_server 127.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}\n"
 
 
-class Ran(NamedTuple):
+class Result(NamedTuple):
     status: object
     out: str
     err: str
     start: Start | None
 
 
-Keepalived = Callable[..., Ran]
+Keepalived = Callable[..., Result]
 
 
 @pytest.fixture
 def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Iterator[Keepalived]:
     """Run a command line on a file with a service plus extra text, with /run and /var/lib redirected to ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(places, "PID_FOLDER", str(tmp_path))
+    monkeypatch.setattr(places, "PID_DIRECTORY", str(tmp_path))
     monkeypatch.setattr(run_dir, "_runtime_path", lambda given: Path(given or "run"))
     monkeypatch.setattr(places, "state_directory", lambda given, _: run_dir.private_directory(Path(given or "state")))
     monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
 
-    def run(words: str, text: str = "") -> Ran:
-        parted: list[str] = []
+    def run(words: str, text: str = "") -> Result:
+        forked: list[str] = []
         started: list[Start] = []
-        monkeypatch.setattr(command, "split", parted.append)
-        monkeypatch.setattr(command, "hand_over", started.append)
+        monkeypatch.setattr(command, "fork_parser", forked.append)
+        monkeypatch.setattr(command, "send_to_daemon", started.append)
         monkeypatch.setattr(sys, "argv", ["keepalived", "-f", "k.conf", *words.split()])
         Path("k.conf").write_text(SERVICE + text)
         with pytest.raises(SystemExit) as end:
             command.main()
-        assert parted or not started, "the process must fork before it starts the daemon"
-        return Ran(end.value.code, *capfd.readouterr(), started[0] if started else None)
+        assert forked or not started, "the process must fork before it starts the daemon"
+        return Result(end.value.code, *capfd.readouterr(), started[0] if started else None)
 
     umask = os.umask(0o022)
     yield run
@@ -89,9 +89,9 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
 def test_output_and_status_of_options_that_start_no_daemon(
     keepalived: Keepalived, words: str, text: str, status: int, out: str, err: str
 ) -> None:
-    ran = keepalived(words, text)
-    assert (ran.status, ran.out, ran.start) == (status, out, None)
-    assert err in ran.err if err else not ran.err
+    result = keepalived(words, text)
+    assert (result.status, result.out, result.start) == (status, out, None)
+    assert err in result.err if err else not result.err
 
 
 def test_config_test_appends_to_log_file_and_rejects_symlink(keepalived: Keepalived) -> None:
@@ -113,34 +113,38 @@ def test_config_test_appends_to_log_file_and_rejects_symlink(keepalived: Keepali
 )
 def test_options_reach_the_daemon(keepalived: Keepalived, words: str, differences: dict[str, object]) -> None:
     starts: list[Any] = [keepalived(line).start for line in ("", words)]
-    usual, asked = ({**asdict(start), **asdict(start.options), "options": None} for start in starts)
-    assert {name: value for name, value in asked.items() if value != usual[name]} == differences
+    defaults, requested = ({**asdict(start), **asdict(start.options), "options": None} for start in starts)
+    assert {name: value for name, value in requested.items() if value != defaults[name]} == differences
 
 
 def test_daemon_starts_despite_warning_and_dump_hides_secrets(keepalived: Keepalived, tmp_path: Path) -> None:
     instance = "vrrp_instance V {\ninterface lo\nvirtual_router_id 1\nauthentication {\nauth_type PASS\nauth_pass sesame\n}\n}\n"
-    ran = keepalived("-d", f"nonsense 5\n{instance}")
-    assert ran.start is not None
-    assert (ran.start.options.file, ran.start.options.in_place_of_keepalived) == (str(tmp_path / "k.conf"), True)
-    assert ("unknown keyword" in ran.err, '"virtual_router_id": 1' in ran.err, "sesame" in ran.err) == (True, True, False)
+    result = keepalived("-d", f"nonsense 5\n{instance}")
+    assert result.start is not None
+    assert (result.start.options.file, result.start.options.in_place_of_keepalived) == (str(tmp_path / "k.conf"), True)
+    assert ("unknown keyword" in result.err, '"virtual_router_id": 1' in result.err, "sesame" in result.err) == (
+        True,
+        True,
+        False,
+    )
 
 
 def test_own_pid_file_or_namespace_gets_separate_directories(
     keepalived: Keepalived, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def folders_of(words: str) -> tuple[str, str]:
+    def directories_of(words: str) -> tuple[str, str]:
         start = keepalived(words).start
         assert start is not None
         return str(start.options.runtime.relative_to(tmp_path)), str(start.options.state.relative_to(tmp_path))
 
-    assert folders_of("") == folders_of("-p keepalived.pid") == ("run", "state")
-    assert folders_of("-s blue") == ("run-blue", "state/blue")
-    assert folders_of("-p a/router.pid") == folders_of("-p a/router.pid") != folders_of("-p b/router.pid")
-    assert folders_of("-p /proc/none/main")[0].startswith("run-main-"), "an unwritable PID file does not prevent the start"
+    assert directories_of("") == directories_of("-p keepalived.pid") == ("run", "state")
+    assert directories_of("-s blue") == ("run-blue", "state/blue")
+    assert directories_of("-p a/router.pid") == directories_of("-p a/router.pid") != directories_of("-p b/router.pid")
+    assert directories_of("-p /proc/none/main")[0].startswith("run-main-"), "an unwritable PID file does not prevent the start"
     (tmp_path / "state/orders.json").touch()
-    assert folders_of("-s blue") == ("run", "state"), "state left by an older release belongs to this daemon"
+    assert directories_of("-s blue") == ("run", "state"), "state left by an older release belongs to this daemon"
     monkeypatch.setenv("RELEVO_STATE_DIR", "named")
-    assert folders_of("-s blue") == ("run", "named")
+    assert directories_of("-s blue") == ("run", "named")
 
 
 @pytest.mark.parametrize(("name", "runs"), [("/usr/sbin/keepalived", True), ("cat", False)])
@@ -150,8 +154,8 @@ def test_pid_file_blocks_start_only_if_its_process_is_a_daemon(keepalived: Keepa
         os.write(process.stdin.fileno(), b".")
         process.stdout.read(1)  # now it has its command line
         Path("keepalived.pid").write_text(f"{process.pid}\n")
-        ran = keepalived("")
-    assert (ran.status, ran.err) == ((1, f"daemon is already running with PID {process.pid}\n") if runs else (None, ""))
+        result = keepalived("")
+    assert (result.status, result.err) == ((1, f"daemon is already running with PID {process.pid}\n") if runs else (None, ""))
 
 
 @pytest.mark.parametrize(
@@ -166,14 +170,14 @@ def test_pid_file_blocks_start_only_if_its_process_is_a_daemon(keepalived: Keepa
     ],
 )
 def test_pid_file_paths_match_keepalived(options: list[str], processes: dict[str, Any], main: str, director: str) -> None:
-    files = pid_files_of(read(options), Processes(**processes))
+    files = pid_files_of(parse_arguments(options), Processes(**processes))
     assert (str(files["main"]), str(files["director"])) == (main, director)
 
 
 def test_named_instance_has_its_own_run_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("RELEVO_RUN_DIR", raising=False)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert run_folder(Processes(instance="foo")) == "/run/relevo-foo"
-    assert run_folder(Processes()) is None
+    assert run_directory(Processes(instance="foo")) == "/run/relevo-foo"
+    assert run_directory(Processes()) is None
     monkeypatch.setenv("RELEVO_RUN_DIR", "/there")
-    assert run_folder(Processes(instance="foo")) == "/there"
+    assert run_directory(Processes(instance="foo")) == "/there"

@@ -217,7 +217,7 @@ def test_lvs_id_sets_router_id_with_warning():
 def test_each_word_of_mangled_address_is_reported_and_valid_recipients_remain():
     result = with_globals("notification_email {\n[email protected] ops@example.net\n}")
     assert result.configuration.global_defs.mail.recipients == ("ops@example.net",)
-    assert [found.place.column for found in result.findings] == [1, 8]
+    assert [found.position.column for found in result.diagnostics] == [1, 8]
 
 
 def test_repeated_global_defs_blocks_are_merged():
@@ -252,7 +252,7 @@ def test_quoted_words_become_plain_text(body):
 
 @pytest.mark.parametrize("number", ["9" * 5000, "999", "seven"])
 def test_invalid_positional_sync_id_is_reported(number):
-    assert len(with_globals(f"lvs_sync_daemon eth1 VI {number}").findings) == 1
+    assert len(with_globals(f"lvs_sync_daemon eth1 VI {number}").diagnostics) == 1
 
 
 @pytest.mark.parametrize(
@@ -297,7 +297,9 @@ def test_invalid_webhook_is_rejected_without_leaking_it(given):
 def test_second_webhook_replaces_first_with_warning():
     result = compile_text("global_defs {\nwebhook https://a.example/one\nwebhook https://b.example/two\n}", "f")
     assert result.configuration.global_defs.mail.webhook == "https://b.example/two"
-    assert "only one webhook is supported: the earlier webhook receives no alerts" in [each.message for each in result.findings]
+    assert "only one webhook is supported: the earlier webhook receives no alerts" in [
+        each.message for each in result.diagnostics
+    ]
 
 
 def test_repeated_lvs_sysctls_blocks_are_merged():

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.config import Findings, Severity
+from relevo.config import Diagnostics, Severity
 from relevo.config.language.cursor import Cursor, Rejected, canonical_address
 from relevo.config.text.tokenizer import Line, words
 from relevo.config.text.tree import Statement
@@ -13,30 +13,30 @@ from relevo.model import Endpoint, Script
 
 def cursor(line: str) -> Cursor:
     first, *args = words(line)
-    return Cursor(Statement(first, args, Line("f", 1, line), 0), Findings())
+    return Cursor(Statement(first, args, Line("f", 1, line), 0), Diagnostics())
 
 
-def only(at: Cursor) -> tuple[str, str, int]:
-    (found,) = at.findings
-    return found.severity, found.message, found.place.column
+def only_diagnostic(at: Cursor) -> tuple[str, str, int]:
+    (found,) = at.diagnostics
+    return found.severity, found.message, found.position.column
 
 
-def refused(at: Cursor, read, *arguments) -> tuple[str, str, int]:
+def rejected(at: Cursor, read, *arguments) -> tuple[str, str, int]:
     with pytest.raises(Rejected):
         read(*arguments)
-    return only(at)
+    return only_diagnostic(at)
 
 
 def test_words_are_read_from_left_to_right():
     at = cursor("k a b c")
-    assert (at.more(), at.peek(), at.word(), at.peek()) == (True, "a", "a", "b")
+    assert (at.has_more(), at.peek(), at.word(), at.peek()) == (True, "a", "a", "b")
     assert at.rest() == ["b", "c"]
-    assert (at.more(), at.peek(), at.rest()) == (False, "", [])
+    assert (at.has_more(), at.peek(), at.rest()) == (False, "", [])
 
 
 def test_a_missing_word_is_reported_at_the_keyword():
     at = cursor("  priority")
-    assert refused(at, at.word, "a priority") == (Severity.MISSING, "'priority' needs a priority", 3)
+    assert rejected(at, at.word, "a priority") == (Severity.MISSING, "'priority' needs a priority", 3)
 
 
 def test_diagnostic_points_at_the_last_word_read_by_default():
@@ -46,14 +46,14 @@ def test_diagnostic_points_at_the_last_word_read_by_default():
     at.warn("here")
     at.warn("there", word=3)
     at.report(Severity.NOTE, "keyword", word=0)
-    assert [(found.message, found.place.column) for found in at.findings] == [("here", 5), ("there", 7), ("keyword", 1)]
+    assert [(found.message, found.position.column) for found in at.diagnostics] == [("here", 5), ("there", 7), ("keyword", 1)]
 
 
 @pytest.mark.parametrize(("text", "value"), [("0", 0), ("7", 7), ("-5", -5), ("+5", 5), ("007", 7), ("100", 100), ("-100", -100)])
 def test_integer_in_range_is_accepted(text, value):
     at = cursor(f"k {text}")
     assert at.integer(-100, 100) == value
-    assert len(at.findings) == 0
+    assert len(at.diagnostics) == 0
 
 
 @pytest.mark.parametrize(
@@ -62,14 +62,14 @@ def test_integer_in_range_is_accepted(text, value):
 def test_trailing_text_after_integer_is_ignored_with_a_warning(text, value, tail):
     at = cursor(f"k {text}")
     assert at.integer(-100, 100) == value
-    assert only(at) == (Severity.WARNING, f"'{tail}' after the number {value} is ignored", 3)
+    assert only_diagnostic(at) == (Severity.WARNING, f"'{tail}' after the number {value} is ignored", 3)
 
 
 @pytest.mark.parametrize(("text", "value"), [("1_0", 1), ("5-3", 5), ("80-81", 80)])
 def test_only_the_leading_digits_are_the_number(text, value):
     at = cursor(f"k {text}")
     assert at.integer(0, 100) == value
-    assert len(at.findings) == 1
+    assert len(at.diagnostics) == 1
 
 
 @pytest.mark.parametrize(
@@ -88,18 +88,18 @@ def test_invalid_integer_is_rejected(text, message):
     at = cursor(f"k {text}")
     with pytest.raises(Rejected):
         at.integer(-100, 100, "a count")
-    assert at.findings.items[-1].message == message
-    assert at.findings.items[-1].severity is Severity.ERROR
+    assert at.diagnostics.items[-1].message == message
+    assert at.diagnostics.items[-1].severity is Severity.ERROR
 
 
 @pytest.mark.parametrize(("low", "value"), [(0, 0), (-5, 0), (1, None)])
 def test_non_numeric_word_is_0_if_0_is_in_range(low, value):
     at = cursor("k off")
     if value is None:
-        assert refused(at, lambda: at.integer(low, 9, "a count", words=True))[1] == "'off' is not a count"
+        assert rejected(at, lambda: at.integer(low, 9, "a count", words=True))[1] == "'off' is not a count"
     else:
         assert at.integer(low, 9, "a count", words=True) == value
-        assert only(at) == (Severity.ERROR, "'off' is not a count: using 0, as in keepalived", 3)
+        assert only_diagnostic(at) == (Severity.ERROR, "'off' is not a count: using 0, as in keepalived", 3)
 
 
 def test_very_long_number_is_rejected_without_exception():
@@ -118,15 +118,15 @@ def test_seconds_are_kept_to_the_microsecond(text, value):
 @pytest.mark.parametrize("text", ["-1", "10.5", "nan", "inf", "-inf", "1e300", "10s", '""'])
 def test_invalid_time_is_rejected(text):
     at = cursor(f"k {text}")
-    assert refused(at, at.seconds, 0, 10)[0] is Severity.ERROR
+    assert rejected(at, at.seconds, 0, 10)[0] is Severity.ERROR
 
 
 def test_non_numeric_time_is_0_as_in_keepalived():
     at = cursor("k off")
     assert at.seconds(0, 10) == 0.0
-    assert only(at) == (Severity.ERROR, "'off' is not a valid time: using 0, as in keepalived", 3)
+    assert only_diagnostic(at) == (Severity.ERROR, "'off' is not a valid time: using 0, as in keepalived", 3)
     at = cursor("k off")
-    assert refused(at, at.seconds, 1, 10)[1] == "'off' is not a valid time"
+    assert rejected(at, at.seconds, 1, 10)[1] == "'off' is not a valid time"
 
 
 def test_time_with_underscore_is_rejected():
@@ -146,7 +146,7 @@ def test_booleans(line, value):
 @pytest.mark.parametrize("text", ["ON", "True", "1", "0", "maybe"])
 def test_invalid_boolean_is_rejected(text):
     at = cursor(f"k {text}")
-    assert refused(at, at.boolean) == (Severity.ERROR, f"invalid boolean value '{text}'", 3)
+    assert rejected(at, at.boolean) == (Severity.ERROR, f"invalid boolean value '{text}'", 3)
 
 
 @pytest.mark.parametrize("text", ["starttls", "STARTTLS", "StartTLS"])
@@ -161,24 +161,24 @@ def test_choice_is_case_sensitive(text, written):
         assert at.choice(["PASS", "AH"], "a type") == text
         return
     assert (
-        refused(at, at.choice, ["PASS", "AH"], "a type")[1]
+        rejected(at, at.choice, ["PASS", "AH"], "a type")[1]
         == f"'{text}' is not a type: values are case-sensitive, as in keepalived"
     )
-    assert at.findings.items[0].hint == f"write {written}"
+    assert at.diagnostics.items[0].hint == f"write {written}"
 
 
 @pytest.mark.parametrize(("text", "hint"), [("starttl", "did you mean 'starttls'?"), ("zebra", "use one of: none starttls")])
 def test_invalid_choice_gets_a_hint(text, hint):
     at = cursor(f"k {text}")
-    assert refused(at, at.choice, ["none", "starttls"], "a kind") == (Severity.ERROR, f"'{text}' is not a kind", 3)
-    assert at.findings.items[0].hint == hint
+    assert rejected(at, at.choice, ["none", "starttls"], "a kind") == (Severity.ERROR, f"'{text}' is not a kind", 3)
+    assert at.diagnostics.items[0].hint == hint
 
 
 def test_a_hint_names_the_choice_as_listed():
     at = cursor("k MASTR")
     with pytest.raises(Rejected):
         at.choice(["MASTER", "BACKUP"], "a state")
-    assert at.findings.items[0].hint == "did you mean 'MASTER'?"
+    assert at.diagnostics.items[0].hint == "did you mean 'MASTER'?"
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,7 @@ def test_addresses_are_returned_in_canonical_form(text, canonical):
 )
 def test_invalid_address_is_rejected(text):
     at = cursor(f"k {text}")
-    severity, message, _ = refused(at, at.address, "a peer")
+    severity, message, _ = rejected(at, at.address, "a peer")
     assert severity is Severity.ERROR
     assert message.endswith("is not a peer")
 
@@ -227,7 +227,7 @@ def test_address_suffix_is_ignored_with_a_warning(text, tail):
     at = cursor(f"k {text}")
     address = text.removesuffix(tail)
     assert at.address("a peer") == address
-    assert only(at) == (Severity.WARNING, f"'{tail}' after the address {address} is ignored", 3)
+    assert only_diagnostic(at) == (Severity.WARNING, f"'{tail}' after the address {address} is ignored", 3)
 
 
 @pytest.mark.parametrize("text", ["5s", "5.5"])
@@ -235,14 +235,14 @@ def test_strict_integer_rejects_trailing_text(text):
     at = cursor(f"k {text}")
     with pytest.raises(Rejected):
         at.integer(0, 9, "a count", lenient=False)
-    assert only(at) == (Severity.ERROR, f"'{text}' is not a count", 3)
+    assert only_diagnostic(at) == (Severity.ERROR, f"'{text}' is not a count", 3)
 
 
 def test_option_without_value_is_reported():
     at = cursor("k label")
     at.word()
-    assert refused(at, at.value_of, "label", "a label") == (Severity.ERROR, "'label' needs a label: ignored", 3)
-    assert at.findings.items[0].hint == "write label <label>"
+    assert rejected(at, at.value_of, "label", "a label") == (Severity.ERROR, "'label' needs a label: ignored", 3)
+    assert at.diagnostics.items[0].hint == "write label <label>"
 
 
 @given(st.text(alphabet="0123456789.", max_size=16))
@@ -288,8 +288,8 @@ def test_invalid_endpoint_is_rejected(line):
 )
 def test_address_error_names_the_zone_port_or_brackets(word, why, hint):
     at = cursor(f"k {word}")
-    assert refused(at, at.address)[:2] == (Severity.ERROR, f"'{word}' is not an IP address{why}")
-    assert at.findings.items[0].hint.startswith(hint)
+    assert rejected(at, at.address)[:2] == (Severity.ERROR, f"'{word}' is not an IP address{why}")
+    assert at.diagnostics.items[0].hint.startswith(hint)
 
 
 def test_zone_is_only_accepted_on_ipv6_with_a_valid_interface():
@@ -304,7 +304,7 @@ def test_zone_is_only_accepted_on_ipv6_with_a_valid_interface():
 @pytest.mark.parametrize("word", ["../../x", "a/b", "..", '"a b"', '""'])
 def test_invalid_interface_name_is_rejected(word):
     at = cursor(f"k {word}")
-    assert "invalid interface name" in refused(at, at.interface)[1]
+    assert "invalid interface name" in rejected(at, at.interface)[1]
 
 
 @pytest.mark.parametrize(
@@ -323,8 +323,8 @@ def test_invalid_interface_name_is_rejected(word):
 def test_script_is_a_command_with_optional_user_and_group(line, expected):
     at = cursor(line)
     assert at.script() == expected
-    assert not at.more()
-    assert len(at.findings) == 0
+    assert not at.has_more()
+    assert len(at.diagnostics) == 0
 
 
 @pytest.mark.parametrize(
@@ -333,7 +333,7 @@ def test_script_is_a_command_with_optional_user_and_group(line, expected):
 def test_command_that_keepalived_splits_differently_gets_a_note(line, said):
     at = cursor(line)
     assert at.script() == Script(("/bin/x", "a b"))
-    assert [said in finding.message for finding in at.findings] == [True]
+    assert [said in diagnostic.message for diagnostic in at.diagnostics] == [True]
 
 
 @pytest.mark.parametrize(
@@ -351,15 +351,15 @@ def test_user_may_follow_an_unquoted_or_single_quoted_command(line, expected):
 @pytest.mark.parametrize("line", ['k ""', 'k "  "', "k \"''\""])
 def test_an_empty_command_is_rejected(line):
     at = cursor(line)
-    assert refused(at, at.script) == (Severity.ERROR, "empty command", 3)
+    assert rejected(at, at.script) == (Severity.ERROR, "empty command", 3)
 
 
 def test_a_missing_command_is_reported_as_missing():
     at = cursor("notify")
-    assert refused(at, at.script)[:2] == (Severity.MISSING, "'notify' needs a command")
+    assert rejected(at, at.script)[:2] == (Severity.MISSING, "'notify' needs a command")
 
 
 def test_command_without_absolute_path_gets_a_note():
     at = cursor("k killall -0 haproxy")
     assert at.script().argv[0] == "killall"
-    assert only(at) == (Severity.NOTE, "'killall' is not an absolute path: the program is looked up in PATH", 3)
+    assert only_diagnostic(at) == (Severity.NOTE, "'killall' is not an absolute path: the program is looked up in PATH", 3)

@@ -14,12 +14,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from relevo.config import Findings, compile_text
+from relevo.config import Diagnostics, compile_text
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.defaults import default_of, default_owners, defaults_of
 from relevo.config.language.inheritance import plan_of
-from relevo.config.language.reference import HOLE, entry, explain
-from relevo.config.language.registry import Block, Keyword, Standing
+from relevo.config.language.reference import PLACEHOLDER, entry, explain
+from relevo.config.language.registry import Block, Keyword, SupportLevel
 from relevo.config.root import ROOT
 from relevo.config.text.tree import parse
 from relevo.daemon import balancer, vrrp
@@ -164,20 +164,20 @@ SSL {
 """
 
 
-def places(block: Block, row: Keyword[Any]) -> list[Row]:
+def default_declarations(block: Block, row: Keyword[Any]) -> list[Row]:
     """Return the keywords that declare the default. A switch may have none; its outermost source is used then."""
     end = row.sources[-1] if row.sources else (block.name, row.name)
     return default_owners(block, row) or [(ALL[end[0]], ALL[end[0]].table[end[1]])]
 
 
-def other(block: Block, row: Keyword[Any]) -> Any:
+def non_default_value(block: Block, row: Keyword[Any]) -> Any:
     """Return a valid value that differs from the default."""
     default = default_of(block, row)
     for word in row.argument.limits.split():
-        findings = Findings()
-        (statement,) = parse(f"{row.name} {word}", "f", lambda pattern, including: [], findings).statements
+        diagnostics = Diagnostics()
+        (statement,) = parse(f"{row.name} {word}", "f", lambda pattern, including: [], diagnostics).statements
         with suppress(Rejected):
-            value = row.argument.read(Cursor(statement, findings))
+            value = row.argument.read(Cursor(statement, diagnostics))
             if value != default:
                 return value
     if isinstance(default, bool):
@@ -191,7 +191,7 @@ def other(block: Block, row: Keyword[Any]) -> Any:
     return default + (b"x" if isinstance(default, bytes) else 1)
 
 
-class Contributor:
+class DefaultPatcher:
     """Changes defaults at their declaration until the end of a test."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
@@ -201,14 +201,14 @@ class Contributor:
     def change(self, rows: list[Row]) -> None:
         models: dict[type[msgspec.Struct], dict[str, Any]] = {}
         for block, row in rows:
-            value, model = other(block, row), block.model_of(row)
+            value, model = non_default_value(block, row), block.model_of(row)
             if model is None or row.default is not None:
                 self._set(row, "default", value)
             else:
                 models.setdefault(model, {})[row.target or row.name] = value
         for model, defaults in models.items():
             self._replace(model, defaults)
-        self._forget()
+        self._clear_caches()
 
     def _set(self, struct: msgspec.Struct, field: str, value: Any) -> None:
         self._undone.append((struct, field, getattr(struct, field)))
@@ -227,46 +227,46 @@ class Contributor:
                 self._set(block, "models", tuple(changed if each is model else each for each in block.models))
 
     @staticmethod
-    def _forget() -> None:
+    def _clear_caches() -> None:
         plan_of.cache_clear()
         for block in ALL.values():
             block.defaults.clear()
 
-    def leave(self) -> None:
+    def restore(self) -> None:
         for struct, field, value in reversed(self._undone):
             msgspec.structs.force_setattr(struct, field, value)
-        self._forget()
+        self._clear_caches()
 
 
 @pytest.fixture
-def contributor(monkeypatch: pytest.MonkeyPatch) -> Iterator[Contributor]:
-    found = Contributor(monkeypatch)
+def patcher(monkeypatch: pytest.MonkeyPatch) -> Iterator[DefaultPatcher]:
+    found = DefaultPatcher(monkeypatch)
     yield found
-    found.leave()
+    found.restore()
 
 
 def compiled() -> tuple[Any, list[str]]:
     found = compile_text(FILE, "f")
-    return msgspec.to_builtins(found.configuration), [finding.message for finding in found.findings]
+    return msgspec.to_builtins(found.configuration), [diagnostic.message for diagnostic in found.diagnostics]
 
 
-ROWS = [
+KEYWORDS = [
     pytest.param(block, row, id=f"{block.name or 'root'}.{row.name}")
     for block in ALL.values()
     for row in block.keywords
-    if row.standing is Standing.WORKS and not (row.sets or row.alias_of) and default_of(block, row) not in (None, ())
+    if row.support is SupportLevel.SUPPORTED and not (row.sets or row.alias_of) and default_of(block, row) not in (None, ())
 ]
 
 
-@pytest.mark.parametrize(("block", "row"), ROWS)
-def test_a_default_is_changed_in_one_place(block, row, contributor):
+@pytest.mark.parametrize(("block", "row"), KEYWORDS)
+def test_a_default_is_changed_in_one_place(block, row, patcher):
     program, manual = compiled(), entry(block, row).default
-    contributor.change(places(block, row))
+    patcher.change(default_declarations(block, row))
     assert compiled() != program
     assert entry(block, row).default != manual
 
 
-def home(block: Block, row: Keyword[Any]) -> object:
+def default_location(block: Block, row: Keyword[Any]) -> object:
     """Return where a keyword's own default is declared: in the keyword or in a model field."""
     model, field = block.model_of(row), row.target or row.name
     in_model = model is not None and defaults_of(model).get(field) is not None
@@ -278,16 +278,19 @@ def test_no_default_is_declared_twice():
         for row in block.keywords:
             model = block.model_of(row)
             assert row.default is None or model is None or not defaults_of(model).get(row.target or row.name), row.name
-            chain = {home(block, row), *(home(ALL[name], ALL[name].table[keyword]) for name, keyword in row.sources)}
+            chain = {
+                default_location(block, row),
+                *(default_location(ALL[name], ALL[name].table[keyword]) for name, keyword in row.sources),
+            }
             assert len(chain - {None}) <= 1, (block.name, row.name)
 
 
 def test_default_text_without_placeholder_describes_an_unset_value():
     for block in ALL.values():
         for row in block.keywords:
-            if row.default_text and not HOLE.search(row.default_text):
+            if row.default_text and not PLACEHOLDER.search(row.default_text):
                 default = default_of(block, row)
-                assert not default or not row.argument.written(default), (block.name, row.name)
+                assert not default or not row.argument.format(default), (block.name, row.name)
 
 
 @pytest.mark.parametrize(
@@ -295,7 +298,7 @@ def test_default_text_without_placeholder_describes_an_unset_value():
     [
         ("vrrp_process_name", f"relevo-{vrrp.ROLE.name}"),
         ("checker_process_name", f"relevo-{balancer.ROLES['ipvs'].name}"),
-        ("host_name", " ".join(access_control.LOCAL)),
+        ("host_name", " ".join(access_control.LOCAL_NAMES)),
     ],
 )
 def test_default_text_matches_the_value_used_at_run_time(keyword, used):

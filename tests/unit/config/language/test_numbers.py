@@ -8,28 +8,28 @@ from itertools import product
 
 import pytest
 
-from relevo.config import Findings, compile_text
+from relevo.config import Diagnostics, compile_text
 from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.root import ROOT
 from relevo.config.text.tree import parse
-from relevo.config.tools.pair import peer_of
+from relevo.config.tools.pair import generate_peer
 from tests.unit.config.test_corpus import blocks
 
 NUMBERS = ("9" * 5000, "٣", "1_000", "0x1", "-1", "1e400")
 """Unlike C, Python has a limit of 4300 digits, and accepts non-ASCII digits and underscores."""
 BEFORE = ("", "10.0.0.1", "eth0", "1")
-ROWS = [(block, row) for block in blocks(ROOT) for row in block.keywords]
+KEYWORDS = [(block, row) for block in blocks(ROOT) for row in block.keywords]
 
 
-@pytest.mark.parametrize(("block", "row"), ROWS, ids=[f"{block.name}.{row.name}" for block, row in ROWS])
+@pytest.mark.parametrize(("block", "row"), KEYWORDS, ids=[f"{block.name}.{row.name}" for block, row in KEYWORDS])
 def test_malformed_number_raises_no_exception(block, row):
     for first, option, number in product(BEFORE, ("", *re.findall(r"\b[a-z][\w-]+", row.argument.syntax)), NUMBERS):
         line = f"{first} {option} {number}"
         text = f"{row.name} {{\n{line}\n}}" if row.argument.takes_block else f"{row.name} {line}"
-        findings = Findings()
-        (statement,) = parse(text, "f", lambda pattern, including: [], findings).statements
+        diagnostics = Diagnostics()
+        (statement,) = parse(text, "f", lambda pattern, including: [], diagnostics).statements
         with suppress(Rejected):
-            row.argument.read(Cursor(statement, findings))
+            row.argument.read(Cursor(statement, diagnostics))
 
 
 def test_non_ascii_digits_are_not_a_prefix_length():
@@ -38,4 +38,4 @@ def test_non_ascii_digits_are_not_a_prefix_length():
 
 
 def test_peer_file_is_generated_despite_a_huge_priority():
-    peer_of(f"vrrp_instance V {{\npriority {'9' * 5000}\n}}", "f")
+    generate_peer(f"vrrp_instance V {{\npriority {'9' * 5000}\n}}", "f")

@@ -31,7 +31,7 @@ def test_command_supports_escaped_quotes(written: str, arguments: tuple[str, ...
 @pytest.mark.parametrize(("written", "warnings"), [(r'"ab\"', 0), (r'"ab\"cd"', 1)])
 def test_other_values_end_at_an_escaped_quote_as_in_keepalived(written: str, warnings: int) -> None:
     result = with_globals(f"router_id {written}")
-    assert (result.configuration.global_defs.router_id, len(result.findings)) == ("ab\\", warnings)
+    assert (result.configuration.global_defs.router_id, len(result.diagnostics)) == ("ab\\", warnings)
 
 
 @pytest.mark.parametrize("name", sorted(path.name for path in CORPUS.glob("*.conf")))
@@ -39,9 +39,9 @@ def test_compiler_output_contains_only_plain_strings(name: str) -> None:
     """Diagnostics and the model are sent as JSON, and the encoder rejects subclasses of ``str``."""
     text = re.sub(r'(?<!\S)[^\s"{}#!$@~]+(?!\S)', r'"\g<0>"', corpus_text(CORPUS / name))
     result = compile_text(text, name)
-    assert msgspec.json.encode((result.configuration, result.findings.items), enc_hook=refuse_words)
+    assert msgspec.json.encode((result.configuration, result.diagnostics.items), enc_hook=reject_str_subclasses)
 
 
-def refuse_words(value: object) -> str:
+def reject_str_subclasses(value: object) -> str:
     assert not isinstance(value, str), f"{value!r} is {type(value).__name__}"
     return ""

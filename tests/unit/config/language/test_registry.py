@@ -4,17 +4,17 @@ from typing import get_args
 import msgspec
 import pytest
 
-from relevo.config import Findings, Severity
+from relevo.config import Diagnostics, Severity
 from relevo.config.language.arguments import Argument, entries, integer, text, word_list
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.evaluate import evaluate, in_braces, read
 from relevo.config.language.fields import Fields
-from relevo.config.language.inheritance import NO_BLOCKS, Outer
-from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, known
-from relevo.config.language.registry import OURS, Again, Block, Keyword
+from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
+from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, added_in
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.root import ROOT
 from relevo.config.services import checkers
-from relevo.config.services.checks import KINDS
+from relevo.config.services.checks import CHECK_TYPES
 from relevo.config.services.keywords import REAL_SERVER
 from relevo.config.text.tokenizer import Line
 from relevo.config.text.tree import Statement, parse
@@ -30,28 +30,28 @@ OUTER = Block(
         Keyword("colour", text("a colour"), "help"),
         Keyword("color", text("a colour"), "help", alias_of="colour", note="'color' is American"),
         Keyword("shade", text("a shade"), "help", note="'shade' is vague"),
-        Keyword("tag", text("a tag"), "help", again=Again.EACH),
-        Keyword("first", text("a word"), "help", again=Again.FIRST),
+        Keyword("tag", text("a tag"), "help", repeat=Repeat.EACH),
+        Keyword("first", text("a word"), "help", repeat=Repeat.FIRST),
         Keyword("level", integer(1, 9, "a level"), "help", default=5, resets=True),
-        Keyword("lid", text("a lid"), "help", below=("colour", "red")),
-        Keyword("inner", in_braces(INNER), "help", again=Again.EACH),
-        Keyword("whole", in_braces(INNER), "help", again=Again.JOIN),
-        Keyword("names", word_list("NAME"), "help", again=Again.JOIN),
+        Keyword("lid", text("a lid"), "help", prerequisite=("colour", "red")),
+        Keyword("inner", in_braces(INNER), "help", repeat=Repeat.EACH),
+        Keyword("whole", in_braces(INNER), "help", repeat=Repeat.JOIN),
+        Keyword("names", word_list("NAME"), "help", repeat=Repeat.JOIN),
     ),
     header=lambda cursor, fields: fields.__setitem__("head", cursor.word("a head")),
 )
-TOP = Block("", (Keyword("outer", in_braces(OUTER), "help", again=Again.EACH),))
+TOP = Block("", (Keyword("outer", in_braces(OUTER), "help", repeat=Repeat.EACH),))
 
 
-def evaluated(body: str) -> tuple[dict, Findings]:
-    findings = Findings()
-    tree = parse(f"outer x {{\n{body}\n}}", "f", lambda pattern, including: [], findings)
-    cursor = Cursor(tree.statements[0], findings)
-    return read(OUTER, cursor), findings
+def evaluated(body: str) -> tuple[dict, Diagnostics]:
+    diagnostics = Diagnostics()
+    tree = parse(f"outer x {{\n{body}\n}}", "f", lambda pattern, including: [], diagnostics)
+    cursor = Cursor(tree.statements[0], diagnostics)
+    return read(OUTER, cursor), diagnostics
 
 
-def reported(findings: Findings) -> list[tuple[str, str]]:
-    return [(found.severity, found.message) for found in findings]
+def reported(diagnostics: Diagnostics) -> list[tuple[str, str]]:
+    return [(found.severity, found.message) for found in diagnostics]
 
 
 @pytest.mark.parametrize(
@@ -69,12 +69,12 @@ def reported(findings: Findings) -> list[tuple[str, str]]:
     ],
 )
 def test_a_block_collects_its_keywords(body, expected):
-    fields, findings = evaluated(body)
+    fields, diagnostics = evaluated(body)
     assert fields == {"head": "x", **expected}
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
-FIRST_COUNTS = "duplicate 'first' is ignored: the first occurrence applies, as in keepalived"
+DUPLICATE_MESSAGE = "duplicate 'first' is ignored: the first occurrence applies, as in keepalived"
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ FIRST_COUNTS = "duplicate 'first' is ignored: the first occurrence applies, as i
         ("names a b", {}, "error", "'names' needs a block", "open it with '{'"),
         ("names {\na {\n}\n}", {"names": ("a",)}, "error", "unexpected block in this list: ignored", ""),
         ("inner {\nsize 10\n}", {"inner": [{}]}, "error", "10 is out of range", "a size must be in the range 0..9"),
-        ("first a\nfirst b", {"first": "a"}, "warning", FIRST_COUNTS, "remove one of the two"),
+        ("first a\nfirst b", {"first": "a"}, "warning", DUPLICATE_MESSAGE, "remove one of the two"),
         ("level 10", {"level": 5}, "error", "10 is out of range: using 5", "a level must be in the range 1..9"),
         (
             "lid x",
@@ -105,9 +105,9 @@ FIRST_COUNTS = "duplicate 'first' is ignored: the first occurrence applies, as i
     ],
 )
 def test_invalid_line_is_reported_and_the_rest_of_the_block_applies(body, expected, severity, message, hint):
-    fields, findings = evaluated(f"{body}\ntag last")
+    fields, diagnostics = evaluated(f"{body}\ntag last")
     assert fields == {"head": "x", **expected, "tag": [*expected.get("tag", []), "last"]}
-    assert [(found.severity, found.message, found.hint) for found in findings] == [(severity, message, hint)]
+    assert [(found.severity, found.message, found.hint) for found in diagnostics] == [(severity, message, hint)]
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_invalid_line_is_reported_and_the_rest_of_the_block_applies(body, expect
     ],
 )
 def test_diagnostic_for_a_keepalived_keyword_depends_on_its_block(result, message, hint):
-    assert [(found.message, found.hint) for found in result.findings] == [(message, hint)]
+    assert [(found.message, found.hint) for found in result.diagnostics] == [(message, hint)]
 
 
 @pytest.mark.parametrize(
@@ -149,26 +149,26 @@ def test_diagnostic_for_a_keepalived_keyword_depends_on_its_block(result, messag
     [("garp_master_delay", "vrrp_instance"), ("connect_port", "TCP_CHECK"), ("router_id", "global_defs")],
 )
 def test_a_misplaced_keyword_is_not_reported_as_unsupported(word, home):
-    _, findings = evaluated(f"{word} 1")
-    assert "not supported" not in findings.items[0].message
-    assert home in findings.items[0].hint
+    _, diagnostics = evaluated(f"{word} 1")
+    assert "not supported" not in diagnostics.items[0].message
+    assert home in diagnostics.items[0].hint
 
 
 def test_block_without_its_header_is_ignored():
-    findings = Findings()
-    tree = parse("outer {\ntag a\n}\nouter y {\n}", "f", lambda pattern, including: [], findings)
-    fields = Fields(Cursor(tree.statements[0], findings), TOP)
+    diagnostics = Diagnostics()
+    tree = parse("outer {\ntag a\n}\nouter y {\n}", "f", lambda pattern, including: [], diagnostics)
+    fields = Fields(Cursor(tree.statements[0], diagnostics), TOP)
     evaluate(tree.statements, fields)
     assert fields == {"outer": [{"head": "y"}]}
-    assert reported(findings) == [("missing", "'outer' needs a head")]
+    assert reported(diagnostics) == [("missing", "'outer' needs a head")]
 
 
 def test_field_diagnostic_points_at_value_keyword_or_block_header():
-    fields, findings = evaluated("colour red\ninner {\n}")
+    fields, diagnostics = evaluated("colour red\ninner {\n}")
     for name in ("colour", "inner", "head", "absent"):
         fields.report(Severity.NOTE, name, name)
-    assert fields.findings is findings
-    assert [(found.message, str(found.place)) for found in findings] == [
+    assert fields.findings is diagnostics
+    assert [(found.message, str(found.position)) for found in diagnostics] == [
         ("colour", "f:2:8"),
         ("inner", "f:3:1"),
         ("head", "f:1:1"),
@@ -201,12 +201,12 @@ COAT = Block(
 
 
 def coat(**values: object) -> Fields:
-    fields = Fields(Cursor(Statement("coat", [], Line("f", 1, "coat"), 0), Findings()), COAT)
+    fields = Fields(Cursor(Statement("coat", [], Line("f", 1, "coat"), 0), Diagnostics()), COAT)
     fields.update(values)
     return fields
 
 
-def shop(**values: object) -> Outer:
+def shop(**values: object) -> EnclosingBlocks:
     fields = Fields(coat().cursor, SHOP)
     fields.update(values)
     return NO_BLOCKS.with_block(fields)
@@ -222,7 +222,7 @@ def shop(**values: object) -> Outer:
 )
 def test_model_receives_own_and_inherited_values(own, above, expected):
     fields = coat(**own)
-    fields.above = shop(**above)
+    fields.enclosing = shop(**above)
     assert fields.into(Coat) == expected
     assert fields.into(Coat, colour="none").colour == "none"
 
@@ -235,7 +235,7 @@ def test_keyword_default_applies_if_the_model_has_none():
 def test_the_effective_value_is_the_nearest_one():
     size, heavy, pocket = COAT.table["size"], COAT.table["heavy"], COAT.table["pocket"]
     fields = coat()
-    fields.above = shop(size=4)
+    fields.enclosing = shop(size=4)
     assert (fields.effective(size), fields.effective(heavy), fields.effective(pocket)) == (4, 7, None)
     assert coat(size=1).effective(size) == 1
 
@@ -254,21 +254,21 @@ def test_entries_read_from_the_first_word_of_their_line(body):
             line.warn("first", word=1)
             seen.append(line.rest())
 
-    findings = Findings()
-    reader(Cursor(parse(body, "f", lambda pattern, including: [], findings).statements[0], findings))
+    diagnostics = Diagnostics()
+    reader(Cursor(parse(body, "f", lambda pattern, including: [], diagnostics).statements[0], diagnostics))
     assert seen[0] == ["a", "b"]
-    places = [found.place for found in findings if found.message == "first"]
+    places = [found.position for found in diagnostics if found.message == "first"]
     lines = body.split("\n")
     assert [lines[place.line - 1][place.column - 1] for place in places] == [words[0] for words in seen]
 
 
 @pytest.mark.parametrize(("body", "column"), [("names { eth0 weight }", 9), ("names {\n eth0 weight x y\n}", 2)])
 def test_missing_value_of_an_entry_is_reported_at_its_first_word(body, column):
-    findings = Findings()
-    cursor = Cursor(parse(body, "f", lambda pattern, including: [], findings).statements[0], findings)
+    diagnostics = Diagnostics()
+    cursor = Cursor(parse(body, "f", lambda pattern, including: [], diagnostics).statements[0], diagnostics)
     line = next(entries(cursor))
     line.report(Severity.MISSING, "missing", word=0)
-    assert findings.items[0].place.column == column
+    assert diagnostics.items[0].position.column == column
 
 
 # -- the tables themselves --------------------------------------------------------------------------------------------
@@ -303,9 +303,9 @@ def test_every_alias_names_a_keyword_of_its_block(block):
 
 @every_block
 def test_every_keyword_is_from_keepalived_an_alias_or_a_relevo_extension(block):
-    ours = any(row.since == OURS and row.argument.block is block for other in ALL for row in other.keywords)
+    ours = any(row.since == RELEVO_ONLY and row.argument.block is block for other in ALL for row in other.keywords)
     for keyword in block.keywords:
-        origins = [bool(known(block.name, keyword.name)), ours or keyword.since == OURS, bool(keyword.alias_of)]
+        origins = [bool(added_in(block.name, keyword.name)), ours or keyword.since == RELEVO_ONLY, bool(keyword.alias_of)]
         assert any(origins) and not (origins[0] and origins[1]), keyword.name
 
 
@@ -321,7 +321,7 @@ def test_the_table_has_every_keyword_of_keepalived_and_none_that_was_removed():
     words = {word for block in KEEPALIVED_KEYWORDS.values() for word in block}
     assert len(words) == 363
     assert not words & set(REMOVED)
-    assert (known("", "vrrp_instance"), known("HTTP_GET", "sni_name")) == ("0.5.3", "after 2.4.3")
+    assert (added_in("", "vrrp_instance"), added_in("HTTP_GET", "sni_name")) == ("0.5.3", "after 2.4.3")
 
 
 @pytest.mark.parametrize(
@@ -337,7 +337,7 @@ def test_the_table_has_every_keyword_of_keepalived_and_none_that_was_removed():
     ],
 )
 def test_the_table_is_per_block(block, word, release):
-    assert known(block, word) == release
+    assert added_in(block, word) == release
 
 
 @every_block
@@ -353,10 +353,10 @@ def test_every_argument_has_consistent_metadata(block):
 
 
 def test_each_type_of_check_has_a_kind_and_each_kind_a_type():
-    assert {kind.block.models[0] for kind in KINDS.values()} == set(get_args(Check))
+    assert {kind.block.models[0] for kind in CHECK_TYPES.values()} == set(get_args(Check))
 
 
-@pytest.mark.parametrize("kind", KINDS.values(), ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", CHECK_TYPES.values(), ids=lambda kind: kind.name)
 def test_a_kind_is_a_keyword_of_a_real_server_and_makes_checks_of_its_type(kind):
     assert REAL_SERVER.table[kind.name].argument.block is kind.block
     bodies = {
@@ -373,4 +373,4 @@ def test_a_kind_is_a_keyword_of_a_real_server_and_makes_checks_of_its_type(kind)
 
 def test_every_checker_module_registers_itself():
     files = {module.name for module in pkgutil.iter_modules(checkers.__path__)}
-    assert files - {"missing"} == {kind.build.__module__.rpartition(".")[2] for kind in KINDS.values()}
+    assert files - {"missing"} == {kind.build.__module__.rpartition(".")[2] for kind in CHECK_TYPES.values()}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.config import Surroundings, compile_text
+from relevo.config import HostEnvironment, compile_text
 from relevo.model.routes import NextHop, Route, Rule
 from tests.unit.config.compile_shortcuts import instance, messages, with_instance
 
@@ -15,7 +15,7 @@ def rules(line):
     return instance(f"virtual_rules {{\n{line}\n}}").rules
 
 
-def to(destination, gateway="", device="", **more):
+def route_to(destination, gateway="", device="", **more):
     hop = NextHop(gateway=gateway, device=device)
     return Route(destination=destination, next_hops=(hop,), **more)
 
@@ -23,20 +23,21 @@ def to(destination, gateway="", device="", **more):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("10.1.0.0/16 via 192.0.2.254", to("10.1.0.0/16", "192.0.2.254")),
-        ("default gw 192.0.2.254 dev eth1 table 7", to("0.0.0.0/0", "192.0.2.254", "eth1", table=7)),
-        ("default via fe80::1 dev eth1", to("::/0", "fe80::1", "eth1")),
-        ("src 192.0.2.1 to 10.1.0.9 via inet 192.0.2.9 metric 5", to("10.1.0.9/32", "192.0.2.9", source="192.0.2.1", metric=5)),
-        ("10.1.0.0/16", to("10.1.0.0/16", device="eth0")),
-        ("any via 192.0.2.9 table 0x10", to("0.0.0.0/0", "192.0.2.9", table=16)),
-        ("default6 dev eth1 table 0", to("::/0", device="eth1")),
-        ("all dev eth1 rtt 80 rttvar 80", to("0.0.0.0/0", device="eth1", metrics=(("rtt", 10), ("rttvar", 20)))),
+        ("10.1.0.0/16 via 192.0.2.254", route_to("10.1.0.0/16", "192.0.2.254")),
+        ("default gw 192.0.2.254 dev eth1 table 7", route_to("0.0.0.0/0", "192.0.2.254", "eth1", table=7)),
+        ("default via fe80::1 dev eth1", route_to("::/0", "fe80::1", "eth1")),
+        ("src 192.0.2.1 to 10.1.0.9 via inet 192.0.2.9 metric 5",
+         route_to("10.1.0.9/32", "192.0.2.9", source="192.0.2.1", metric=5)),
+        ("10.1.0.0/16", route_to("10.1.0.0/16", device="eth0")),
+        ("any via 192.0.2.9 table 0x10", route_to("0.0.0.0/0", "192.0.2.9", table=16)),
+        ("default6 dev eth1 table 0", route_to("::/0", device="eth1")),
+        ("all dev eth1 rtt 80 rttvar 80", route_to("0.0.0.0/0", device="eth1", metrics=(("rtt", 10), ("rttvar", 20)))),
         ("blackhole 10.1.0.0/16", Route(destination="10.1.0.0/16", kind="blackhole")),
         (
             "10.1.0.0/16 via 192.0.2.9 mtu lock 1400 rtt 1s",
-            to("10.1.0.0/16", "192.0.2.9", metrics=(("mtu", 1400), ("rtt", 1000)), locked=("mtu",)),
+            route_to("10.1.0.0/16", "192.0.2.9", metrics=(("mtu", 1400), ("rtt", 1000)), locked=("mtu",)),
         ),
-        ("10.1.0.0/16 via 192.0.2.9 no_track protocol static", to("10.1.0.0/16", "192.0.2.9")),
+        ("10.1.0.0/16 via 192.0.2.9 no_track protocol static", route_to("10.1.0.0/16", "192.0.2.9")),
     ],
 )  # fmt: skip
 def test_route_is_parsed_like_iproute2(line, expected):
@@ -144,7 +145,7 @@ def test_rule_omits_values_that_kernel_does_not_report(line, listed):
 
 def test_table_names_resolve_against_host_tables():
     text = "static_routes {\n10.1.0.0/16 via 192.0.2.9 table dmz\n10.1.0.0/16 via 192.0.2.9 table main\n}"
-    found = compile_text(text, "f", surroundings=Surroundings(tables={"dmz": 300})).configuration
+    found = compile_text(text, "f", environment=HostEnvironment(tables={"dmz": 300})).configuration
     assert [route.table for route in found.static.routes] == [300, 254]
 
 
@@ -154,7 +155,7 @@ def test_static_address_uses_default_interface_unless_dev_is_set():
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "noted"),
     [
         ("10.1.0.0/16 via 192.0.2.9", True),
         ("blackhole 10.1.0.0/16", True),
@@ -163,13 +164,13 @@ def test_static_address_uses_default_interface_unless_dev_is_set():
         ("10.1.0.0/16 via 192.0.2.9 no_track", False),
     ],
 )
-def test_route_not_monitored_by_keepalived_gets_note(line, said):
+def test_route_not_monitored_by_keepalived_gets_note(line, noted):
     found = messages(with_instance(f"virtual_routes {{\n{line}\n}}"))
-    assert any("the route to 10.1.0.0/16 has no interface: Relevo monitors it" in message for message in found) is said
+    assert any("the route to 10.1.0.0/16 has no interface: Relevo monitors it" in message for message in found) is noted
 
 
-@pytest.mark.parametrize(("lock", "said"), [("lock", True), ("", False)])
-def test_congctl_is_set_and_lock_gets_note(lock, said):
+@pytest.mark.parametrize(("lock", "noted"), [("lock", True), ("", False)])
+def test_congctl_is_set_and_lock_gets_note(lock, noted):
     result = with_instance(f"virtual_routes {{\n10.1.0.0/16 dev eth1 congctl {lock} reno\n}}")
-    assert result.configuration.vrrp_instances[0].routes == (to("10.1.0.0/16", device="eth1", congestion_control="reno"),)
-    assert any(message.startswith("note: 'lock' has no effect") for message in messages(result)) is said
+    assert result.configuration.vrrp_instances[0].routes == (route_to("10.1.0.0/16", device="eth1", congestion_control="reno"),)
+    assert any(message.startswith("note: 'lock' has no effect") for message in messages(result)) is noted

@@ -114,7 +114,7 @@ def test_check_uses_configured_port_of_real_server(kind, service_port, server_po
     assert server.endpoint == Endpoint("10.0.0.1", forwarded.get(kind, int(service_port)))
     assert server.checks[0].connect == Endpoint("10.0.0.1", checked)
     expected = [reported.format(kind=kind)] if reported and (kind != "NAT" or "{kind}" not in reported) else []
-    assert [found.message for found in result.findings] == expected
+    assert [found.message for found in result.diagnostics] == expected
 
 
 @pytest.mark.parametrize("kind", ["HTTP_GET", "SSL_GET"])
@@ -208,7 +208,7 @@ def test_invalid_status_code_is_ignored_and_others_apply(code):
     body = f"path /\nstatus_code {code} 204"
     result = with_server(f"HTTP_GET {{\nurl {{\n{body}\n}}\n}}")
     assert messages(result) == [f"error: invalid status code or range '{code}': ignored"]
-    assert result.findings.items[0].place.column == len("status_code ") + 1
+    assert result.diagnostics.items[0].position.column == len("status_code ") + 1
     assert url(body)[0] == Url(path="/", status_codes=((204, 204),))
 
 
@@ -237,7 +237,7 @@ def test_a_check_without_a_port_is_reported():
     result = compiled(
         "virtual_server 192.0.2.1 0 {\nprotocol TCP\npersistence_timeout 9\nreal_server 10.0.0.1 {\nTCP_CHECK {\n}\n}\n}",
     )
-    assert len(result.findings) == 1
+    assert len(result.diagnostics) == 1
 
 
 @pytest.mark.parametrize(

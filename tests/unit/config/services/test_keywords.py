@@ -67,7 +67,7 @@ def test_every_scheduler_is_accepted(name):
     assert service(f"lb_algo {name}").scheduler == name
 
 
-HOLES = "error: netmask '%s' is not contiguous: persistence is per address, unlike in keepalived"
+NON_CONTIGUOUS = "error: netmask '%s' is not contiguous: persistence is per address, unlike in keepalived"
 
 
 @pytest.mark.parametrize(
@@ -109,8 +109,13 @@ HOLES = "error: netmask '%s' is not contiguous: persistence is per address, unli
         ),
         ("persistence_timeout 0", "warning: persistence_timeout 0 disables persistence", "persistence_timeout_s", 0),
         ("persistence_timeout 2678401", "error: 2678401 is out of range", "persistence_timeout_s", 0),
-        ("persistence_timeout 9\npersistence_granularity 255.0.255.0", HOLES % "255.0.255.0", "persistence_granularity", 32),
-        ("persistence_timeout 9\npersistence_granularity 129", HOLES % "129", "persistence_granularity", 32),
+        (
+            "persistence_timeout 9\npersistence_granularity 255.0.255.0",
+            NON_CONTIGUOUS % "255.0.255.0",
+            "persistence_granularity",
+            32,
+        ),
+        ("persistence_timeout 9\npersistence_granularity 129", NON_CONTIGUOUS % "129", "persistence_granularity", 32),
         ("persistence_granularity none", "error: invalid netmask 'none'", "persistence_timeout_s", 0),
         ("warmup off", "error: 'off' is not a valid time: using 0, as in keepalived", "quorum", 1),
         ("quorum 0", "warning: quorum 0 could never be lost: 1 is used", "quorum", 1),
@@ -252,7 +257,7 @@ def test_all_ports_service_is_persistent(port, timeout, expected, warned):
 def test_extra_words_after_service_port_are_ignored_with_warning(words):
     result = compiled(f"virtual_server 192.0.2.1 80 {words} {{\nprotocol TCP\n{SERVER}\n}}")
     assert messages(result) == [f"warning: '{words}' at the end of the virtual_server line is ignored"]
-    assert result.findings.items[0].place.column == 29
+    assert result.diagnostics.items[0].position.column == 29
     assert len(result.configuration.virtual_servers) == 1
 
 
@@ -568,15 +573,15 @@ def test_sorry_server_of_other_ip_version_requires_tun_or_fullnat(line, kept):
     ],
 )
 def test_a_mark_has_the_ip_version_of_the_first_server_without_a_tunnel(body, ipv6):
-    marked, said = pool("fwmark 1", body)
-    assert (marked.keys[0].is_ipv6, said) == (ipv6, [])
+    marked, reported = pool("fwmark 1", body)
+    assert (marked.keys[0].is_ipv6, reported) == (ipv6, [])
 
 
 @pytest.mark.parametrize("written", ["255.255.255.0", "0"])
 def test_ipv6_granularity_must_be_prefix_length(written):
-    served, said = pool("fd00::1 80", f"protocol TCP\npersistence_granularity {written}\nreal_server fd00::2 80 {{\n}}")
+    served, reported = pool("fd00::1 80", f"protocol TCP\npersistence_granularity {written}\nreal_server fd00::2 80 {{\n}}")
     assert (served.persistence_granularity, served.persistence_timeout_s) == (128, 0)
-    assert said == [f"error: invalid IPv6 prefix length '{written}': ignored, as in keepalived"]
+    assert reported == [f"error: invalid IPv6 prefix length '{written}': ignored, as in keepalived"]
 
 
 def test_inverted_netmask_is_not_used_as_granularity():

@@ -27,7 +27,7 @@ SERVERS = (
 )
 
 
-def made(service: str, *servers: str) -> list[tuple[object, list[str]]]:
+def build_servers(service: str, *servers: str) -> list[tuple[object, list[str]]]:
     """Return each server with its diagnostic messages."""
     blocks = [f"real_server {server.format(number)}" for number, server in enumerate(servers, 1)]
     result = compiled("\n".join((f"{SECURED}virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{service}", *blocks, "}\n")))
@@ -35,14 +35,15 @@ def made(service: str, *servers: str) -> list[tuple[object, list[str]]]:
     found = {server.endpoint.address: server for server in (virtual[0].real_servers if virtual else ())}
     lines = result.sources["test.conf"]
     at = [number for number, line in enumerate(lines, 1) if line.startswith("real_server")] + [len(lines)]
-    said = [
-        [finding.message for finding in result.findings if first <= finding.place.line < last] for first, last in pairwise(at)
+    reported = [
+        [finding.message for finding in result.diagnostics if first <= finding.position.line < last]
+        for first, last in pairwise(at)
     ]
-    return [(found.get(server.format(number).split()[0]), said[number - 1]) for number, server in enumerate(servers, 1)]
+    return [(found.get(server.format(number).split()[0]), reported[number - 1]) for number, server in enumerate(servers, 1)]
 
 
 @pytest.mark.parametrize("service", SERVICES)
 def test_server_does_not_depend_on_preceding_server(service: str) -> None:
     other = "10.0.0.{} 80 {{\nweight 9\ninhibit_on_failure\nMISC_CHECK {{\nmisc_path /bin/true\n}}\n}}"
     for before, server in product(SERVERS, SERVERS):
-        assert made(service, before, server)[1] == made(service, other, server)[1]
+        assert build_servers(service, before, server)[1] == build_servers(service, other, server)[1]

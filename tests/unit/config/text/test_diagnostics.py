@@ -5,16 +5,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.config import Compiled, Finding, Findings, Place, Severity, exit_status, render
-from relevo.config.text.diagnostics import MAX_FINDINGS
+from relevo.config import Compiled, Diagnostic, Diagnostics, Position, Severity, exit_status, render
+from relevo.config.text.diagnostics import MAX_DIAGNOSTICS
 from relevo.config.text.secrets import KnownSecrets, masked_line, masked_message
 from tests.unit.config.compile_shortcuts import INSTANCE, compiled, rendered, with_globals, with_instance
 
-HERE = Place("f.conf", 1)
+HERE = Position("f.conf", 1)
 
 
-def finding(severity: Severity, place: Place = HERE, message: str = "m", hint: str = "") -> Finding:
-    return Finding(severity, place, message, hint)
+def diagnostic(severity: Severity, place: Position = HERE, message: str = "m", hint: str = "") -> Diagnostic:
+    return Diagnostic(severity, place, message, hint)
 
 
 @pytest.mark.parametrize(
@@ -35,38 +35,38 @@ def finding(severity: Severity, place: Place = HERE, message: str = "m", hint: s
 )
 def test_exit_status_is_that_of_the_most_severe_diagnostic(severities, status):
     for order in itertools.permutations(severities):
-        assert exit_status(finding(Severity(severity)) for severity in order) == status
+        assert exit_status(diagnostic(Severity(severity)) for severity in order) == status
 
 
 def test_position_is_formatted_as_file_line_column():
-    assert str(Place("a/b.conf", 3, 7, 2)) == "a/b.conf:3:7"
+    assert str(Position("a/b.conf", 3, 7, 2)) == "a/b.conf:3:7"
 
 
 def test_diagnostics_iterate_in_insertion_order():
-    findings = Findings()
-    findings.add(Severity.ERROR, Place("f", 2), "second")
-    findings.add(Severity.NOTE, Place("f", 1), "first", "hint", "word")
-    assert len(findings) == 2
-    assert [found.message for found in findings] == ["second", "first"]
-    assert list(findings)[1] == Finding(Severity.NOTE, Place("f", 1), "first", "hint", "word")
+    diagnostics = Diagnostics()
+    diagnostics.add(Severity.ERROR, Position("f", 2), "second")
+    diagnostics.add(Severity.NOTE, Position("f", 1), "first", "hint", "word")
+    assert len(diagnostics) == 2
+    assert [found.message for found in diagnostics] == ["second", "first"]
+    assert list(diagnostics)[1] == Diagnostic(Severity.NOTE, Position("f", 1), "first", "hint", "word")
 
 
 def test_diagnostics_are_sorted_by_file_order_line_and_column():
-    findings = Findings()
+    diagnostics = Diagnostics()
     for file, line, column in (("z", 2, 1), ("a", 1, 1), ("z", 1, 9), ("z", 1, 2)):
-        findings.add(Severity.NOTE, Place(file, line, column), "")
-    assert [str(found.place) for found in findings.in_order()] == ["z:1:2", "z:1:9", "z:2:1", "a:1:1"]
+        diagnostics.add(Severity.NOTE, Position(file, line, column), "")
+    assert [str(found.position) for found in diagnostics.in_order()] == ["z:1:2", "z:1:9", "z:2:1", "a:1:1"]
 
 
 def excerpt(line: str, column: int, length: int) -> tuple[str, str]:
-    text = render(finding(Severity.ERROR, Place("f", 1, column, length)), {"f": [line]})
+    text = render(diagnostic(Severity.ERROR, Position("f", 1, column, length)), {"f": [line]})
     _, source, carets = text.split("\n")
     return source, carets
 
 
 def test_diagnostic_is_rendered_with_line_carets_and_hint():
-    place = Place("f.conf", 2, 7, 5)
-    text = render(finding(Severity.WARNING, place, "odd", "fix it"), {"f.conf": ["x", "state SLAVE {\r"]})
+    place = Position("f.conf", 2, 7, 5)
+    text = render(diagnostic(Severity.WARNING, place, "odd", "fix it"), {"f.conf": ["x", "state SLAVE {\r"]})
     assert text.split("\n") == [
         "f.conf:2:7: warning: odd",
         "    2 | state SLAVE {",
@@ -77,12 +77,12 @@ def test_diagnostic_is_rendered_with_line_carets_and_hint():
 
 @pytest.mark.parametrize("sources", [{}, {"f.conf": []}, {"other": ["x"]}])
 def test_diagnostic_without_source_line_has_no_excerpt(sources):
-    assert render(finding(Severity.ERROR), sources) == "f.conf:1:1: error: m"
+    assert render(diagnostic(Severity.ERROR), sources) == "f.conf:1:1: error: m"
 
 
 def test_line_numbers_of_six_digits_keep_the_caret_in_place():
     lines = [""] * 123455 + ["ab"]
-    _, source, carets = render(finding(Severity.ERROR, Place("f", 123456, 2, 1)), {"f": lines}).split("\n")
+    _, source, carets = render(diagnostic(Severity.ERROR, Position("f", 123456, 2, 1)), {"f": lines}).split("\n")
     assert source.index("b") == carets.index("^")
 
 
@@ -121,7 +121,7 @@ def test_control_characters_in_a_word_do_not_reach_the_terminal():
 
 @given(st.text(st.characters(exclude_characters="\n"), max_size=400), st.integers(1, 500), st.integers(0, 500))
 def test_any_position_can_be_rendered(line, column, length):
-    text = render(finding(Severity.NOTE, Place("f", 1, column, length)), {"f": [line]})
+    text = render(diagnostic(Severity.NOTE, Position("f", 1, column, length)), {"f": [line]})
     assert len(text.split("\n")) == 3
     assert "^" in text
 
@@ -133,7 +133,7 @@ def test_the_rest_of_a_secret_is_not_in_the_model_dump():
 
 def text_of(result: Compiled) -> str:
     """Return all diagnostics as rendered text, plus their raw fields."""
-    return rendered(result) + "".join(f"{f.message} {f.hint} {f.keyword}" for f in result.findings)
+    return rendered(result) + "".join(f"{f.message} {f.hint} {f.keyword}" for f in result.diagnostics)
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def text_of(result: Compiled) -> str:
 )
 def test_secrets_are_not_in_diagnostics(body):
     result = with_instance(body)
-    assert len(result.findings)
+    assert len(result.diagnostics)
     assert "hush" not in text_of(result).replace("hush_key", "")
 
 
@@ -174,7 +174,7 @@ def test_secrets_are_not_in_diagnostics(body):
 )
 def test_top_level_secrets_are_not_in_diagnostics(line):
     result = compiled(f"{line} # \u00a0\n{line}\u00a0\n{INSTANCE}")
-    assert len(result.findings)
+    assert len(result.diagnostics)
     assert "hush" not in text_of(result)
 
 
@@ -193,7 +193,7 @@ def test_top_level_secrets_are_not_in_diagnostics(line):
 def test_secrets_from_macro_definitions_are_not_in_diagnostics(text):
     instance = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n192.0.2.1\n}\n"
     result = compiled(text.replace("{INSTANCE}", instance) + "\n}\n")
-    assert len(result.findings)
+    assert len(result.diagnostics)
     assert "hush" not in text_of(result)
 
 
@@ -202,7 +202,7 @@ def test_secrets_from_macro_definitions_are_not_in_diagnostics(text):
 )
 def test_keys_and_passwords_are_not_in_diagnostics(line):
     result = with_globals(line)
-    assert len(result.findings)
+    assert len(result.diagnostics)
     assert "hush" not in text_of(result)
 
 
@@ -210,7 +210,7 @@ def test_keys_and_passwords_are_not_in_diagnostics(line):
 def test_hex_key_is_masked_in_any_position(line):
     digits = "5a" * 32
     result = with_instance("auth_hmac {\n" + line.format(digits) + "\n}")
-    assert len(result.findings)
+    assert len(result.diagnostics)
     assert "5a5a" not in text_of(result)
 
 
@@ -245,7 +245,7 @@ def test_a_message_is_masked_by_the_secrets_of_its_line(message, line, expected)
 
 def test_smtp_password_is_not_in_rendered_diagnostics():
     result = with_globals("smtp_password hush-hush")
-    assert len(result.findings)
+    assert len(result.diagnostics)
     assert "hush" not in rendered(result)
 
 
@@ -260,26 +260,26 @@ def test_smtp_password_is_not_in_rendered_diagnostics():
 def test_secrets_are_not_in_the_repr_of_the_result(compile_with, lines):
     result = compile_with(lines)
     assert result.configuration is not None
-    for shown in (result, result.findings, result.configuration):
+    for shown in (result, result.diagnostics, result.configuration):
         assert "hush" not in repr(shown)
 
 
 def test_diagnostics_beyond_the_limit_are_only_counted():
     result = compiled("nonsense\n" * 5000 + "vrrp_instance V {\n  virtual_router_id\n}\n")
-    first = next(iter(result.findings))
-    alike = [finding for finding in result.findings if finding.severity is first.severity]
-    assert len(alike) == MAX_FINDINGS + 1
+    first = next(iter(result.diagnostics))
+    alike = [diagnostic for diagnostic in result.diagnostics if diagnostic.severity is first.severity]
+    assert len(alike) == MAX_DIAGNOSTICS + 1
     assert re.fullmatch(r"40\d\d more messages of this severity are omitted, starting here", alike[-1].message)
-    assert alike[-1].place.line == MAX_FINDINGS + 1
-    assert exit_status(result.findings) == 2, "a later diagnostic of a higher severity must not be omitted"
+    assert alike[-1].position.line == MAX_DIAGNOSTICS + 1
+    assert exit_status(result.diagnostics) == 2, "a later diagnostic of a higher severity must not be omitted"
 
 
 def test_omitted_diagnostic_is_reported_again_in_the_next_file():
     """Only arguments without a diagnostic are cached, and an omitted diagnostic also prevents caching."""
-    blocks = "".join(f"vrrp_instance V{n} {{\n  garp_master_repeat 471{n % 9}2\n}}\n" for n in range(MAX_FINDINGS + 50))
+    blocks = "".join(f"vrrp_instance V{n} {{\n  garp_master_repeat 471{n % 9}2\n}}\n" for n in range(MAX_DIAGNOSTICS + 50))
     late = "vrrp_instance W {\n  garp_master_repeat 4713\n}\n"
     compiled(blocks + late)
-    assert any("at most 100" in finding.message for finding in compiled(late).findings)
+    assert any("at most 100" in diagnostic.message for diagnostic in compiled(late).diagnostics)
 
 
 @pytest.mark.parametrize(

@@ -6,29 +6,29 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relevo.config import Findings, Included, Severity, Surroundings, compile_text, render
+from relevo.config import Diagnostics, HostEnvironment, Included, Severity, compile_text, render
 from relevo.config.text.macros import MAX_LINES
 from relevo.config.text.preprocess import Preprocessor
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, without_comment
 
-HERE = Surroundings(
+HERE = HostEnvironment(
     config_id="me",
-    folder="/etc/keepalived",
-    environment={"SITE": "north", "EMPTY": ""},
+    directory="/etc/keepalived",
+    variables={"SITE": "north", "EMPTY": ""},
     random=lambda seed: random.Random(seed).randint,
 )
 
 
-def read(text, reader=lambda pattern, including: [], surroundings=HERE):
+def read(text, reader=lambda pattern, including: [], environment=HERE):
     """Return the lines of ``text`` as words joined by single spaces, and the diagnostics."""
-    findings = Findings()
-    lines = list(Preprocessor(reader, findings, surroundings).read(text, "f"))
-    return [" ".join(words.all) for _, words in lines], findings
+    diagnostics = Diagnostics()
+    lines = list(Preprocessor(reader, diagnostics, environment).read(text, "f"))
+    return [" ".join(words.all) for _, words in lines], diagnostics
 
 
 def lines(text, **how):
-    found, findings = read(text, **how)
-    assert [finding.message for finding in findings if finding.severity is not Severity.NOTE] == []
+    found, diagnostics = read(text, **how)
+    assert [diagnostic.message for diagnostic in diagnostics if diagnostic.severity is not Severity.NOTE] == []
     return found
 
 
@@ -58,7 +58,7 @@ def test_conditional_line_applies_only_to_the_matching_id(line, expected):
 
 
 def test_without_an_id_only_negated_conditions_match():
-    assert lines("@me a\n@^me b\n@ c", surroundings=Surroundings()) == ["b"]
+    assert lines("@me a\n@^me b\n@ c", environment=HostEnvironment()) == ["b"]
 
 
 def test_an_id_may_select_a_definition_and_come_from_one():
@@ -81,7 +81,7 @@ def test_names_are_expanded_in_generated_conditions_and_definitions(text, expect
 
 
 def test_condition_id_may_depend_on_a_loop_variable():
-    assert lines("$L=@lb${i} a $i\n~SEQ(i, 5) $L", surroundings=Surroundings(config_id="lb4")) == ["a 4"]
+    assert lines("$L=@lb${i} a $i\n~SEQ(i, 5) $L", environment=HostEnvironment(config_id="lb4")) == ["a 4"]
 
 
 # -- definitions ------------------------------------------------------------------------------------------------------
@@ -160,7 +160,7 @@ def test_pwd_is_the_directory_of_the_included_file():
 
 
 def test_pwd_is_absolute_for_a_relative_file_name():
-    ((_, words),) = Preprocessor(lambda *_: [], Findings(), HERE).read("$_PWD", "keepalived/f")
+    ((_, words),) = Preprocessor(lambda *_: [], Diagnostics(), HERE).read("$_PWD", "keepalived/f")
     assert words.all == ["/etc/keepalived"]
 
 
@@ -214,12 +214,12 @@ def test_seq_is_equivalent_to_lst_of_its_numbers(body):
 
     def outcome(loop):
         text = "$K=k\n$K2=two\n$INNER=l $i \\\n~SEQ(j, 4) m $i $j $K\n$BODY=" + " \\\n".join(body) + f"\n{loop} $BODY\nend $i $j"
-        findings = Findings()
-        read = Preprocessor(lambda pattern, _: [Included(pattern, f"in {pattern}")], findings, HERE).read(
+        diagnostics = Diagnostics()
+        read = Preprocessor(lambda pattern, _: [Included(pattern, f"in {pattern}")], diagnostics, HERE).read(
             f"random_seed 1\n{text}", "f"
         )
         lines = [(words.all, line.file, line.number, line.chain) for line, words in read]
-        return lines, [finding.message for finding in findings], findings.secrets
+        return lines, [diagnostic.message for diagnostic in diagnostics], diagnostics.secrets
 
     assert outcome("~SEQ(i, 4)") == outcome("~LST(i, 1, 2, 3, 4)")
 
@@ -229,9 +229,9 @@ def test_seq_is_equivalent_to_lst_of_its_numbers(body):
 def test_cached_expansion_of_a_repeated_line_is_unchanged(written):
     def outcome(between):
         text = "random_seed 1\n$K=k\n$INNER=l $K \\\nm\n" + "".join(f"{line}\n{between}\n" for line in written)
-        findings = Findings()
-        read = Preprocessor(lambda *_: [], findings, HERE).read(text, "f")
-        return [(words.all, line.place(0)) for line, words in read], findings.items, findings.secrets
+        diagnostics = Diagnostics()
+        read = Preprocessor(lambda *_: [], diagnostics, HERE).read(text, "f")
+        return [(words.all, line.position(0)) for line, words in read], diagnostics.items, diagnostics.secrets
 
     assert outcome("") == outcome("$UNUSED=1")
 
@@ -239,7 +239,7 @@ def test_cached_expansion_of_a_repeated_line_is_unchanged(written):
 def test_seq_iterations_are_copied_from_a_template():
     text = "$S=real_server 10.0.${a}.$b 80 { \\\nweight $b \\\n}\n~SEQ(a, 50) ~SEQ(b, 50) $S"
     assert len(lines(text)) == 3 * 50 * 50
-    assert len(list(Preprocessor(lambda *_: [], Findings(), HERE).parts(text, "f"))) < 10
+    assert len(list(Preprocessor(lambda *_: [], Diagnostics(), HERE).parts(text, "f"))) < 10
 
 
 def test_the_limits_of_a_sequence_may_be_definitions():
@@ -273,9 +273,9 @@ def test_the_last_value_stays_defined():
     ],
 )
 def test_invalid_loop_is_reported_and_ignored(line):
-    found, findings = read(f"{line}\ny")
+    found, diagnostics = read(f"{line}\ny")
     assert found == ["y"]
-    assert [(f.severity, f.message) for f in findings] == [(Severity.ERROR, f"invalid {line[:4]}: the line is ignored")]
+    assert [(f.severity, f.message) for f in diagnostics] == [(Severity.ERROR, f"invalid {line[:4]}: the line is ignored")]
 
 
 def test_an_unknown_tilde_is_a_word():
@@ -309,32 +309,32 @@ def test_definitions_apply_in_and_after_included_files():
 # -- positions and diagnostics ----------------------------------------------------------------------------------------
 
 
-def placed(text, word):
-    findings = Findings()
-    (line, _), *_ = list(Preprocessor(lambda pattern, by: [], findings, HERE).read(text, "f"))
-    return line.place(word)
+def position_of(text, word):
+    diagnostics = Diagnostics()
+    (line, _), *_ = list(Preprocessor(lambda pattern, by: [], diagnostics, HERE).read(text, "f"))
+    return line.position(word)
 
 
 def test_position_of_an_expanded_word_is_in_the_source_line():
-    assert (placed("@me  priority 300", 1).line, placed("@me  priority 300", 1).column) == (1, 15)
-    place = placed("$P=300\n priority $P # x", 1)
+    assert (position_of("@me  priority 300", 1).line, position_of("@me  priority 300", 1).column) == (1, 15)
+    place = position_of("$P=300\n priority $P # x", 1)
     assert (place.line, place.column, place.length) == (2, 11, 2)
     assert [str(step) for step in place.chain] == ["read as: priority 300", "with the definition at f:1"]
 
 
 def test_position_covers_the_whole_line_if_words_cannot_be_matched():
-    place = placed("$P=priority 300\n  $P", 1)
+    place = position_of("$P=priority 300\n  $P", 1)
     assert (place.line, place.column, place.length) == (2, 3, 2)
 
 
 def test_undefined_name_is_noted_once_and_never_in_a_secret():
-    findings = read("a $X\nb $X\nauth_pass a $Y")[1]
-    assert [(f.severity, f.message, f.place.line, f.place.column) for f in findings] == [
+    diagnostics = read("a $X\nb $X\nauth_pass a $Y")[1]
+    assert [(f.severity, f.message, f.position.line, f.position.column) for f in diagnostics] == [
         (Severity.NOTE, "$X is not defined: it is used literally, as in keepalived", 1, 3)
     ]
 
 
-# -- runaway expansion ------- ----------------------------------------------------------------------------------------
+# -- runaway expansion ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -349,17 +349,17 @@ def test_undefined_name_is_noted_once_and_never_in_a_secret():
     ],
 )
 def test_recursive_or_oversized_expansion_is_reported_once(text):
-    found, findings = read(f"{text}\nend")
+    found, diagnostics = read(f"{text}\nend")
     assert found[-1] == "end"
     assert len(found) < 5000
-    assert [f.severity for f in findings] == [Severity.FATAL]
+    assert [f.severity for f in diagnostics] == [Severity.FATAL]
 
 
 def test_expansion_stops_after_a_non_terminating_definition():
     long = "$A=x " + "y" * 200 + " $A\\#$A$A\n"
-    found, findings = read(long + "a $A\n" * 2000 + "end")
+    found, diagnostics = read(long + "a $A\n" * 2000 + "end")
     assert found == ["end"]
-    assert len(findings) == 1
+    assert len(diagnostics) == 1
 
 
 @pytest.mark.parametrize(
@@ -372,10 +372,10 @@ def test_expansion_stops_after_a_non_terminating_definition():
 )
 def test_oversized_loop_is_aborted(text, severities, monkeypatch):
     monkeypatch.setattr("relevo.config.text.macros.MAX_LINES", 1000)
-    found, findings = read(f"{text}\nend")
+    found, diagnostics = read(f"{text}\nend")
     assert len(found) <= 1001
-    assert found[-1] == "end" or not findings.items
-    assert [f.severity for f in findings] == severities
+    assert found[-1] == "end" or not diagnostics.items
+    assert [f.severity for f in diagnostics] == severities
 
 
 def test_the_limits_are_generous():
@@ -431,8 +431,8 @@ def test_comment_and_outer_whitespace_are_removed(line, expected):
 
 
 def test_secret_after_an_unterminated_quote_is_masked():
-    result = compile_text('global_defs {\nlvs_sync_key " ${_HASH} hush\n}', "f", surroundings=HERE)
-    assert not any("hush" in render(finding, result.sources) for finding in result.findings)
+    result = compile_text('global_defs {\nlvs_sync_key " ${_HASH} hush\n}', "f", environment=HERE)
+    assert not any("hush" in render(diagnostic, result.sources) for diagnostic in result.diagnostics)
 
 
 def test_instance_macro_is_the_config_id_not_the_instance_keyword():
@@ -441,6 +441,6 @@ def test_instance_macro_is_the_config_id_not_the_instance_keyword():
 
 def test_diagnostic_in_a_definition_points_to_the_line_that_uses_it():
     text = "$RS=real_server 10.0.0.1 80 { \\\nretry 1 \\\nweight heavy \\\n}\nvirtual_server 192.0.2.1 80 {\nprotocol TCP\n$RS\n}"
-    (finding,) = compile_text(text, "f").findings
-    assert finding.place.line == 7
-    assert [str(step) for step in finding.place.chain] == ["read as: weight heavy", "with the definition at f:1"]
+    (diagnostic,) = compile_text(text, "f").diagnostics
+    assert diagnostic.position.line == 7
+    assert [str(step) for step in diagnostic.position.chain] == ["read as: weight heavy", "with the definition at f:1"]

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.config.text.script_command import script_words
-from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, Quoted, columns, located_words, open_quote, words
-from relevo.non_utf8 import text_of
+from relevo.config.text.tokenizer import CLOSE, OPEN, Brace, Quoted, columns, located_words, unterminated_quote, words
+from relevo.non_utf8 import decode_lossless
 
 lines = st.text(alphabet=st.one_of(st.sampled_from("ab1./\t \"'#!\\{}"), st.characters(exclude_characters="\n")), max_size=60)
 plain_lines = st.text(alphabet=st.characters(exclude_characters='\n"#!\\{}'), max_size=60)
@@ -63,7 +63,7 @@ def test_columns_count_from_one_and_cover_the_word_as_written(line, expected):
     [('a "b', True), ('a "b" "', True), ('a "b"', False), ('a # "b', False), ("a", False), ('"', True), ('""', False)],
 )
 def test_unterminated_quotes_are_detected(line, expected):
-    assert bool(open_quote(line)) is expected
+    assert bool(unterminated_quote(line)) is expected
 
 
 @given(plain_lines)
@@ -115,7 +115,7 @@ def test_a_backslash_does_not_join_words():
         (r"/bin/x a\qb", ("/bin/x", "aqb")),
         (r'/bin/x "\a\b\E\f\n\r\t\v\q"', ("/bin/x", "\a\b\x1b\f\n\r\t\vq")),
         (r'/bin/x "\101\x41\x4\cA\""', ("/bin/x", 'AA\x04\x01"')),
-        (r'/bin/x "\x \777"', ("/bin/x", text_of(b"x \xff"))),
+        (r'/bin/x "\x \777"', ("/bin/x", decode_lossless(b"x \xff"))),
         (r'"/bin/x \c"', ("/bin/x c",)),
         (r"/bin/x '\t'", ("/bin/x", "\t")),
         ('/bin/x "open', ("/bin/x", "open")),

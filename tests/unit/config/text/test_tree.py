@@ -1,6 +1,6 @@
 import pytest
 
-from relevo.config import Findings, How, Included, Place, Severity, Step
+from relevo.config import Diagnostics, Included, Position, Severity, Step, StepKind
 from relevo.config.text.includes import INCLUDES, MAX_INCLUDE_DEPTH
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line
 from relevo.config.text.tree import MAX_BLOCK_DEPTH, Statement, Tree, parse
@@ -10,9 +10,9 @@ def nothing(pattern: str, including: str) -> list[Included]:
     return []
 
 
-def parsed(text: str, reader=nothing) -> tuple[Tree, Findings]:
-    findings = Findings()
-    return parse(text, "f", reader, findings), findings
+def parsed(text: str, reader=nothing) -> tuple[Tree, Diagnostics]:
+    diagnostics = Diagnostics()
+    return parse(text, "f", reader, diagnostics), diagnostics
 
 
 def shape(statements: list[Statement]) -> list[object]:
@@ -38,9 +38,9 @@ def shape(statements: list[Statement]) -> list[object]:
     ],
 )
 def test_well_formed_text_becomes_statements_and_blocks(text, expected):
-    tree, findings = parsed(text)
+    tree, diagnostics = parsed(text)
     assert shape(tree.statements) == expected
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
 @pytest.mark.parametrize(
@@ -56,16 +56,16 @@ def test_well_formed_text_becomes_statements_and_blocks(text, expected):
     ],
 )
 def test_malformed_text_is_reported_and_the_rest_is_parsed(text, expected, message, line):
-    tree, findings = parsed(text)
+    tree, diagnostics = parsed(text)
     assert shape(tree.statements) == expected
-    assert [(found.message, found.place.line) for found in findings] == [(message, line)]
-    assert all(found.hint for found in findings)
+    assert [(found.message, found.position.line) for found in diagnostics] == [(message, line)]
+    assert all(found.hint for found in diagnostics)
 
 
 def test_a_line_may_be_as_long_as_the_limit():
-    tree, findings = parsed("b" * MAX_LINE_LENGTH)
+    tree, diagnostics = parsed("b" * MAX_LINE_LENGTH)
     assert len(tree.statements) == 1
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
 def test_blocks_may_nest_as_deep_as_the_limit():
@@ -75,8 +75,8 @@ def test_blocks_may_nest_as_deep_as_the_limit():
 
 
 def test_every_unclosed_block_is_reported():
-    findings = parsed("a {\nb {\nc {\n}")[1]
-    assert [found.keyword for found in findings] == ["a", "b"]
+    diagnostics = parsed("a {\nb {\nc {\n}")[1]
+    assert [found.keyword for found in diagnostics] == ["a", "b"]
 
 
 @pytest.mark.parametrize(
@@ -89,12 +89,12 @@ def test_every_unclosed_block_is_reported():
     ],
 )
 def test_missing_brace_is_located_by_indentation(text, line):
-    assert [found.place.line for found in parsed(text)[1]] == [line]
+    assert [found.position.line for found in parsed(text)[1]] == [line]
 
 
 def test_position_has_the_full_include_chain():
     tree, _ = parsed("x\ninclude g", files(g="include h", h="a"))
-    chain = tree.statements[1].place().chain
+    chain = tree.statements[1].position().chain
     assert [str(step) for step in chain] == ["included from g:1", "included from f:2"]
 
 
@@ -102,10 +102,10 @@ def test_position_has_the_full_include_chain():
     ("text", "column", "code"), [("a\u00a0b", 2, "U+00A0"), ("\u3000a b", 1, "U+3000"), ("a b\u2003", 4, "U+2003")]
 )
 def test_unicode_space_is_whitespace_with_a_warning(text, column, code):
-    tree, findings = parsed(text)
+    tree, diagnostics = parsed(text)
     assert tree.statements[0].keyword == "a"
-    assert [found.message[:6] for found in findings] == [code]
-    assert findings.items[0].place.column == column
+    assert [found.message[:6] for found in diagnostics] == [code]
+    assert diagnostics.items[0].position.column == column
 
 
 @pytest.mark.parametrize("text", ["a # \u00a0", 'a "b\u00a0c"', "a é"])
@@ -116,25 +116,25 @@ def test_unicode_space_in_comment_or_quotes_is_not_reported(text):
 @pytest.mark.parametrize(
     ("word", "expected"),
     [
-        (0, Place("f", 1, 5, 3)),
-        (1, Place("f", 1, 9, 5)),
-        (2, Place("f", 1, 15, 1)),
-        (3, Place("f", 1, 16, 1)),
-        (9, Place("f", 1, 16, 1)),
+        (0, Position("f", 1, 5, 3)),
+        (1, Position("f", 1, 9, 5)),
+        (2, Position("f", 1, 15, 1)),
+        (3, Position("f", 1, 16, 1)),
+        (9, Position("f", 1, 16, 1)),
     ],
 )
 def test_statement_positions_are_those_of_its_words(word, expected):
     tree, _ = parsed('a { bcd "e f" g')
-    assert tree.statements[0].block[0].place(word) == expected
+    assert tree.statements[0].block[0].position(word) == expected
 
 
 def test_a_statement_on_a_line_without_words_is_placed_at_its_beginning():
-    assert Statement("", [], Line("f", 1, "# x"), 0).place() == Place("f", 1)
+    assert Statement("", [], Line("f", 1, "# x"), 0).position() == Position("f", 1)
 
 
 @pytest.mark.parametrize(("text", "column"), [("a }", 3), ("  {", 3), ("a { } {", 7)])
 def test_brace_diagnostic_points_at_the_brace(text, column):
-    assert parsed(text)[1].items[0].place.column == column
+    assert parsed(text)[1].items[0].position.column == column
 
 
 # -- include ----------------------------------------------------------------------------------------------------------
@@ -146,33 +146,33 @@ def files(**texts: str):
 
 @pytest.mark.parametrize("keyword", INCLUDES)
 def test_included_file_replaces_the_include_line(keyword):
-    tree, findings = parsed(f"a {{\n{keyword} g\nc\n}}", files(g="b\n"))
+    tree, diagnostics = parsed(f"a {{\n{keyword} g\nc\n}}", files(g="b\n"))
     assert shape(tree.statements) == [["a", [["b"], ["c"]]]]
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
 def test_statements_of_an_included_file_are_placed_in_it():
     tree, _ = parsed("include g", files(g="\n  b"))
-    assert tree.statements[0].place() == Place("g", 2, 3, 1, (Step(How.INCLUDED, "f", 1),))
+    assert tree.statements[0].position() == Position("g", 2, 3, 1, (Step(StepKind.INCLUDED, "f", 1),))
     assert tree.sources == {"f": ["include g"], "g": ["", "  b"]}
 
 
 def test_a_pattern_may_match_several_files_and_each_is_read_with_its_own_includer():
-    asked = []
+    requests = []
 
     def reader(pattern, including):
-        asked.append((pattern, including))
+        requests.append((pattern, including))
         return [Included("x", "include z"), Included("y", "b")] if pattern == "*" else [Included("z", "a")]
 
     tree, _ = parsed("include *", reader)
     assert shape(tree.statements) == [["a"], ["b"]]
-    assert asked == [("*", "f"), ("z", "x")]
+    assert requests == [("*", "f"), ("z", "x")]
 
 
 def test_a_block_may_be_closed_by_an_included_file():
-    tree, findings = parsed("a {\ninclude g", files(g="b\n}\n"))
+    tree, diagnostics = parsed("a {\ninclude g", files(g="b\n}\n"))
     assert shape(tree.statements) == [["a", [["b"]]]]
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
 @pytest.mark.parametrize(
@@ -195,15 +195,15 @@ def test_include_failures_are_reported(text, severity, message, column):
     def reader(pattern, including):
         return [Included("/etc/locked", error="Permission denied")] if pattern == "locked" else []
 
-    tree, findings = parsed(f"{text}\na", reader)
+    tree, diagnostics = parsed(f"{text}\na", reader)
     assert shape(tree.statements) == [["a"]]
-    assert [(found.severity, found.message, found.place.column) for found in findings] == [(severity, message, column)]
-    assert [found.keyword for found in findings] == [text.split()[0]]
+    assert [(found.severity, found.message, found.position.column) for found in diagnostics] == [(severity, message, column)]
+    assert [found.keyword for found in diagnostics] == [text.split()[0]]
 
 
 def test_an_include_loop_ends_and_is_reported():
-    findings = parsed("a\ninclude g", files(g="include f", f="a\ninclude g"))[1]
-    assert any(found.severity is Severity.ERROR and "include" in found.message for found in findings)
+    diagnostics = parsed("a\ninclude g", files(g="include f", f="a\ninclude g"))[1]
+    assert any(found.severity is Severity.ERROR and "include" in found.message for found in diagnostics)
 
 
 def test_files_may_include_files_as_deep_as_the_limit():
@@ -211,9 +211,9 @@ def test_files_may_include_files_as_deep_as_the_limit():
         depth = int(pattern)
         return [Included(pattern, f"include {depth + 1}" if depth < MAX_INCLUDE_DEPTH else "a")]
 
-    tree, findings = parsed("include 1", reader)
+    tree, diagnostics = parsed("include 1", reader)
     assert shape(tree.statements) == [["a"]]
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
 class TooMany(Exception):
@@ -232,11 +232,11 @@ def twice_the_next(pattern: str) -> list[Included]:
 
 @pytest.mark.parametrize(("pattern", "answer"), [("*.conf", each_other), ("0", twice_the_next)])
 def test_branching_includes_terminate(pattern, answer):
-    asked = []
+    requests = []
 
     def reader(pattern, including):
-        asked.append(pattern)
-        if len(asked) > 50_000:
+        requests.append(pattern)
+        if len(requests) > 50_000:
             raise TooMany
         return answer(pattern)
 
@@ -244,34 +244,34 @@ def test_branching_includes_terminate(pattern, answer):
 
 
 def test_a_pattern_with_braces_reaches_the_reader_whole():
-    asked = []
-    parsed("include conf.d/{a,b}.conf", lambda pattern, including: asked.append(pattern) or [])
-    assert asked == ["conf.d/{a,b}.conf"]
+    requests = []
+    parsed("include conf.d/{a,b}.conf", lambda pattern, including: requests.append(pattern) or [])
+    assert requests == ["conf.d/{a,b}.conf"]
 
 
 def test_too_many_statements_stop_parsing(monkeypatch):
     monkeypatch.setattr("relevo.config.text.tree.MAX_STATEMENTS", 10)
-    tree, findings = parsed("a { b c }\n" * 1000)
+    tree, diagnostics = parsed("a { b c }\n" * 1000)
     assert len(tree.statements) == 6
-    assert [(found.severity, found.message) for found in findings] == [
+    assert [(found.severity, found.message) for found in diagnostics] == [
         (Severity.FATAL, "the configuration has more than 10 statements")
     ]
 
 
 def test_too_many_lines_are_rejected_before_parsing(monkeypatch):
     monkeypatch.setattr("relevo.config.text.preprocess.MAX_LINES", 10)
-    tree, findings = parsed("a\ninclude x\ninclude x\nb", lambda pattern, including: [Included(pattern, "c\nd\ne")])
+    tree, diagnostics = parsed("a\ninclude x\ninclude x\nb", lambda pattern, including: [Included(pattern, "c\nd\ne")])
     assert [statement.keyword for statement in tree.statements] == ["a", "c", "d", "e", "c", "d", "e", "b"]
-    assert len(findings) == 0
-    tree, findings = parsed("a\n" * 10)
+    assert len(diagnostics) == 0
+    tree, diagnostics = parsed("a\n" * 10)
     assert tree.statements == []
-    assert [(found.severity, found.message) for found in findings] == [
+    assert [(found.severity, found.message) for found in diagnostics] == [
         (
             Severity.FATAL,
             "the configuration and its includes have more than 10 lines: this file and all later includes are not read",
         )
     ]
-    assert findings.torn == ""
+    assert diagnostics.truncation_reason == ""
 
 
 def test_secret_search_is_limited_to_the_maximum_line_length(monkeypatch):

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from relevo.cli.fmt import fmt
-from relevo.config import Surroundings, compile_text
+from relevo.config import HostEnvironment, compile_text
 from relevo.config.tools.formatting import formatted
 from tests.unit.config.test_corpus import corpus_files
 
@@ -19,10 +19,10 @@ EXAMPLES = sorted((Path(__file__).parents[4] / "examples").glob("*/*.conf"))
 
 
 def meaning(text: str, ident: str = ""):
-    found = compile_text(text, "f", surroundings=Surroundings(config_id=ident))
-    findings = sorted((each.severity, each.message) for each in found.findings.items)
+    found = compile_text(text, "f", environment=HostEnvironment(config_id=ident))
+    diagnostics = sorted((each.severity, each.message) for each in found.diagnostics.items)
     # which block was not closed is a guess from the indentation
-    return found.configuration, [finding for finding in findings if "is never closed" not in finding[1]]
+    return found.configuration, [diagnostic for diagnostic in diagnostics if "is never closed" not in diagnostic[1]]
 
 
 @pytest.mark.parametrize("path", [*corpus_files(), *EXAMPLES], ids=lambda path: path.stem)

@@ -9,10 +9,10 @@ from click.testing import CliRunner
 
 from relevo.cli.check import check
 from relevo.config import compile_text
-from tests.unit.daemon.config.test_preflight import INSTANCE, SERVICE, found, places
+from tests.unit.daemon.config.test_preflight import INSTANCE, SERVICE, run_check, words_and_messages
 
 STRICT = "global_defs {\nvrrp_strict\n%s\n}\n"
-DEAF = "drops every packet for 192.0.2.1 of 'A': local services on the master are unreachable at these VIPs"
+DROPPED = "drops every packet for 192.0.2.1 of 'A': local services on the master are unreachable at these VIPs"
 SERVED = SERVICE % (80, "NAT", 80, "")
 
 
@@ -20,9 +20,9 @@ def instance(more: str = "") -> str:
     return INSTANCE % ("A", "eth0", 1, "192.0.2.1", more)
 
 
-def said(tmp_path: Path, text: str) -> list[tuple[str, str]]:
-    assert not compile_text(text, "f").findings, "keepalived -t and relevo run --strict pass the file"
-    return places(found(tmp_path, text, "--offline"), text)
+def lint_messages(tmp_path: Path, text: str) -> list[tuple[str, str]]:
+    assert not compile_text(text, "f").diagnostics, "keepalived -t and relevo run --strict pass the file"
+    return words_and_messages(run_check(tmp_path, text, "--offline"), text)
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def said(tmp_path: Path, text: str) -> list[tuple[str, str]]:
     ],
 )
 def test_vip_blocked_by_strict_mode_is_reported(tmp_path: Path, text: str, word: str) -> None:
-    assert said(tmp_path, text) == [(word, f"{word} {DEAF}")] * bool(word)
+    assert lint_messages(tmp_path, text) == [(word, f"{word} {DROPPED}")] * bool(word)
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_vip_blocked_by_strict_mode_is_reported(tmp_path: Path, text: str, word:
 def test_weight_with_nopreempt_is_reported(tmp_path: Path, more: str, weight: int, count: int) -> None:
     text = instance(f"{more}\ntrack_interface {{\neth1 weight {weight}\n}}")
     message = "the weight of 'eth1' causes no failover with nopreempt: the master of 'A' keeps the VIPs when this tracker fails"
-    assert said(tmp_path, text) == [("eth1", message)] * count
+    assert lint_messages(tmp_path, text) == [("eth1", message)] * count
 
 
 @pytest.mark.parametrize(
@@ -71,8 +71,12 @@ def test_weight_with_nopreempt_is_reported(tmp_path: Path, more: str, weight: in
 def test_mail_server_behind_source_nat_gets_a_note(
     tmp_path: Path, plane: str, port: int, kind: str, server: str, count: int
 ) -> None:
-    findings = found(tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline")
-    assert [(finding["severity"], "open relay" in finding["message"]) for finding in findings] == [("note", True)] * count
+    diagnostics = run_check(
+        tmp_path, f"global_defs {{\ndata_plane {plane}\n}}\n" + SERVICE % (port, kind, port, server), "--offline"
+    )
+    assert [(diagnostic["severity"], "open relay" in diagnostic["message"]) for diagnostic in diagnostics] == [
+        ("note", True)
+    ] * count
 
 
 OTHER = INSTANCE % ("B", "eth1", 2, "198.51.100.1", "")
@@ -96,7 +100,11 @@ ADVICE = "add 'lvs_sync_daemon eth0 A' to global_defs on both nodes"
     ],
 )
 def test_missing_connection_sync_gets_a_note(tmp_path: Path, text: str, hints: list[str]) -> None:
-    notes = [finding for finding in found(tmp_path, text, "--offline") if "lvs_sync_daemon is not set" in finding["message"]]
+    notes = [
+        diagnostic
+        for diagnostic in run_check(tmp_path, text, "--offline")
+        if "lvs_sync_daemon is not set" in diagnostic["message"]
+    ]
     assert [(note["severity"], note["hint"]) for note in notes] == [("note", hint) for hint in hints]
 
 
@@ -116,5 +124,5 @@ def test_sorry_server_with_proxy_protocol_gets_only_a_note(tmp_path: Path, versi
 
 
 def test_database_behind_source_nat_gets_a_note_on_any_virtual_port(tmp_path: Path) -> None:
-    (note,) = found(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
+    (note,) = run_check(tmp_path, "global_defs {\ndata_plane proxy\n}\n" + SERVICE % (6446, "NAT", 3306, ""), "--offline")
     assert (note["severity"], "max_connect_errors blocks all clients" in note["message"]) == ("note", True)

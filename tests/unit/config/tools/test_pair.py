@@ -1,4 +1,4 @@
-"""Generation of the peer's configuration file with ``peer_of``."""
+"""Generation of the peer's configuration file with ``generate_peer``."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.cli.pair import pair
-from relevo.config import Included, Severity, Surroundings, compile_text
-from relevo.config.tools.pair import other_name, peer_of
+from relevo.config import HostEnvironment, Included, Severity, compile_text
+from relevo.config.tools.pair import generate_peer, other_name
 from relevo.observe.config_diff import differences
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
@@ -24,7 +24,7 @@ def instance(text: str):
 
 
 def messages(text: str) -> list[str]:
-    return [finding.message for finding in peer_of(text, "f").findings.in_order()]
+    return [diagnostic.message for diagnostic in generate_peer(text, "f").diagnostics.in_order()]
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def messages(text: str) -> list[str]:
 )
 def test_generated_peer_matches_the_example_files(one, other):
     texts = [(EXAMPLES / f"{name}.conf").read_text() for name in (one, other)]
-    assert differences(*(compile_text(text, "f").configuration for text in (peer_of(texts[0], "f").text, texts[1]))) == []
+    assert differences(*(compile_text(text, "f").configuration for text in (generate_peer(texts[0], "f").text, texts[1]))) == []
 
 
 @pytest.mark.parametrize(
@@ -56,21 +56,21 @@ def test_generated_peer_matches_the_example_files(one, other):
     ],
 )
 def test_state_and_priority_are_swapped(body, expected):
-    found = instance(peer_of(INSTANCE.format(body), "f").text)
+    found = instance(generate_peer(INSTANCE.format(body), "f").text)
     assert (found.starts_as_master, found.priority) == expected
 
 
 def test_unicast_addresses_are_swapped():
     text = INSTANCE.format("unicast_src_ip 10.0.0.2 # mine\nunicast_peer {\n10.0.0.3 # yours\n10.0.0.4\n}")
-    made = peer_of(text, "f").text
-    found = instance(made)
+    generated = generate_peer(text, "f").text
+    found = instance(generated)
     assert (found.source_address, found.unicast_peers) == ("10.0.0.3", ("10.0.0.2", "10.0.0.4"))
-    assert "10.0.0.3 # mine" in made, "comments stay"
+    assert "10.0.0.3 # mine" in generated, "comments stay"
 
 
 def test_invalid_unicast_addresses_are_swapped_too():
-    made = peer_of(INSTANCE.format("unicast_src_ip left\nunicast_peer {\nright\n}"), "f").text
-    assert "unicast_src_ip right\nunicast_peer {\nleft\n}" in made
+    generated = generate_peer(INSTANCE.format("unicast_src_ip left\nunicast_peer {\nright\n}"), "f").text
+    assert "unicast_src_ip right\nunicast_peer {\nleft\n}" in generated
 
 
 @pytest.mark.parametrize(
@@ -91,9 +91,9 @@ def test_included_and_generated_lines_are_reported_and_unchanged():
     def reader(pattern, including):
         return [Included("role", "state MASTER\npriority 150\n")]
 
-    made = peer_of(shared, "f", reader)
-    assert made.text == shared
-    assert len(made.findings) == 2
+    generated = generate_peer(shared, "f", reader)
+    assert generated.text == shared
+    assert len(generated.diagnostics) == 2
     assert messages("$P=150\n" + INSTANCE.format("priority $P")) == [
         "the peer needs '100' here, but the line comes from an include or a macro"
     ]
@@ -101,15 +101,15 @@ def test_included_and_generated_lines_are_reported_and_unchanged():
 
 def test_missing_priority_of_included_instance_is_not_inserted_elsewhere():
     text = "include role\nglobal_defs {\n}\n"
-    made = peer_of(text, "f", lambda pattern, including: [Included("role", INSTANCE.format(""))])
-    assert made.text == text
-    assert [finding.message for finding in made.findings] == [
+    generated = generate_peer(text, "f", lambda pattern, including: [Included("role", INSTANCE.format(""))])
+    assert generated.text == text
+    assert [diagnostic.message for diagnostic in generated.diagnostics] == [
         "the peer needs 'priority 150' here, but the line comes from an include or a macro"
     ]
 
 
 def test_name_with_spaces_keeps_its_quotes():
-    assert peer_of('global_defs {\nrouter_id "gate 1"\n}', "f").text == 'global_defs {\nrouter_id "gate 2"\n}'
+    assert generate_peer('global_defs {\nrouter_id "gate 1"\n}', "f").text == 'global_defs {\nrouter_id "gate 2"\n}'
 
 
 @pytest.mark.parametrize(
@@ -130,16 +130,16 @@ def test_a_name_is_never_kept(name):
 
 def test_conditional_lines_are_unchanged():
     text = INSTANCE.format("@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
-    made = peer_of(text, "f", surroundings=Surroundings(config_id="a"))
-    assert "@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2" in made.text
-    assert [found.severity for found in made.findings.items] == [Severity.WARNING] * 2
+    generated = generate_peer(text, "f", environment=HostEnvironment(config_id="a"))
+    assert "@a priority 150\n@b priority 100\n@a unicast_src_ip 10.0.0.2" in generated.text
+    assert [found.severity for found in generated.diagnostics.items] == [Severity.WARNING] * 2
 
 
 def test_pair_command_accepts_a_config_id(tmp_path):
     file = tmp_path / "a.conf"
     file.write_text(INSTANCE.format("@a priority 150"))
-    made = [CliRunner().invoke(pair, ["-i", name, str(file)]).stdout for name in ("a", "b")]
-    assert [text.count("priority") for text in made] == [1, 2], "node b has none yet"
+    generated = [CliRunner().invoke(pair, ["-i", name, str(file)]).stdout for name in ("a", "b")]
+    assert [text.count("priority") for text in generated] == [1, 2], "node b has none yet"
 
 
 WORDS = st.sampled_from(
@@ -165,12 +165,12 @@ WORDS = st.sampled_from(
 
 @given(st.lists(WORDS, max_size=30).map(" ".join))
 def test_no_text_raises(text):
-    peer_of(f"vrrp_instance V {{\n{text}\n}}\n", "f")
+    generate_peer(f"vrrp_instance V {{\n{text}\n}}\n", "f")
 
 
 CHECKED = "virtual_server 10.0.0.1 80 {{\nreal_server 10.0.1.1 80 {{\nTCP_CHECK {{\n{}\n}}\n}}\n}}\n"
 UNICAST = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
-OF_ONE_NODE = [
+NODE_SPECIFIC_BLOCKS = [
     "web {{\nlisten {} 9112\n}}\n",
     CHECKED.replace("{}", "bindto {}"),
     "bfd_instance B {{\nsource_ip {}\n}}\n",
@@ -182,12 +182,12 @@ OF_ONE_NODE = [
 ]
 
 
-@pytest.mark.parametrize("block", OF_ONE_NODE)
+@pytest.mark.parametrize("block", NODE_SPECIFIC_BLOCKS)
 def test_node_specific_address_is_swapped_if_known_else_reported(block):
     for known in (UNICAST, "global_defs {\ndirectors 10.0.0.2 10.0.0.3\n}\n"):
-        peer = peer_of(known + block.format("10.0.0.2"), "f")
+        peer = generate_peer(known + block.format("10.0.0.2"), "f")
         assert peer.text.endswith(block.format("10.0.0.3"))
-        assert not peer.findings
+        assert not peer.diagnostics
     (message,) = messages(UNICAST + block.format("10.0.7.2"))
     assert "10.0.7.2" in message
 
@@ -195,9 +195,9 @@ def test_node_specific_address_is_swapped_if_known_else_reported(block):
 @pytest.mark.parametrize("address", ["10.0.0.1", "127.0.0.1", "0.0.0.0", "::"])
 def test_shared_address_is_unchanged(address):
     block = f"web {{\nlisten {address}\n}}\n"
-    peer = peer_of(UNICAST + block, "f")
+    peer = generate_peer(UNICAST + block, "f")
     assert peer.text.endswith(block)
-    assert not peer.findings
+    assert not peer.diagnostics
 
 
 def test_node_names_are_replaced_and_node_specific_files_reported():
@@ -205,7 +205,7 @@ def test_node_names_are_replaced_and_node_specific_files_reported():
         "global_defs {{\nrouter_id {0}\nsmtp_helo_name {0}.example.com\nnotification_email_from {0}@example.com\n}}\n"
         "web {{\nhost_name {0}.example.com lb10\ncertificate /etc/lb1.pem\nkey /etc/web.key\n}}\n"
     )
-    assert peer_of(text.format("lb1"), "f").text == text.format("lb2")
+    assert generate_peer(text.format("lb1"), "f").text == text.format("lb2")
     assert messages(text.format("lb1")) == [
         "host_name lb10 may be specific to this node",
         "certificate /etc/lb1.pem may be specific to this node",
@@ -223,6 +223,6 @@ def test_weight_smaller_than_the_new_priority_gap_is_reported(body):
 
 def test_directors_line_is_suggested_if_missing():
     text = INSTANCE.format("unicast_src_ip 10.0.0.2\nunicast_peer {\n10.0.0.3\n}")
-    assert peer_of(text, "f").lacking == "directors 10.0.0.2 10.0.0.3"
-    peer = peer_of(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{text}", "f")
-    assert (peer.lacking, "directors 10.0.0.2 10.0.0.3" in peer.text) == ("", True)
+    assert generate_peer(text, "f").suggested_directors == "directors 10.0.0.2 10.0.0.3"
+    peer = generate_peer(f"global_defs {{\ndirectors 10.0.0.2 10.0.0.3\n}}\n{text}", "f")
+    assert (peer.suggested_directors, "directors 10.0.0.2 10.0.0.3" in peer.text) == ("", True)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from relevo.config import Places, compile_text, render
-from relevo.config.tools.pair_check import look_at_pair
+from relevo.config import PositionIndex, compile_text, render
+from relevo.config.tools.pair_check import check_pair
 from relevo.config.tools.pair_node import Node
 from relevo.fsm.tracker import evaluate
 
@@ -41,13 +41,13 @@ OTHER = ONE.replace("router_id A", "router_id B").replace("state MASTER", "state
 
 
 def node(file: str, text: str) -> Node:
-    places = Places()
-    return Node(file, compile_text(text, file, places=places), places)
+    places = PositionIndex()
+    return Node(file, compile_text(text, file, positions=places), places)
 
 
-def said(one: str, other: str) -> list[str]:
-    findings = look_at_pair(node("one", one), node("other", other))
-    return [f"{f.place.file}:{f.place.line}: {f.severity.value}: {f.message}" for f in findings.in_order()]
+def mismatches(one: str, other: str) -> list[str]:
+    diagnostics = check_pair(node("one", one), node("other", other))
+    return [f"{f.position.file}:{f.position.line}: {f.severity.value}: {f.message}" for f in diagnostics.in_order()]
 
 
 def changed(old: str, new: str, text: str = OTHER) -> str:
@@ -56,13 +56,13 @@ def changed(old: str, new: str, text: str = OTHER) -> str:
 
 
 def test_matching_files_have_no_diagnostics() -> None:
-    assert said(ONE, OTHER) == []
+    assert mismatches(ONE, OTHER) == []
 
 
 @pytest.mark.parametrize("name", ["two-node-nat", "track-script"])
 def test_the_examples_agree(name: str) -> None:
     one, other = (node(each, (EXAMPLES / name / each).read_text()) for each in ("master.conf", "backup.conf"))
-    assert not list(look_at_pair(one, other))
+    assert not list(check_pair(one, other))
 
 
 @pytest.mark.parametrize(
@@ -110,14 +110,14 @@ def test_the_examples_agree(name: str) -> None:
     ],
 )
 def test_mismatch_is_reported_at_its_line_in_the_second_file(old: str, new: str, expected: str) -> None:
-    assert said(ONE, changed(old, new)) == [expected]
+    assert mismatches(ONE, changed(old, new)) == [expected]
 
 
 @pytest.mark.parametrize(("version", "severity"), [("", "error"), ("version 3\n", "warning")])
 def test_advert_int_mismatch_is_an_error_in_v2_and_a_warning_in_v3(version: str, severity: str) -> None:
     v = f"interface eth0\n{version}"
     texts = (changed("interface eth0\n", v, ONE), changed("interface eth0\n", v + "advert_int 2\n"))
-    found = said(*(text.replace("authentication {\nauth_type PASS\nauth_pass hush\n}\n", "") for text in texts))
+    found = mismatches(*(text.replace("authentication {\nauth_type PASS\nauth_pass hush\n}\n", "") for text in texts))
     assert len(found) == 1
     assert f": {severity}: advert_int of 'VI_1' is 2 s here but 1 s at one" in found[0]
 
@@ -127,7 +127,7 @@ def test_two_address_owners_are_an_error_with_a_hint() -> None:
         node(file, changed(old, "priority 255", text))
         for file, old, text in (("one", "priority 150", ONE), ("other", "priority 100", OTHER))
     )
-    (found,) = [each for each in look_at_pair(one, other) if each.keyword == "priority"]
+    (found,) = [each for each in check_pair(one, other) if each.keyword == "priority"]
     assert (
         found.message
         == "priority of 'VI_1' is 255 both here and at one:8: both nodes are the address owner, so both become master"
@@ -138,53 +138,57 @@ def test_two_address_owners_are_an_error_with_a_hint() -> None:
 def test_unicast_peer_must_list_the_other_nodes_source_address() -> None:
     one = changed("priority 150", "priority 150\nunicast_src_ip 10.1.0.1\nunicast_peer {\n10.1.0.2\n}", ONE)
     other = changed("priority 100", "priority 100\nunicast_src_ip 10.1.0.2\nunicast_peer {\n10.1.0.9\n}")
-    assert said(one, other) == ["other:10: error: unicast_peer of 'VI_1' does not list 10.1.0.1, the other node's unicast_src_ip"]
-    (found,) = said(one, OTHER)
+    assert mismatches(one, other) == [
+        "other:10: error: unicast_peer of 'VI_1' does not list 10.1.0.1, the other node's unicast_src_ip"
+    ]
+    (found,) = mismatches(one, OTHER)
     assert "one node uses unicast and the other multicast" in found
 
 
 def test_block_on_only_one_node_is_reported_in_that_file() -> None:
     service = OTHER[OTHER.index("virtual_server") :]
-    assert said(ONE, OTHER.replace(service, "")) == [
+    assert mismatches(ONE, OTHER.replace(service, "")) == [
         "one:17: warning: virtual server [192.0.2.10]:tcp:80 is missing from other: it is unavailable after a failover "
         "to that node"
     ]
-    assert said(ONE.replace(ONE[ONE.index("vrrp_instance") : ONE.index("virtual_server")], ""), OTHER) == [
+    assert mismatches(ONE.replace(ONE[ONE.index("vrrp_instance") : ONE.index("virtual_server")], ""), OTHER) == [
         "other:4: warning: vrrp_instance 'VI_1' is missing from one: it cannot fail over"
     ]
 
 
 def test_differently_named_instances_are_paired_by_virtual_router_id() -> None:
-    assert said(ONE, OTHER.replace("VI_1", "BACKUP_1")) == []
+    assert mismatches(ONE, OTHER.replace("VI_1", "BACKUP_1")) == []
 
 
 def test_instances_are_paired_by_name_first() -> None:
     text = "vrrp_instance {} {{\ninterface {}\nvirtual_router_id 51\npriority {}\nvirtual_ipaddress {{\n192.0.2.{}\n}}\n}}\n"
     one = text.format("A", "eth0", 150, 10) + text.format("B", "eth1", 150, 11)
     other = text.format("B", "eth1", 100, 11) + text.format("C", "eth0", 100, 10)
-    assert said(one, other) == []
+    assert mismatches(one, other) == []
 
 
 def test_a_multicast_group_is_compared_by_its_keyword() -> None:
     texts = (
         changed("interface eth0", f"interface eth0\nmcast_dst_ip 224.0.0.{end}", text) for end, text in ((18, ONE), (19, OTHER))
     )
-    (found,) = said(*texts)
+    (found,) = mismatches(*texts)
     assert found.startswith("other:7: error: mcast_dst_ip of 'VI_1' is 224.0.0.19 here but 224.0.0.18 at one:7")
 
 
 def test_connection_sync_settings_must_match() -> None:
     daemon = "global_defs {\nlvs_sync_daemon eth0 VI_1 id 5\n"
-    assert "connections do not survive" in said(changed("global_defs {\n", daemon, ONE), OTHER)[0]
+    assert "connections do not survive" in mismatches(changed("global_defs {\n", daemon, ONE), OTHER)[0]
     both = changed("global_defs {\n", daemon, ONE), changed("global_defs {\n", daemon.replace("id 5", "id 6"))
-    assert said(*both) == ["other:2: error: lvs_sync_daemon: sync_id is 6 here but 5 in one: connections are not synchronised"]
+    assert mismatches(*both) == [
+        "other:2: error: lvs_sync_daemon: sync_id is 6 here but 5 in one: connections are not synchronised"
+    ]
 
 
-@pytest.mark.parametrize(("written", "findings"), [("id 5", 1), ("id 51", 0)])
-def test_omitted_sync_id_defaults_to_the_virtual_router_id(written: str, findings: int) -> None:
+@pytest.mark.parametrize(("written", "diagnostics"), [("id 5", 1), ("id 51", 0)])
+def test_omitted_sync_id_defaults_to_the_virtual_router_id(written: str, diagnostics: int) -> None:
     daemon = "global_defs {\nlvs_sync_daemon eth0 VI_1 "
     one, other = changed("global_defs {", daemon + written, ONE), changed("global_defs {", daemon)
-    assert len(said(one, other)) == findings
+    assert len(mismatches(one, other)) == diagnostics
 
 
 def test_sync_groups_must_have_the_same_members() -> None:
@@ -192,9 +196,9 @@ def test_sync_groups_must_have_the_same_members() -> None:
     group = "vrrp_sync_group G {\ngroup {\nVI_1\n}\n}\n"
     one = ONE + second.replace("{}", "150") + group
     other = OTHER + second.replace("{}", "100") + group.replace("VI_1\n", "VI_1\nVI_2\n")
-    assert ["they do not fail over together" in each for each in said(one, other)] == [True]
-    assert said(one, OTHER + second.replace("{}", "100") + group.replace(" G ", " H ")) == []
-    (alone,) = said(one, OTHER + second.replace("{}", "100"))
+    assert ["they do not fail over together" in each for each in mismatches(one, other)] == [True]
+    assert mismatches(one, OTHER + second.replace("{}", "100") + group.replace(" G ", " H ")) == []
+    (alone,) = mismatches(one, OTHER + second.replace("{}", "100"))
     assert alone.startswith("one:")
 
 
@@ -220,13 +224,13 @@ def test_each_node_must_accept_the_others_hmac_signatures(one: str, other: str, 
         block = f"auth_hmac {{\n{body.format(a='a1' * 32, b='b2' * 32)}\n}}" if body else ""
         return text.replace(without, block)
 
-    found = said(signed(ONE, one), signed(OTHER, other))
+    found = mismatches(signed(ONE, one), signed(OTHER, other))
     assert sorted(line.rpartition(": ")[2] for line in found) == sorted(expected)
 
 
 def test_a_secret_is_not_shown() -> None:
-    findings = look_at_pair(node("one", ONE), node("other", changed("auth_pass hush", "auth_pass rush")))
-    text = "\n".join(render(finding, findings.sources) for finding in findings)
+    diagnostics = check_pair(node("one", ONE), node("other", changed("auth_pass hush", "auth_pass rush")))
+    text = "\n".join(render(diagnostic, diagnostics.sources) for diagnostic in diagnostics)
     assert "hush" not in text
     assert "rush" not in text
 
@@ -246,11 +250,11 @@ def test_weight_is_reported_if_the_tracker_would_cause_no_failover(weight: int, 
         for instance in node("f", text).configuration.vrrp_instances
     )
     stays = f"one:9: warning: if 'eth1' fails, 'VI_1' has priority {first[0]} and the peer has {second[1]}: no failover occurs"
-    assert [line for line in said(*texts) if line.startswith("one")] == [stays] * (first[0] >= second[1])
+    assert [line for line in mismatches(*texts) if line.startswith("one")] == [stays] * (first[0] >= second[1])
 
 
 def test_weights_that_only_suffice_together_are_notes() -> None:
-    lines = said(tracking(ONE, "-30", "-30"), tracking(OTHER, "-30", "-30"))
+    lines = mismatches(tracking(ONE, "-30", "-30"), tracking(OTHER, "-30", "-30"))
     assert [line.partition(", ")[0] for line in lines] == [
         "one:9: note: if only 'eth1' fails",
         "one:10: note: if only 'eth2' fails",
@@ -258,33 +262,33 @@ def test_weights_that_only_suffice_together_are_notes() -> None:
 
 
 def test_nopreempt_on_the_peer_makes_the_weight_ineffective() -> None:
-    (line,) = said(tracking(ONE, "-60"), tracking(OTHER, "-60", more="nopreempt"))
+    (line,) = mismatches(tracking(ONE, "-60"), tracking(OTHER, "-60", more="nopreempt"))
     assert line.startswith("one:9: warning: the weight of 'eth1' causes no failover with nopreempt")
 
 
 def test_preempt_failing_master_must_be_set_in_both_files() -> None:
     ours, theirs = "nopreempt\npreempt_failing_master", "nopreempt"
     one = ONE.replace("state MASTER", "state BACKUP")
-    assert said(tracking(one, "-5", more=ours), tracking(OTHER, "-5", more=ours)) == []
-    lines = said(tracking(one, "-5", more=ours), tracking(OTHER, "-5", more=theirs))
+    assert mismatches(tracking(one, "-5", more=ours), tracking(OTHER, "-5", more=ours)) == []
+    lines = mismatches(tracking(one, "-5", more=ours), tracking(OTHER, "-5", more=theirs))
     assert [line.partition(":")[0] for line in lines if "causes no failover with nopreempt" in line] == ["one", "other"]
 
 
 def test_excluded_addresses_are_compared_too() -> None:
-    (line,) = said(ONE, changed("interface eth0\n", "interface eth0\nvirtual_ipaddress_excluded {\n2001:db8::9\n}\n"))
+    (line,) = mismatches(ONE, changed("interface eth0\n", "interface eth0\nvirtual_ipaddress_excluded {\n2001:db8::9\n}\n"))
     assert " with 2001:db8::9 here but " in line
 
 
 def test_same_local_address_in_both_files_is_reported() -> None:
     bfd = "bfd_instance B {\nneighbor_ip 192.0.2.254\nsource_ip 192.0.2.1\n}\n"
-    assert said(bfd + ONE, bfd + OTHER) == [
+    assert mismatches(bfd + ONE, bfd + OTHER) == [
         "other:3: warning: source_ip 192.0.2.1 is also used as a local address in one, but only one node can have it"
     ]
-    assert said(bfd + ONE, bfd.replace("2.1\n", "2.2\n") + OTHER) == []
+    assert mismatches(bfd + ONE, bfd.replace("2.1\n", "2.2\n") + OTHER) == []
 
 
 @pytest.mark.parametrize("line", ["directors 192.0.2.3", "directors_key file:/k", "witness 192.0.2.9", "no_quorum_policy yield"])
 def test_quorum_settings_must_match(line):
     both = "global_defs {{\ndirectors 192.0.2.1 192.0.2.2\n{}\n}}\n"
-    (finding,) = said(ONE + both.format(""), OTHER + both.format(line))
-    assert f"{line.split()[0]} differs from one" in str(finding)
+    (diagnostic,) = mismatches(ONE + both.format(""), OTHER + both.format(line))
+    assert f"{line.split()[0]} differs from one" in str(diagnostic)

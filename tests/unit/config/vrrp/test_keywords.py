@@ -227,7 +227,7 @@ def test_an_address_may_be_on_two_devices_but_not_twice_on_one(lines, devices):
     assert [found.device for found in result.configuration.vrrp_instances[0].excluded_addresses] == devices
     count = len(lines.split("\n")) - len(devices)
     assert messages(result) == ["warning: duplicate address 10.0.0.1: ignored"] * count
-    assert all(found.place.line == 9 for found in result.findings)
+    assert all(found.position.line == 9 for found in result.diagnostics)
 
 
 def test_an_address_is_not_both_advertised_and_excluded():
@@ -583,7 +583,7 @@ def test_addresses_that_an_advert_cannot_hold_are_excluded(count, advertised, ex
     (found,) = result.configuration.vrrp_instances
     assert (len(found.addresses), len(found.excluded_addresses)) == (advertised, excluded)
     assert found.excluded_addresses[-1].address == "10.9.9.9"
-    assert [found.severity for found in result.findings] == [Severity.WARNING] * (count > 255)
+    assert [found.severity for found in result.diagnostics] == [Severity.WARNING] * (count > 255)
 
 
 GARP = """
@@ -753,7 +753,7 @@ def test_quoted_words_become_plain_text(body, outside):
 
 @pytest.mark.parametrize("option", ["dev", "label"])
 def test_an_empty_name_is_reported(option):
-    assert len(with_instance(f'virtual_ipaddress_excluded {{\n192.0.2.9 {option} ""\n}}').findings) == 1
+    assert len(with_instance(f'virtual_ipaddress_excluded {{\n192.0.2.9 {option} ""\n}}').diagnostics) == 1
 
 
 @pytest.mark.parametrize(
@@ -898,7 +898,7 @@ def test_auth_hmac_sets_key_mode_and_time_window():
 @pytest.mark.parametrize("body", [f"key 1 {KEY}", f"key 1 {KEY}\nactive_key 2", "key 1 short\nactive_key 1", ""])
 def test_auth_hmac_without_usable_active_key_is_fatal(body):
     result = with_instance(f"auth_hmac {{\n{body}\n}}")
-    assert Severity.FATAL in [found.severity for found in result.findings]
+    assert Severity.FATAL in [found.severity for found in result.diagnostics]
 
 
 def test_down_delay_is_capped_below_takeover_time():
@@ -930,7 +930,7 @@ def test_min_garp_does_not_override_explicit_settings(everywhere: str, own: str,
 def test_dual_stack_keeps_the_addresses_that_adverts_cannot_list(lines, advertised, excluded, links):
     addresses = "virtual_ipaddress {\n192.0.2.1\nfe80::9\n}"
     result = compiled(f"vrrp_instance A {{\ninterface eth0\nvirtual_router_id 1\ndual_stack\n{lines}\n{addresses}\n}}")
-    assert list(result.findings) == []
+    assert list(result.diagnostics) == []
     (dual,) = result.configuration.vrrp_instances
     assert [[virtual.address for virtual in kind] for kind in (dual.addresses, dual.excluded_addresses)] == [
         [advertised],

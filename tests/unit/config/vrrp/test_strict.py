@@ -53,7 +53,7 @@ def test_lower_priority_garp_bursts_are_disabled():
     garp = instance("").garp
     assert (garp.lower_prio_repeat, garp.lower_prio_delay_s, garp.repeat) == (0, 0.0, 5)
     found = result("garp_lower_prio_repeat 3\ngarp_lower_prio_delay 2")
-    assert len(found.findings) == 2
+    assert len(found.diagnostics) == 2
     assert found.configuration.vrrp_instances[0].garp == garp
 
 

@@ -5,7 +5,7 @@ import pytest
 from relevo.model import LinkKind, VirtualLink
 from tests.unit.config.compile_shortcuts import compiled, instance, messages, with_instance
 
-OURS = "00:00:5e:00:01:01"
+VIRTUAL_MAC = "00:00:5e:00:01:01"
 
 
 def links(body, outside=""):
@@ -15,14 +15,14 @@ def links(body, outside=""):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("use_vmac", ("vrrp.1", "eth0", OURS)),
-        ("use_vmac vip0", ("vip0", "eth0", OURS)),
-        ("use_vmac name 02.x", ("02.x", "eth0", OURS)),
+        ("use_vmac", ("vrrp.1", "eth0", VIRTUAL_MAC)),
+        ("use_vmac vip0", ("vip0", "eth0", VIRTUAL_MAC)),
+        ("use_vmac name 02.x", ("02.x", "eth0", VIRTUAL_MAC)),
         ("use_vmac 02:01:02:03:04:05", ("vrrp.1", "eth0", "02:01:02:03:04:05")),
         ("use_vmac vip0 2:1:2:3:4 netlink_notify_msg group 7", ("vip0", "eth0", "02:01:02:03:04:01")),
-        ("use_vmac 01:00:5e:00:00:01", ("vrrp.1", "eth0", OURS)),
-        ("use_vmac 00:00:5e:00:01:09", ("vrrp.1", "eth0", OURS)),
-        ("use_vmac a-name-that-is-too-long", ("vrrp.1", "eth0", OURS)),
+        ("use_vmac 01:00:5e:00:00:01", ("vrrp.1", "eth0", VIRTUAL_MAC)),
+        ("use_vmac 00:00:5e:00:01:09", ("vrrp.1", "eth0", VIRTUAL_MAC)),
+        ("use_vmac a-name-that-is-too-long", ("vrrp.1", "eth0", VIRTUAL_MAC)),
     ],
 )
 def test_macvlan_has_virtual_or_configured_mac_address(line, expected):
@@ -40,9 +40,9 @@ def test_vips_on_other_interfaces_get_macvlans_only_on_request():
     excluded = "virtual_ipaddress_excluded {\n192.0.2.2 dev eth1%s\n192.0.2.3 dev eth1\n}"
     devices = [each.device for each in instance("use_vmac\n" + excluded % "").excluded_addresses]
     assert devices == ["eth1", "eth1"]
-    asked = instance("use_vmac\n" + excluded % " use_vmac")
-    assert [each.device for each in asked.excluded_addresses] == ["vrrp.1.1", "eth1"]
-    assert not any(each.options for each in asked.excluded_addresses)
+    requested = instance("use_vmac\n" + excluded % " use_vmac")
+    assert [each.device for each in requested.excluded_addresses] == ["vrrp.1.1", "eth1"]
+    assert not any(each.options for each in requested.excluded_addresses)
     every = instance("use_vmac\nuse_vmac_addr\n" + excluded % "")
     assert [each.device for each in every.excluded_addresses] == ["vrrp.1.1", "vrrp.1.1"]
     assert [(link.name, link.base) for link in every.virtual_links] == [("vrrp.1", "eth0"), ("vrrp.1.1", "eth1")]

@@ -11,16 +11,16 @@ from relevo.daemon.balancer import dry_run_checks
 from relevo.fsm.check import Failure
 from relevo.host.files.tls_files import TlsFiles
 from relevo.model import Endpoint, TcpCheck
-from relevo.model.checks import NEVER, SmtpCheck
+from relevo.model.checks import EVENT_DRIVEN, SmtpCheck
 
 
 def test_each_check_gets_a_result_and_an_unresponsive_server_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dry_run_checks, "TRIAL_S", 0.5)
+    monkeypatch.setattr(dry_run_checks, "DRY_RUN_TIMEOUT_S", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         checks = [
-            kind(timing=NEVER, connect=Endpoint(*sock.getsockname()), connect_timeout_s=600.0)
+            kind(timing=EVENT_DRIVEN, connect=Endpoint(*sock.getsockname()), connect_timeout_s=600.0)
             for kind, sock in ((TcpCheck, silent), (SmtpCheck, silent), (TcpCheck, closed))
         ]
-        opened, waiting, refused = asyncio.run(dry_run_checks.ask_once(checks, TlsFiles()))
+        opened, waiting, refused = asyncio.run(dry_run_checks.run_checks_once(checks, TlsFiles()))
     assert (opened.passed, waiting, refused.failure) == (True, None, Failure.REFUSED)

@@ -9,14 +9,14 @@ import pytest
 
 from relevo.api import schema
 from relevo.planes.proxy.client import ProxyPlane
-from tests.unit.in_process_daemon import FIRST, Running, service
+from tests.unit.in_process_daemon import FIRST, RunningDaemon, service
 
 
 def test_snapshot_has_the_time_of_the_last_drop(tmp_path: Path, served_port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     counts = chain([7], repeat(8))
     monkeypatch.setattr(ProxyPlane, "drop_counters", lambda _: {"drop_filtered": next(counts)})
-    with Running(tmp_path, service(served_port, FIRST, check="")) as running:
-        first = running.shows(lambda snapshot: snapshot.balancer.filtered_at)
+    with RunningDaemon(tmp_path, service(served_port, FIRST, check="")) as running:
+        first = running.wait_for(lambda snapshot: snapshot.balancer.filtered_at)
         assert first.started_at < first.balancer.filtered_at <= first.taken_at
-        running.ask(schema.Reload())  # time passes, and the data plane is read again
-        assert running.ask(schema.Status()).balancer.filtered_at == pytest.approx(first.balancer.filtered_at, abs=0.01)
+        running.request(schema.Reload())  # time passes, and the data plane is read again
+        assert running.request(schema.Status()).balancer.filtered_at == pytest.approx(first.balancer.filtered_at, abs=0.01)

@@ -17,13 +17,13 @@ from relevo.daemon.balancer.messages import Start
 from relevo.daemon.balancer.plane_calls import change_table
 from relevo.daemon.balancer.worker import BalancerWorker, PendingReload, serve
 from relevo.daemon.bgp.messages import SpeakerReport
-from relevo.daemon.messages import Reload, StepsTaken, Stop
+from relevo.daemon.messages import Reload, ReloadSteps, Stop
 from relevo.errors import PlaneError
 from relevo.host import libc
 from relevo.host.files.tls_files import TlsFiles
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.model.bgp import Bgp, BgpRoute
-from relevo.model.plan import Do
+from relevo.model.plan import StepAction
 from relevo.model.process import PlaneAtStop
 from relevo.model.service_table import AddService, EditService, Operation, ServiceEntry
 from relevo.node.balancer.bgp import BgpRoutes
@@ -32,44 +32,44 @@ from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.planes.errors import Kind
 from relevo.planes.memory import MemoryPlane
-from relevo.speakers.base import Present
+from relevo.speakers.base import SpeakerState
 
 SERVICE = VirtualServer(
     endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(RealServer(endpoint=Endpoint("10.0.0.1", 80)),)
 )
 
 
-class Channel:
+class FakeChannel:
     def __init__(self) -> None:
         self.sent: list[Any] = []
 
     def send(self, message: Any) -> None:
         self.sent.append(message)
 
-    def answers(self) -> list[StepsTaken]:
-        return [each for each in self.sent if isinstance(each, StepsTaken)]
+    def answers(self) -> list[ReloadSteps]:
+        return [each for each in self.sent if isinstance(each, ReloadSteps)]
 
 
-async def reload(plane: MemoryPlane) -> StepsTaken:
+async def reload(plane: MemoryPlane) -> ReloadSteps:
     """Reload a balancer with its first service, and return its response."""
-    channel = Channel()
+    channel = FakeChannel()
     worker = BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE))
     before = BalancerBefore(worker.balancer)
     worker._reload = PendingReload(
         7, before, worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
     )
-    keeper = asyncio.create_task(worker._keep_plane())
+    reconciler = asyncio.create_task(worker._reconcile_loop())
     async with asyncio.timeout(10):
         while not channel.answers():
             await asyncio.sleep(0.005)
-    keeper.cancel()
+    reconciler.cancel()
     return channel.answers()[0]
 
 
 def test_reload_reports_its_steps() -> None:
-    said = asyncio.run(reload(MemoryPlane()))
-    assert (said.number, said.error) == (7, "")
-    assert [step.do for step in said.steps] == [Do.ADD_SERVICE, Do.ADD_SERVER, Do.CHANGE_QUORUM]
+    result = asyncio.run(reload(MemoryPlane()))
+    assert (result.number, result.error) == (7, "")
+    assert [step.do for step in result.steps] == [StepAction.ADD_SERVICE, StepAction.ADD_SERVER, StepAction.CHANGE_QUORUM]
 
 
 def test_data_plane_failure_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,11 +78,11 @@ def test_data_plane_failure_is_reported_immediately(monkeypatch: pytest.MonkeyPa
 
     plane = MemoryPlane()
     monkeypatch.setattr(plane, "apply", fail)
-    said = asyncio.run(reload(plane))
-    assert (said.number, said.error) == (7, "cannot update the data plane: the plane is gone")
+    result = asyncio.run(reload(plane))
+    assert (result.number, result.error) == (7, "cannot update the data plane: the plane is gone")
 
 
-class Odd(Channel):
+class BadMessageChannel(FakeChannel):
     """A channel that delivers a message that cannot be processed."""
 
     async def open(self) -> None:
@@ -95,7 +95,7 @@ class Odd(Channel):
         yield Reload(7, cast(Any, None))
 
 
-def run(channel: Odd, plane: MemoryPlane) -> None:
+def run(channel: BadMessageChannel, plane: MemoryPlane) -> None:
     async def work() -> None:
         async with asyncio.timeout(10):
             await BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE)).run([], TlsFiles())
@@ -103,7 +103,7 @@ def run(channel: Odd, plane: MemoryPlane) -> None:
     asyncio.run(work())
 
 
-class Quiet(Odd):
+class IdleChannel(BadMessageChannel):
     """A channel that delivers no messages."""
 
     async def messages(self) -> AsyncIterator[Any]:
@@ -115,39 +115,39 @@ def test_worker_exits_if_the_reconcile_task_fails(monkeypatch: pytest.MonkeyPatc
     def fail() -> None:
         raise OSError("an unexpected error")
 
-    monkeypatch.setattr(libc, "settle_memory", fail)
+    monkeypatch.setattr(libc, "freeze_and_trim_memory", fail)
     with pytest.raises(OSError, match="unexpected error"):
-        run(Quiet(), MemoryPlane())
+        run(IdleChannel(), MemoryPlane())
 
 
 def test_worker_exits_if_a_message_cannot_be_processed() -> None:
     with pytest.raises(AttributeError):
-        run(Odd(), MemoryPlane())
+        run(BadMessageChannel(), MemoryPlane())
 
 
 def test_stop_waits_for_a_pending_kernel_call_before_closing_the_plane(monkeypatch: pytest.MonkeyPatch) -> None:
-    plane, asked, said = MemoryPlane(), asyncio.Event(), list[str]()
+    plane, entered, result = MemoryPlane(), asyncio.Event(), list[str]()
 
-    class Stopping(Odd):
+    class Stopping(BadMessageChannel):
         async def messages(self) -> AsyncIterator[Any]:
-            await asked.wait()
+            await entered.wait()
             yield Stop(PlaneAtStop.KEEP)
 
     async def observe() -> Any:
-        asked.set()
+        entered.set()
         try:
             await asyncio.sleep(60)
         finally:  # like ``in_thread``, which returns only after the kernel has responded
             await asyncio.sleep(0.01)
-            said.append("the kernel's answer")
+            result.append("the kernel's answer")
 
     async def close() -> None:
-        said.append("closed")
+        result.append("closed")
 
     monkeypatch.setattr(plane, "observe", observe)
     monkeypatch.setattr(plane, "close", close)
     run(Stopping(), plane)
-    assert said == ["the kernel's answer", "closed"]
+    assert result == ["the kernel's answer", "closed"]
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has capabilities to drop")
@@ -160,8 +160,8 @@ def test_capabilities_are_dropped_even_if_the_plane_cannot_be_opened(monkeypatch
     def refuse(self: MemoryPlane, owner: tuple[int, int]) -> None:
         raise PlaneError("no")
 
-    async def report(worker: BalancerWorker, lacking: list[str], _: object) -> None:
-        os.write(writer, f"{libc.effective_capabilities()} {'; '.join(lacking)}".encode())
+    async def report(worker: BalancerWorker, limitations: list[str], _: object) -> None:
+        os.write(writer, f"{libc.effective_capabilities()} {'; '.join(limitations)}".encode())
 
     pid = os.fork()
     if pid == 0:
@@ -170,12 +170,12 @@ def test_capabilities_are_dropped_even_if_the_plane_cannot_be_opened(monkeypatch
         serve(Start(Configuration()), MemoryPlane(), bytearray(SIZE), theirs)
         os._exit(0)
     os.close(writer)
-    with open(reader) as said:
-        capabilities, _, lacking = said.read().partition(" ")
+    with open(reader) as result:
+        capabilities, _, limitations = result.read().partition(" ")
     os.waitpid(pid, 0)
     ours.close()
     assert int(capabilities) == sum(1 << number for number in role.capabilities)
-    assert lacking == "no: the balancer process keeps its user and file access so that it can retry"
+    assert limitations == "no: the balancer process keeps its user and file access so that it can retry"
 
 
 @pytest.mark.parametrize("reloads", [True, False])
@@ -183,52 +183,54 @@ def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool, monke
     """Discovery updates do not postpone the evaluation: they arrive constantly, and a failed service must lose its route."""
     added = msgspec.structs.replace(SERVICE, endpoint=Endpoint("192.0.2.1", 443))
     new = Configuration(virtual_servers=(SERVICE, added), bgp=Bgp())
-    judged: list[Any] = []
+    evaluations: list[Any] = []
 
     async def work() -> None:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), plane := MemoryPlane(), bytearray(SIZE))
+        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), plane := MemoryPlane(), bytearray(SIZE))
         worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,), bgp=Bgp())), 0.0)
         apply = plane.apply
 
-        async def change_meanwhile(operations: Any, spared: Any = None) -> Any:
+        async def change_meanwhile(operations: Any, retained: Any = None) -> Any:
             before = BalancerBefore(worker.balancer)
             effects = worker.balancer.receive(UseConfiguration(new), 0.0)
             worker._reload = PendingReload(7, before, effects) if reloads else None
-            return await apply(operations, spared)
+            return await apply(operations, retained)
 
         monkeypatch.setattr(plane, "apply", change_meanwhile)
-        monkeypatch.setattr(BgpRoutes, "judge", lambda *look: judged.append(look) or [])
+        monkeypatch.setattr(BgpRoutes, "evaluate", lambda *look: evaluations.append(look) or [])
         await worker._reconcile()
 
     asyncio.run(work())
-    assert bool(judged) is not reloads
+    assert bool(evaluations) is not reloads
 
 
 def test_speaker_report_updates_the_route_state() -> None:
     route = BgpRoute("192.0.2.1/32")
 
-    class Speaking(Channel):
+    class SpeakerChannel(FakeChannel):
         async def messages(self) -> AsyncIterator[Any]:
-            yield SpeakerReport(present=Present(frozenset((route,))))
+            yield SpeakerReport(present=SpeakerState(frozenset((route,))))
 
     async def work() -> frozenset[BgpRoute]:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, Speaking()), MemoryPlane(), bytearray(SIZE))
-        await worker._listen()
-        return worker.balancer.routes._in_speaker
+        worker = BalancerWorker(Start(Configuration()), cast(Any, SpeakerChannel()), MemoryPlane(), bytearray(SIZE))
+        await worker._receive_messages()
+        return worker.balancer.routes._installed
 
     assert asyncio.run(work()) == {route}
 
 
 def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, channel := Channel()), plane := MemoryPlane(), bytearray(SIZE))
+        worker = BalancerWorker(
+            Start(Configuration()), cast(Any, channel := FakeChannel()), plane := MemoryPlane(), bytearray(SIZE)
+        )
         before, apply = BalancerBefore(worker.balancer), plane.apply
         effects = worker.balancer.receive(UseConfiguration(Configuration(virtual_servers=(SERVICE,))), 0.0)
         worker._reload, second = PendingReload(7, before, effects), PendingReload(8, before, [])
 
-        async def reload_meanwhile(operations: Any, spared: Any = None) -> Any:
+        async def reload_meanwhile(operations: Any, retained: Any = None) -> Any:
             worker._reload = second
-            return await apply(operations, spared)
+            return await apply(operations, retained)
 
         monkeypatch.setattr(plane, "apply", reload_meanwhile)
         await worker._reconcile()
@@ -240,7 +242,7 @@ def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.Mo
 
 def test_unsupported_scheduler_changes_nothing() -> None:
     async def work() -> TableAnswer:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), MemoryPlane(), bytearray(SIZE))
+        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
         keys = (ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 81))
         first, other = (ServiceEntry(key=key, scheduler="rr") for key in keys)
         wrong = msgspec.structs.replace(first, scheduler="nonsense")
@@ -256,7 +258,7 @@ def test_unsupported_scheduler_changes_nothing() -> None:
 
 def test_only_the_second_of_two_equal_operations_is_rejected() -> None:
     async def work() -> TableAnswer:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), MemoryPlane(), bytearray(SIZE))
+        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), MemoryPlane(), bytearray(SIZE))
         key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
         twice = [AddService(ServiceEntry(key=key, scheduler="rr")) for _ in range(2)]
         return await change_table(Table(operations=[*twice]), worker.plane, worker.balancer.table.manual)
@@ -269,14 +271,14 @@ def test_plane_open_error_is_in_the_snapshot(monkeypatch: pytest.MonkeyPatch, er
     def fail() -> None:
         raise error
 
-    async def asked() -> str:
-        worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), plane, bytearray(SIZE))
+    async def entered() -> str:
+        worker = BalancerWorker(Start(Configuration()), cast(Any, FakeChannel()), plane, bytearray(SIZE))
         return (await worker.snapshot()).plane_error
 
     plane = MemoryPlane()
     monkeypatch.setattr(plane, "observe", fail)
     monkeypatch.setattr(plane, "drop_counters", fail)
-    assert asyncio.run(asked()) == "it cannot be loaded"
+    assert asyncio.run(entered()) == "it cannot be loaded"
 
 
 def test_without_vrrp_no_address_is_marked_as_remote(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,35 +10,35 @@ from relevo.model.bgp import BgpRoute
 
 
 class MemorySpeaker:
-    """Advertises every route to one neighbour. If ``refuses`` is set, each call fails with that error."""
+    """Advertises every route to one neighbour. If ``error`` is set, each call fails with that error."""
 
     name = "memory"
 
     def __init__(self) -> None:
         self.present: frozenset[BgpRoute] = frozenset()
-        self.refuses = ""
-        self.odd: set[str] = set()
+        self.error = ""
+        self.unparsed_lines: set[str] = set()
         self.touched = asyncio.Event()
 
-    def expect(self, routes: Collection[BgpRoute]) -> None:
+    def prepare(self, routes: Collection[BgpRoute]) -> None:
         """Do nothing."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
         """Store the routes."""
-        self._answer()
+        self._raise_if_failing()
         self.present = frozenset(routes)
 
     async def routes(self) -> frozenset[BgpRoute]:
         """Return the stored routes."""
-        self._answer()
+        self._raise_if_failing()
         return self.present
 
-    async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
+    async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
         """Report that the neighbour receives all routes."""
-        self._answer()
+        self._raise_if_failing()
         return {"neighbour": True}, {route.prefix: ("neighbour",) for route in routes}
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until ``touched`` is set."""
         await self.touched.wait()
         self.touched.clear()
@@ -46,6 +46,6 @@ class MemorySpeaker:
     async def close(self) -> None:
         """Do nothing."""
 
-    def _answer(self) -> None:
-        if self.refuses:
-            raise SpeakerError(self.refuses)
+    def _raise_if_failing(self) -> None:
+        if self.error:
+            raise SpeakerError(self.error)

@@ -17,11 +17,11 @@ from tests.unit.daemon.bgp.memory_speaker import MemorySpeaker
 ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")
 
 
-class Rig:
+class Harness:
     """A worker on one end of a channel."""
 
     def __init__(self, monkeypatch):
-        monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 0.01)
+        monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.01)
         ours, theirs = socket.socketpair()
         self.speaker = MemorySpeaker()
         self.supervisor = AsyncChannel(ours, FromWorker)
@@ -57,132 +57,134 @@ class Rig:
 
 @pytest.fixture
 def rig(monkeypatch):
-    return lambda: Rig(monkeypatch)
+    return lambda: Harness(monkeypatch)
 
 
 def test_routes_are_announced_and_withdrawn_at_stop(rig):
-    async def story():
-        async with rig() as made:
-            made.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-            await made.until(lambda: made.speaker.present == {ONE, OTHER})
-            await made.until(lambda: "192.0.2.1/32 is announced to neighbour" in made.lines)
-        assert made.speaker.present == frozenset()
+    async def scenario():
+        async with rig() as harness:
+            harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
+            await harness.until(lambda: harness.speaker.present == {ONE, OTHER})
+            await harness.until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines)
+        assert harness.speaker.present == frozenset()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-@pytest.mark.parametrize(("by_hand", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 unexpected")])
-def test_external_change_is_reverted_and_reported(rig, by_hand, what):
-    async def story():
-        async with rig() as made:
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: made.reports and made.reports[-1].present.told)
-            made.speaker.present = by_hand
-            await made.until(lambda: made.speaker.present == {ONE})
-            await made.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in made.lines)
+@pytest.mark.parametrize(
+    ("changed_routes", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 unexpected")]
+)
+def test_external_change_is_reverted_and_reported(rig, changed_routes, what):
+    async def scenario():
+        async with rig() as harness:
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+            harness.speaker.present = changed_routes
+            await harness.until(lambda: harness.speaker.present == {ONE})
+            await harness.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in harness.lines)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_error_and_recovery_are_each_logged_once(rig):
-    async def story():
-        async with rig() as made:
-            made.speaker.refuses = "no answer"
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: "no answer" in made.lines)
-            made.speaker.refuses = ""
-            await made.until(lambda: "memory accepts Relevo's routes again" in made.lines)
-            await made.until(lambda: made.speaker.present == {ONE})
-            assert made.lines.count("no answer") == 1
+    async def scenario():
+        async with rig() as harness:
+            harness.speaker.error = "no answer"
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: "no answer" in harness.lines)
+            harness.speaker.error = ""
+            await harness.until(lambda: "memory accepts Relevo's routes again" in harness.lines)
+            await harness.until(lambda: harness.speaker.present == {ONE})
+            assert harness.lines.count("no answer") == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig, monkeypatch):
     """Each announcement would send an update to the neighbours."""
 
-    async def story():
-        async with rig() as made:
-            told, announce = [], made.speaker.announce
+    async def scenario():
+        async with rig() as harness:
+            told, announce = [], harness.speaker.announce
 
-            async def otherwise(routes):
+            async def alter_routes(routes):
                 told.append(routes)
                 await announce({BgpRoute(route.prefix, med=1) for route in routes})
 
-            made.speaker.announce = otherwise
-            monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 0.001)
-            monkeypatch.setattr("relevo.daemon.bgp.worker.FIRST_PAUSE_S", 60)
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(
-                lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in made.lines
+            harness.speaker.announce = alter_routes
+            monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.001)
+            monkeypatch.setattr("relevo.daemon.bgp.worker.INITIAL_BACKOFF_S", 60)
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(
+                lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines
             )
-            looks, routes = [], made.speaker.routes
+            reads, routes = [], harness.speaker.routes
 
             async def counted():
-                looks.append(1)
+                reads.append(1)
                 return await routes()
 
-            made.speaker.routes = counted
+            harness.speaker.routes = counted
             before = len(told)
-            await made.until(lambda: len(looks) > 20)
+            await harness.until(lambda: len(reads) > 20)
             assert len(told) == before
-            made.speaker.present = frozenset()  # something has changed
-            await made.until(lambda: len(told) > before)
+            harness.speaker.present = frozenset()  # something has changed
+            await harness.until(lambda: len(told) > before)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
-    async def story():
-        async with rig() as made:
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: made.reports and made.reports[-1].present.told)
+    async def scenario():
+        async with rig() as harness:
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
 
             async def refuse(routes):
                 raise SpeakerRefusal("not that one")
 
-            announce, made.speaker.announce = made.speaker.announce, refuse
-            made.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-            await made.until(lambda: made.reports[-1].error == "not that one")
-            assert made.reports[-1].present.routes == {ONE}
-            made.speaker.announce = announce
+            announce, harness.speaker.announce = harness.speaker.announce, refuse
+            harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
+            await harness.until(lambda: harness.reports[-1].error == "not that one")
+            assert harness.reports[-1].present.routes == {ONE}
+            harness.speaker.announce = announce
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_speaker_change_notification_triggers_reconciliation(rig, monkeypatch):
-    async def story():
-        async with rig() as made:
-            monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 3600)
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: made.reports and made.reports[-1].present.told)
-            made.speaker.present = frozenset()
-            made.speaker.touched.set()
-            await made.until(lambda: made.speaker.present == {ONE})
+    async def scenario():
+        async with rig() as harness:
+            monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 3600)
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+            harness.speaker.present = frozenset()
+            harness.speaker.touched.set()
+            await harness.until(lambda: harness.speaker.present == {ONE})
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_unparsable_line_is_logged_once(rig):
-    async def story():
-        async with rig() as made:
+    async def scenario():
+        async with rig() as harness:
             for line in ("odd", "odd", "strange"):
-                made.speaker.odd = {line}
-                await made.until(lambda: not made.speaker.odd)
-            await made.until(lambda: any("'strange'" in line for line in made.lines))
-            assert sum("'odd'" in line for line in made.lines) == 1
+                harness.speaker.unparsed_lines = {line}
+                await harness.until(lambda: not harness.speaker.unparsed_lines)
+            await harness.until(lambda: any("'strange'" in line for line in harness.lines))
+            assert sum("'odd'" in line for line in harness.lines) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
     async def told(_routes):
         return {}, {}
 
-    async def story():
-        made = rig()
-        made.speaker.told = told
-        async with made:
-            await made.until(lambda: made.reports == [SpeakerReport()])
+    async def scenario():
+        harness = rig()
+        harness.speaker.exports = told
+        async with harness:
+            await harness.until(lambda: harness.reports == [SpeakerReport()])
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from relevo.daemon.config import load_protocol, reader
-from relevo.daemon.config.candidate import read_while_serving
-from relevo.daemon.config.preflight import Inspection
+from relevo.daemon.config.candidate import load_async
+from relevo.daemon.config.preflight import HostChecks
 from relevo.daemon.options import Options
-from tests.unit.in_process_daemon import Running
+from tests.unit.in_process_daemon import RunningDaemon
 
-DEAF = """\
+STRICT_ON_MISSING_INTERFACE = """\
 global_defs {
     vrrp_strict
 }
@@ -31,16 +31,16 @@ vrrp_instance V {
 """
 
 
-def read_strictly(folder: Path) -> load_protocol.Reading:
-    (folder / "file").write_text(DEAF)
-    return asyncio.run(read_while_serving(str(folder / "file"), Options("-", folder, folder, strict=True)))
+def read_strictly(directory: Path) -> load_protocol.LoadResult:
+    (directory / "file").write_text(STRICT_ON_MISSING_INTERFACE)
+    return asyncio.run(load_async(str(directory / "file"), Options("-", directory, directory, strict=True)))
 
 
-def test_world_readable_token_is_reported_by_plan_and_reload(running: Running) -> None:
-    token = running.folder / "token"
+def test_world_readable_token_is_reported_by_plan_and_reload(running: RunningDaemon) -> None:
+    token = running.directory / "token"
     token.write_text("a token that is long enough")
     token.chmod(0o600)
-    web = f"web {{\nsocket {running.folder}/web.sock\nread_token {token}\n}}\n"
+    web = f"web {{\nsocket {running.directory}/web.sock\nread_token {token}\n}}\n"
     assert running.reload(web + running.file.read_text()).findings == []
     token.chmod(0o644)
     for command in ("plan", "reload"):
@@ -50,19 +50,19 @@ def test_world_readable_token_is_reported_by_plan_and_reload(running: Running) -
 
 def test_pitfalls_and_host_warnings_have_positions_and_pass_strict(tmp_path: Path) -> None:
     read = read_strictly(tmp_path)
-    deaf, missing = read.findings
-    assert ("file:2:" in deaf, "vrrp_strict drops every packet" in deaf) == (True, True)
+    strict_warning, missing = read.diagnostics
+    assert ("file:2:" in strict_warning, "vrrp_strict drops every packet" in strict_warning) == (True, True)
     assert ("file:5:" in missing, "nonesuch0" in missing) == (True, True)
-    assert (read.error, read.blocking, read.status, read.left_out) == ("", "", 0, "")
-    assert reader.read_apart(str(tmp_path / "file"), None, strict=True).findings == ()
+    assert (read.error, read.blocking, read.status, read.ignored_errors) == ("", "", 0, "")
+    assert reader.load_in_child(str(tmp_path / "file"), None, strict=True).diagnostics == ()
 
 
 @pytest.mark.parametrize("fault", [lambda _: time.sleep(3600), lambda _: os._exit(1)], ids=["hangs", "dies"])
 def test_failed_host_check_process_loses_only_its_diagnostics(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Inspection], None]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[HostChecks], None]
 ) -> None:
-    monkeypatch.setattr(Inspection, "look_for_daemon", fault)
-    monkeypatch.setattr(reader, "INSPECT_S", 0.1)
+    monkeypatch.setattr(HostChecks, "run_in_daemon", fault)
+    monkeypatch.setattr(reader, "HOST_CHECK_TIMEOUT_S", 0.1)
     read = read_strictly(tmp_path)
     assert (read.error, read.blocking, len(read.configuration.vrrp_instances)) == ("", "", 1)
-    assert ["could not check" in finding for finding in read.findings] == [True, False]
+    assert ["could not check" in finding for finding in read.diagnostics] == [True, False]

@@ -17,19 +17,19 @@ import pytest
 from relevo import config
 from relevo.config import Compiled
 from relevo.daemon.config import compiler, load_protocol, reader
-from relevo.daemon.config.candidate import read_while_serving
+from relevo.daemon.config.candidate import load_async
 from relevo.daemon.config.configuration import compile_file
-from relevo.daemon.config.reader import read_apart
+from relevo.daemon.config.reader import load_in_child
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
 from tests.unit.planes.proxy.rig import wait_until
 
-ARTICLE = Path(__file__).parents[3] / "corpus" / "two-node-nat-master.conf"  # a file with warnings
+EXAMPLE = Path(__file__).parents[3] / "corpus" / "two-node-nat-master.conf"  # a file with warnings
 SOURCE = Path(__file__).parents[4] / "src" / "relevo"
 
 
-def read(file: Path, *, strict: bool = False) -> load_protocol.Reading:
-    return read_apart(str(file), None, strict=strict)
+def read(file: Path, *, strict: bool = False) -> load_protocol.LoadResult:
+    return load_in_child(str(file), None, strict=strict)
 
 
 def in_the_compiler(monkeypatch: pytest.MonkeyPatch, act: Any) -> None:
@@ -42,15 +42,15 @@ def in_the_compiler(monkeypatch: pytest.MonkeyPatch, act: Any) -> None:
 
 
 def test_result_equals_in_process_compilation() -> None:
-    found, compiled = read(ARTICLE), compile_file(str(ARTICLE))
+    found, compiled = read(EXAMPLE), compile_file(str(EXAMPLE))
     assert found.configuration == compiled.configuration
-    assert found.findings == tuple(f"{f.place}: {f.severity.value}: {f.message}" for f in compiled.findings.in_order())
+    assert found.diagnostics == tuple(f"{f.position}: {f.severity.value}: {f.message}" for f in compiled.diagnostics.in_order())
     assert (found.error, found.blocking, found.status) == ("", "", 5)
     assert "3 |        [email protected]" in found.rendered[0]
 
 
 def test_strict_is_passed_on() -> None:
-    assert "(--strict)" in read(ARTICLE, strict=True).blocking
+    assert "(--strict)" in read(EXAMPLE, strict=True).blocking
 
 
 def test_includes_are_relative_to_the_including_file(tmp_path: Path) -> None:
@@ -60,8 +60,8 @@ def test_includes_are_relative_to_the_including_file(tmp_path: Path) -> None:
     (tmp_path / "d" / "b.txt").write_text("vrrp_sync_group {\n")
     found = read(tmp_path / "main.conf")
     assert found.configuration.global_defs.router_id == "first"
-    assert any("b.txt" in each for each in found.findings)
-    assert any("nowhere.conf" in each for each in found.findings)
+    assert any("b.txt" in each for each in found.diagnostics)
+    assert any("nowhere.conf" in each for each in found.diagnostics)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can open them")
@@ -84,12 +84,12 @@ def test_non_utf8_file_names_are_accepted(tmp_path: Path) -> None:
     Path(os.fsdecode(os.fsencode(tmp_path) + b"/\xff.conf")).write_text("nonsense\n")
     found = read(tmp_path / "main.conf")
     assert found.error == ""
-    assert any(r"\udcff.conf" in finding and "nonsense" in finding for finding in found.findings)
+    assert any(r"\udcff.conf" in finding and "nonsense" in finding for finding in found.diagnostics)
 
 
 def test_compiler_cannot_open_files(monkeypatch: pytest.MonkeyPatch) -> None:
     in_the_compiler(monkeypatch, lambda: os.open("/etc/passwd", os.O_RDONLY))
-    assert "PermissionError" in read(ARTICLE).error or "exited with status 1" in read(ARTICLE).error
+    assert "PermissionError" in read(EXAMPLE).error or "exited with status 1" in read(EXAMPLE).error
 
 
 def test_compiler_preloads_all_lazy_imports() -> None:
@@ -105,28 +105,28 @@ def test_compiler_preloads_all_lazy_imports() -> None:
 
 def test_compiler_crash_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     in_the_compiler(monkeypatch, lambda: ctypes.string_at(0))
-    assert "was killed by signal 11" in read(ARTICLE).error
+    assert "was killed by signal 11" in read(EXAMPLE).error
 
 
 def test_compiler_memory_exhaustion_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compiler, "MAX_MEMORY", resource.getpagesize() * (1 << 16))
     in_the_compiler(monkeypatch, lambda: len(b"x" * (1 << 40)))
-    assert "exited with status 1" in read(ARTICLE).error
+    assert "exited with status 1" in read(EXAMPLE).error
 
 
 def test_load_times_out_and_the_reader_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reader, "READ_S", 0.5)
+    monkeypatch.setattr(reader, "LOAD_TIMEOUT_S", 0.5)
     started = []
-    begin = reader.begin
+    begin = reader.fork_reader
 
     def note(*arguments: Any, **named: Any) -> tuple[int, socket.socket]:
         pid, sock = begin(*arguments, **named)
         started.append(pid)
         return pid, sock
 
-    monkeypatch.setattr(reader, "begin", note)
+    monkeypatch.setattr(reader, "fork_reader", note)
     in_the_compiler(monkeypatch, lambda: time.sleep(3600))
-    assert read(ARTICLE) is reader.TOO_SLOW
+    assert read(EXAMPLE) is reader.TIMED_OUT
     assert started
     wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in started), "the end of the reader")
 
@@ -138,11 +138,11 @@ def test_fork_failure_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
     monkeypatch.setattr(reader, "fork_connected", refuse)
-    options = Options(str(ARTICLE), Path(), Path())
-    for found in (read(ARTICLE), asyncio.run(read_while_serving(str(ARTICLE), options))):
+    options = Options(str(EXAMPLE), Path(), Path())
+    for found in (read(EXAMPLE), asyncio.run(load_async(str(EXAMPLE), options))):
         assert found.error == "cannot start the configuration reader process: Resource temporarily unavailable"
 
 
 def test_invalid_compiler_result_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compiler, "encode", lambda value: b"\xc1")
-    assert "protocol error" in read(ARTICLE).error or "sent an invalid result" in read(ARTICLE).error
+    assert "protocol error" in read(EXAMPLE).error or "sent an invalid result" in read(EXAMPLE).error

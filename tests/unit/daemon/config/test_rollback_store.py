@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.config.candidate import read_while_serving
-from relevo.daemon.config.load_protocol import Reading, Texts
-from relevo.daemon.config.reader import read_apart
-from relevo.daemon.config.rollback_store import KeptConfigurations
+from relevo.daemon.config.candidate import load_async
+from relevo.daemon.config.load_protocol import LoadResult, SourceFiles
+from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.config.rollback_store import RollbackStore
 from relevo.daemon.options import Options
 from relevo.errors import ControlError
 
@@ -19,24 +19,24 @@ from relevo.errors import ControlError
 class Node:
     """A configuration with includes, and a state directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.kept = KeptConfigurations(folder)
-        self.index = self.kept.folder / "index.json"
-        (folder / "d").mkdir()
-        (folder / "main.conf").write_bytes(b"# B\xfcro\ninclude d/*.conf\ninclude nowhere.conf\n")
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.store = RollbackStore(directory)
+        self.index = self.store.directory / "index.json"
+        (directory / "d").mkdir()
+        (directory / "main.conf").write_bytes(b"# B\xfcro\ninclude d/*.conf\ninclude nowhere.conf\n")
 
-    def use(self, name: str, comment: str = "") -> Reading:
-        (self.folder / "d" / "a.conf").write_text(f"global_defs {{\n router_id {name}\n}}\n# {comment}\n")
-        reading = read_apart(str(self.folder / "main.conf"), None, strict=False)
-        self.failure = self.kept.keep(reading.texts, reading.configuration)
-        return reading
+    def use(self, name: str, comment: str = "") -> LoadResult:
+        (self.directory / "d" / "a.conf").write_text(f"global_defs {{\n router_id {name}\n}}\n# {comment}\n")
+        result = load_in_child(str(self.directory / "main.conf"), None, strict=False)
+        self.failure = self.store.store(result.texts, result.configuration)
+        return result
 
-    def compiled(self, texts: Texts) -> Reading:
-        return asyncio.run(read_while_serving(texts, Options("-", self.folder, self.folder)))
+    def compiled(self, texts: SourceFiles) -> LoadResult:
+        return asyncio.run(load_async(texts, Options("-", self.directory, self.directory)))
 
-    def former(self) -> str:
-        return self.compiled(self.kept.former().texts).configuration.global_defs.router_id
+    def previous(self) -> str:
+        return self.compiled(self.store.previous().texts).configuration.global_defs.router_id
 
 
 @pytest.fixture
@@ -45,20 +45,20 @@ def node(tmp_path: Path) -> Node:
 
 
 def test_previous_configuration_is_complete_after_its_files_change(node: Node) -> None:
-    good, written = node.use("good"), (node.folder / "main.conf").read_bytes()
-    (node.folder / "d" / "b.conf").write_text("vrrp_sync_group G {\n}\n")
+    good, written = node.use("good"), (node.directory / "main.conf").read_bytes()
+    (node.directory / "d" / "b.conf").write_text("vrrp_sync_group G {\n}\n")
     node.use("bad")
-    (node.folder / "main.conf").unlink()
-    former = KeptConfigurations(node.folder).former()  # as after a restart
-    assert node.compiled(former.texts) == good
-    assert Path(former.copy).read_bytes() == written
+    (node.directory / "main.conf").unlink()
+    previous = RollbackStore(node.directory).previous()  # as after a restart
+    assert node.compiled(previous.texts) == good
+    assert Path(previous.copy).read_bytes() == written
 
 
 def test_copies_are_private_and_removed_when_unneeded(node: Node) -> None:
     for name in ("one", "two", "three"):
         node.use(name)
-    files = list(node.kept.folder.iterdir())
-    assert stat.S_IMODE(node.kept.folder.stat().st_mode) == 0o700
+    files = list(node.store.directory.iterdir())
+    assert stat.S_IMODE(node.store.directory.stat().st_mode) == 0o700
     assert {stat.S_IMODE(file.stat().st_mode) for file in files} == {0o600}
     assert not [file for file in files if b"router_id one" in file.read_bytes()]
 
@@ -67,30 +67,30 @@ def test_reload_with_an_equal_model_keeps_the_rollback_target(node: Node) -> Non
     node.use("good")
     node.use("bad")
     node.use("bad", "why does it fail?")
-    assert node.former() == "good"
+    assert node.previous() == "good"
 
 
 def test_second_rollback_does_not_restore_the_bad_configuration(node: Node) -> None:
     node.use("good")
     node.use("bad")
-    node.kept.went_back()
-    assert node.former() == "good"
+    node.store.record_rollback()
+    assert node.previous() == "good"
     node.use("another try")
-    assert node.former() == "good"
+    assert node.previous() == "good"
 
 
 def test_first_configuration_has_no_rollback_target(node: Node) -> None:
     node.use("first")
     with pytest.raises(ControlError, match="no previous configuration is stored"):
-        node.kept.former()
+        node.store.previous()
 
 
 def test_index_of_a_later_release_is_left_unchanged(node: Node) -> None:
-    node.kept.folder.mkdir()
+    node.store.directory.mkdir()
     node.index.write_text(later := '{"format": 2, "present": 7}')
     node.use("one")
     assert "a later release" in node.failure
-    assert [file.read_text() for file in node.kept.folder.iterdir()] == [later]
+    assert [file.read_text() for file in node.store.directory.iterdir()] == [later]
 
 
 def test_corrupt_index_is_rewritten(node: Node) -> None:
@@ -98,15 +98,15 @@ def test_corrupt_index_is_rewritten(node: Node) -> None:
     node.index.write_text("{")
     node.use("two")
     node.use("three")
-    assert node.former() == "two"
+    assert node.previous() == "two"
 
 
 def test_corrupt_copy_is_rejected(node: Node) -> None:
     node.use("good")
     node.use("bad")
-    next(file for file in node.kept.folder.iterdir() if b"good" in file.read_bytes()).write_text("")
+    next(file for file in node.store.directory.iterdir() if b"good" in file.read_bytes()).write_text("")
     with pytest.raises(ControlError, match="is corrupt or was modified"):
-        node.kept.former()
+        node.store.previous()
 
 
 def test_rollback_is_rejected_after_a_failed_store(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,11 +115,11 @@ def test_rollback_is_rejected_after_a_failed_store(node: Node, monkeypatch: pyte
 
     node.use("old")
     node.use("good")
-    monkeypatch.setattr("relevo.daemon.config.rollback_store.write_at_once", full)
+    monkeypatch.setattr("relevo.daemon.config.rollback_store.write_atomically", full)
     node.use("bad")
     with pytest.raises(ControlError, match="No space left"):
-        node.kept.former()
+        node.store.previous()
 
 
 def test_missing_stored_include_rejects_the_configuration(node: Node) -> None:
-    assert "does not match any file stored for rollback" in node.compiled(Texts(node.use("good").texts.files[:1])).error
+    assert "does not match any file stored for rollback" in node.compiled(SourceFiles(node.use("good").texts.files[:1])).error

@@ -13,7 +13,7 @@ import pytest
 from relevo.daemon.config.scheduled_reload import ScheduledReload, reload_time
 from relevo.model import Configuration, GlobalDefs
 from relevo.model.process import ReloadSettings
-from tests.unit.daemon.fake_daemon import House
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 NOW = datetime(2026, 3, 10, 12, 0, 0, tzinfo=UTC).timestamp()
 
@@ -77,18 +77,18 @@ def test_a_date_in_the_past_is_ignored(line):
     assert reload_time(line, NOW) == f"'{line}' is in the past: ignored"
 
 
-class Story:
+class Harness:
     """A scheduled reload on a clock that the test sets."""
 
     def __init__(self, path, **settings):
         self.now = NOW
         self.path = path
-        self.house = House(path.parent)
-        self.scheduled = ScheduledReload(self.house, lambda: self.now)
-        self.match(time_file=str(path), **settings)
+        self.daemon = FakeDaemon(path.parent)
+        self.scheduled = ScheduledReload(self.daemon, lambda: self.now)
+        self.configure(time_file=str(path), **settings)
 
-    def match(self, **settings):
-        self.scheduled.match(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(**settings))))
+    def configure(self, **settings):
+        self.scheduled.configure(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(**settings))))
 
     async def until(self, condition):
         async with asyncio.timeout(10):
@@ -100,25 +100,25 @@ def at(seconds):
     return datetime.fromtimestamp(NOW + seconds, UTC).strftime("%Y-%m-%d %H:%M:%SZ\n")
 
 
-def run(story):
-    asyncio.run(story)
+def run(scenario):
+    asyncio.run(scenario)
 
 
 def test_creating_changing_and_removing_the_file_updates_the_schedule(tmp_path):
-    async def story():
+    async def scenario():
         path = tmp_path / "at"
-        told = Story(path)
-        assert told.scheduled.at is None
+        harness = Harness(path)
+        assert harness.scheduled.at is None
         path.write_text(at(500))
-        await told.until(lambda: told.scheduled.at == NOW + 500)
+        await harness.until(lambda: harness.scheduled.at == NOW + 500)
         path.write_text(at(600))
-        await told.until(lambda: told.scheduled.at == NOW + 600)
+        await harness.until(lambda: harness.scheduled.at == NOW + 600)
         path.unlink()
-        await told.until(lambda: told.scheduled.at is None)
-        assert [line.split(" ")[0] for line in told.house.lines] == ["Scheduling", "Reload", "Cancelling"]
-        await told.scheduled.end()
+        await harness.until(lambda: harness.scheduled.at is None)
+        assert [line.split(" ")[0] for line in harness.daemon.lines] == ["Scheduling", "Reload", "Cancelling"]
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 DATED, DAILY = at(1), at(1).partition(" ")[2]
@@ -129,100 +129,100 @@ DATED, DAILY = at(1), at(1).partition(" ")[2]
     [(DATED, False, False), (DATED, True, False), (DAILY, False, False), (DAILY, True, True)],
 )
 def test_reload_runs_on_time_and_removes_the_file_unless_it_repeats(tmp_path, line, repeat, stays):
-    async def story():
+    async def scenario():
         path = tmp_path / "at"
         path.write_text(line)
-        told = Story(path, repeat=repeat)
-        assert told.scheduled.at == NOW + 1
-        told.now = NOW + 1
-        await told.until(told.house.reloaded.is_set)
-        assert told.house.reloads == 1
+        harness = Harness(path, repeat=repeat)
+        assert harness.scheduled.at == NOW + 1
+        harness.now = NOW + 1
+        await harness.until(harness.daemon.reloaded.is_set)
+        assert harness.daemon.reloads == 1
         assert path.exists() is stays
-        assert told.scheduled.at == (NOW + 86_401 if stays else None)
-        await told.scheduled.end()
+        assert harness.scheduled.at == (NOW + 86_401 if stays else None)
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: os.symlink("/nonexistent", path)])
 def test_non_regular_file_is_ignored(tmp_path, make):
-    async def story():
+    async def scenario():
         make(tmp_path / "at")
-        told = Story(tmp_path / "at")
-        assert told.scheduled.at is None
-        assert told.house.lines == []
-        await told.scheduled.end()
+        harness = Harness(tmp_path / "at")
+        assert harness.scheduled.at is None
+        assert harness.daemon.lines == []
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 def test_invalid_time_is_reported_once(tmp_path):
-    async def story():
+    async def scenario():
         path = tmp_path / "at"
         path.write_text("tomorrow\n")
-        told = Story(path)
-        told.match(time_file=str(path))
-        assert len(told.house.lines) == 1
-        assert "invalid time 'tomorrow'" in told.house.lines[0]
-        await told.scheduled.end()
+        harness = Harness(path)
+        harness.configure(time_file=str(path))
+        assert len(harness.daemon.lines) == 1
+        assert "invalid time 'tomorrow'" in harness.daemon.lines[0]
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 def test_without_the_keyword_nothing_is_watched(tmp_path):
-    async def story():
-        told = Story(tmp_path / "at")
+    async def scenario():
+        harness = Harness(tmp_path / "at")
         (tmp_path / "at").write_text(at(500))
-        told.match()
-        assert told.scheduled.at is None
-        await told.scheduled.end()
+        harness.configure()
+        assert harness.scheduled.at is None
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypatch):
     def refuse(path):
         raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
-    async def story():
+    async def scenario():
         path = tmp_path / "at"
         path.write_text(DATED)
-        told = Story(path)
+        harness = Harness(path)
         monkeypatch.setattr(os, "unlink", refuse)
-        told.now = NOW + 1
-        await told.until(told.house.reloaded.is_set)
-        assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in told.house.lines)
-        await told.scheduled.end()
+        harness.now = NOW + 1
+        await harness.until(harness.daemon.reloaded.is_set)
+        assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in harness.daemon.lines)
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 def test_time_that_passes_during_a_reload_is_not_missed(tmp_path):
-    async def story():
+    async def scenario():
         path = tmp_path / "at"
         path.write_text(DAILY)
-        told = Story(path)
-        told.now = NOW + 2
-        told.match(time_file=str(path))
-        await asyncio.wait_for(told.house.reloaded.wait(), 10)
-        assert told.house.reloads == 1
+        harness = Harness(path)
+        harness.now = NOW + 2
+        harness.configure(time_file=str(path))
+        await asyncio.wait_for(harness.daemon.reloaded.wait(), 10)
+        assert harness.daemon.reloads == 1
         assert not path.exists()
-        await told.scheduled.end()
+        await harness.scheduled.shutdown()
 
-    run(story())
+    run(scenario())
 
 
 def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
     (tmp_path / "time").write_text("after lunch\n")
 
-    async def held():
-        house = House(tmp_path)
-        part = ScheduledReload(house)
+    async def raised_subjects():
+        daemon = FakeDaemon(tmp_path)
+        component = ScheduledReload(daemon)
         for file in (str(tmp_path / "time"), ""):
-            part.match(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(time_file=file))))
-            yield [condition.subject for condition in house.ledger.present()]
+            component.configure(Configuration(global_defs=GlobalDefs(reload=ReloadSettings(time_file=file))))
+            yield [condition.subject for condition in daemon.problems.active()]
 
-    async def story():
-        return [subjects async for subjects in held()]
+    async def scenario():
+        return [subjects async for subjects in raised_subjects()]
 
-    assert asyncio.run(story()) == [["reload_time_file"], []]
+    assert asyncio.run(scenario()) == [["reload_time_file"], []]

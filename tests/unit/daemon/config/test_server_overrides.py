@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.daemon.config.server_overrides import ServerOrders
+from relevo.daemon.config.server_overrides import ServerOverrides
 from relevo.errors import ControlError
-from relevo.fsm.reporting import Hold, Release, Said
-from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOrder, VirtualServer
+from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reportable
+from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
 from relevo.model.discovery import Discovery, Source, SourceKind
 from relevo.model.problems import Kind
 
@@ -32,131 +32,133 @@ def configuration(*numbers: int) -> Configuration:
 class Daemon:
     """The overrides of one run of the daemon. ``passed`` holds those that were sent to the balancer."""
 
-    def __init__(self, folder: Path, *numbers: int) -> None:
+    def __init__(self, directory: Path, *numbers: int) -> None:
         self.configuration = configuration(*numbers)
-        self.passed: tuple[ServerOrder, ...] = ()
+        self.passed: tuple[ServerOverride, ...] = ()
         self.lines: list[str] = []
-        self.held: dict[Kind, str] = {}
+        self.problems: dict[Kind, str] = {}
         self.due: list[Callable[[], None]] = []
-        self.orders = ServerOrders(folder / "orders.json", self._take, self._hear, lambda _, work: self.due.append(work))
-        self.orders.recover(self.configuration)
+        self.overrides = ServerOverrides(
+            directory / "orders.json", self._on_change, self._receive, lambda _, work: self.due.append(work)
+        )
+        self.overrides.recover(self.configuration)
 
-    def _hear(self, said: Said) -> None:
-        match said:
-            case Hold():
-                self.held[said.kind] = str(said.why)
-            case Release():
-                self.held.pop(said.kind, None)
+    def _receive(self, report: Reportable) -> None:
+        match report:
+            case RaiseProblem():
+                self.problems[report.kind] = str(report.why)
+            case ClearProblem():
+                self.problems.pop(report.kind, None)
             case _:
-                self.lines.append(said.text)
+                self.lines.append(report.text)
 
-    def _take(self, orders: tuple[ServerOrder, ...]) -> None:
-        self.passed = orders
+    def _on_change(self, overrides: tuple[ServerOverride, ...]) -> None:
+        self.passed = overrides
 
-    def say(
+    def report(
         self, server: str, mode: str, *, keep: bool = False, weight: int = 0, reason: str = "", by: str = "anna"
-    ) -> list[ServerOrder]:
-        return self.orders.give(schema.Server("all", server, ServerMode(mode), weight, keep, reason), self.configuration, by)
+    ) -> list[ServerOverride]:
+        return self.overrides.apply(schema.Server("all", server, ServerMode(mode), weight, keep, reason), self.configuration, by)
 
 
 def test_only_overrides_with_keep_survive_a_restart(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1, 2, 3)
-    daemon.say("10.0.0.1", "drain")
-    daemon.say("10.0.0.2", "maint", keep=True)
-    daemon.say("10.0.0.3:80", "weight", weight=7, keep=True)
-    assert [str(order) for order in daemon.passed] == ["drain", "maint", "weight 7"]
+    daemon.report("10.0.0.1", "drain")
+    daemon.report("10.0.0.2", "maint", keep=True)
+    daemon.report("10.0.0.3:80", "weight", weight=7, keep=True)
+    assert [str(override) for override in daemon.passed] == ["drain", "maint", "weight 7"]
     after = Daemon(tmp_path, 1, 2, 3)
-    assert [str(order) for order in after.orders.present] == ["maint", "weight 7"]
+    assert [str(override) for override in after.overrides.active] == ["maint", "weight 7"]
     assert after.lines[0] == f"relevo server: 10.0.0.2:80 of VS {NAME}: maint by anna, restored after the restart"
-    after.say("10.0.0.2", "drain")  # replaces the stored override, and is not stored itself
-    after.say("10.0.0.3", "ready")
-    assert Daemon(tmp_path, 1, 2, 3).orders.present == ()
+    after.report("10.0.0.2", "drain")  # replaces the stored override, and is not stored itself
+    after.report("10.0.0.3", "ready")
+    assert Daemon(tmp_path, 1, 2, 3).overrides.active == ()
     assert list(tmp_path.iterdir()) == []
 
 
 def test_stored_override_of_a_removed_server_is_dropped(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1, 2)
-    daemon.say("10.0.0.2", "maint", keep=True)
-    assert Daemon(tmp_path, 1).orders.present == ()
-    daemon.orders.configure(configuration(1))
+    daemon.report("10.0.0.2", "maint", keep=True)
+    assert Daemon(tmp_path, 1).overrides.active == ()
+    daemon.overrides.configure(configuration(1))
     assert daemon.passed == ()
-    assert Daemon(tmp_path, 1, 2).orders.present == ()
+    assert Daemon(tmp_path, 1, 2).overrides.active == ()
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"\xff", b"[" * 9999])
 def test_unreadable_file_is_reported_and_moved_aside(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "orders.json").write_bytes(content)
     daemon = Daemon(tmp_path, 1)
-    assert daemon.orders.present == ()
-    assert "orders.unread" in daemon.held[Kind.ORDERS_LOST]
-    daemon.say("10.0.0.1", "maint", keep=True)
-    assert not daemon.held
-    assert len(Daemon(tmp_path, 1).orders.present) == 1
+    assert daemon.overrides.active == ()
+    assert "orders.unread" in daemon.problems[Kind.OVERRIDES_LOST]
+    daemon.report("10.0.0.1", "maint", keep=True)
+    assert not daemon.problems
+    assert len(Daemon(tmp_path, 1).overrides.active) == 1
     assert (tmp_path / "orders.unread").read_bytes() == content, "the contents are preserved"
 
 
 def test_entry_of_a_later_release_is_skipped_and_preserved(tmp_path: Path) -> None:
-    Daemon(tmp_path, 1).say("10.0.0.1", "drain", keep=True)
+    Daemon(tmp_path, 1).report("10.0.0.1", "drain", keep=True)
     file = tmp_path / "orders.json"
     unknown = [1, {"service": NAME, "server": "10.0.0.2:80", "mode": "mirror"}]
     file.write_text(json.dumps([*unknown, *json.loads(file.read_text())]))
     after = Daemon(tmp_path, 1)
-    assert [str(order) for order in after.orders.present] == ["drain"]
-    assert "unrecognised entry is ignored and left in the file" in after.held[Kind.ORDERS_LOST]
-    after.say("10.0.0.1", "maint", keep=True)
+    assert [str(override) for override in after.overrides.active] == ["drain"]
+    assert "unrecognised entry is ignored and left in the file" in after.problems[Kind.OVERRIDES_LOST]
+    after.report("10.0.0.1", "maint", keep=True)
     assert json.loads(file.read_text())[1:] == unknown
 
 
 def test_stored_override_with_an_invalid_weight_is_dropped(tmp_path: Path) -> None:
     text = f'[{{"service":"{NAME}","server":"10.0.0.1:80","mode":"weight","weight":-5}}]'
     (tmp_path / "orders.json").write_text(text)
-    assert Daemon(tmp_path, 1).orders.present == ()
+    assert Daemon(tmp_path, 1).overrides.active == ()
 
 
 def test_override_applies_despite_a_write_error_and_is_written_later(tmp_path: Path) -> None:
-    folder = tmp_path / "missing"
-    daemon = Daemon(folder, 1, 2)
-    refusal = f"{folder}/orders.json: No such file or directory"
+    directory = tmp_path / "missing"
+    daemon = Daemon(directory, 1, 2)
+    error = f"{directory}/orders.json: No such file or directory"
     for _ in range(2):  # a repeated command reports the error again
-        assert daemon.orders.not_kept(daemon.say("10.0.0.1", "maint", keep=True)) == refusal
+        assert daemon.overrides.write_error_for(daemon.report("10.0.0.1", "maint", keep=True)) == error
     assert daemon.passed
-    assert daemon.orders.not_kept(daemon.say("10.0.0.2", "drain")) == "", "this override has no --keep"
+    assert daemon.overrides.write_error_for(daemon.report("10.0.0.2", "drain")) == "", "this override has no --keep"
     daemon.due.pop()()
-    assert (daemon.held, len(daemon.due)) == ({Kind.STATE_NOT_KEPT: refusal}, 1)
-    folder.mkdir()
+    assert (daemon.problems, len(daemon.due)) == ({Kind.STATE_NOT_SAVED: error}, 1)
+    directory.mkdir()
     daemon.due.pop()()
-    assert (daemon.held, daemon.due) == ({}, [])
-    assert [str(order) for order in Daemon(folder, 1, 2).orders.present] == ["maint"]
+    assert (daemon.problems, daemon.due) == ({}, [])
+    assert [str(override) for override in Daemon(directory, 1, 2).overrides.active] == ["maint"]
 
 
 def test_stale_stored_override_is_reported(tmp_path: Path) -> None:
     (tmp_path / "state").mkdir()
     daemon = Daemon(tmp_path / "state", 1, 2)
-    daemon.say("10.0.0.1,10.0.0.2", "maint", keep=True)
+    daemon.report("10.0.0.1,10.0.0.2", "maint", keep=True)
     (tmp_path / "state").rename(tmp_path / "elsewhere")
-    assert "orders.json" in daemon.orders.not_kept(daemon.say("10.0.0.1", "ready"))
+    assert "orders.json" in daemon.overrides.write_error_for(daemon.report("10.0.0.1", "ready"))
 
 
 def test_unknown_server_error_lists_the_available_ones(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1)
     with pytest.raises(ControlError, match=r"available: 10\.0\.0\.1:80"):
-        daemon.say("10.0.0.9", "drain")
+        daemon.report("10.0.0.9", "drain")
     with pytest.raises(ControlError, match="invalid weight: expected 0 to 65535"):
-        daemon.say("10.0.0.1", "weight", weight=70_000)
+        daemon.report("10.0.0.1", "weight", weight=70_000)
 
 
 def test_override_dropped_at_startup_does_not_return(tmp_path: Path) -> None:
-    Daemon(tmp_path, 1, 2).say("10.0.0.2", "maint", keep=True)
-    assert Daemon(tmp_path, 1).orders.present == ()
-    assert Daemon(tmp_path, 1, 2).orders.present == ()
+    Daemon(tmp_path, 1, 2).report("10.0.0.2", "maint", keep=True)
+    assert Daemon(tmp_path, 1).overrides.active == ()
+    assert Daemon(tmp_path, 1, 2).overrides.active == ()
 
 
 def test_daemon_without_virtual_servers_preserves_stored_overrides(tmp_path: Path) -> None:
-    Daemon(tmp_path, 1).say("10.0.0.1", "maint", keep=True)
-    orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
+    Daemon(tmp_path, 1).report("10.0.0.1", "maint", keep=True)
+    orders = ServerOverrides(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
     orders.recover(Configuration())
     orders.configure(Configuration())
-    assert len(Daemon(tmp_path, 1).orders.present) == 1
+    assert len(Daemon(tmp_path, 1).overrides.active) == 1
 
 
 def test_server_without_a_port_can_be_named_as_in_status(tmp_path: Path) -> None:
@@ -164,38 +166,38 @@ def test_server_without_a_port_can_be_named_as_in_status(tmp_path: Path) -> None
     (service,) = daemon.configuration.virtual_servers
     server = RealServer(endpoint=Endpoint("2001:db8::2"))
     daemon.configuration = Configuration(virtual_servers=(msgspec.structs.replace(service, real_servers=(server,)),))
-    daemon.say("[2001:db8::2]:80", "drain")
-    assert [order.server for order in daemon.passed] == ["[2001:db8::2]:0"]
+    daemon.report("[2001:db8::2]:80", "drain")
+    assert [override.server for override in daemon.passed] == ["[2001:db8::2]:0"]
     with pytest.raises(ControlError, match="has no real server"):
-        daemon.say("[2001:db8::2]:443", "drain")
+        daemon.report("[2001:db8::2]:443", "drain")
 
 
 def test_override_of_a_discovered_server_persists_while_it_is_absent(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1, 2)
-    daemon.say("10.0.0.2", "drain")
+    daemon.report("10.0.0.2", "drain")
     (service,) = configuration(1).virtual_servers
     discovery = Discovery(sources=(Source(kind=SourceKind.DNS, at="web.example.com"),))
-    daemon.orders.configure(Configuration(virtual_servers=(msgspec.structs.replace(service, discovery=discovery),)))
-    assert [order.server for order in daemon.orders.present] == ["10.0.0.2:80"]
-    daemon.orders.configure(configuration(1))
-    assert daemon.orders.present == ()
+    daemon.overrides.configure(Configuration(virtual_servers=(msgspec.structs.replace(service, discovery=discovery),)))
+    assert [override.server for override in daemon.overrides.active] == ["10.0.0.2:80"]
+    daemon.overrides.configure(configuration(1))
+    assert daemon.overrides.active == ()
 
 
 def test_author_time_and_reason_survive_a_restart(tmp_path: Path) -> None:
     began = time.time()
-    Daemon(tmp_path, 1).say("10.0.0.1", "drain", keep=True, reason="disk swap")
-    (order,) = Daemon(tmp_path, 1).orders.present
-    assert (order.told(), order.by, order.reason) == ("drain by anna: disk swap", "anna", "disk swap")
-    assert order.at is not None
-    assert began <= order.at <= time.time()
+    Daemon(tmp_path, 1).report("10.0.0.1", "drain", keep=True, reason="disk swap")
+    (override,) = Daemon(tmp_path, 1).overrides.active
+    assert (override.describe(), override.by, override.reason) == ("drain by anna: disk swap", "anna", "disk swap")
+    assert override.at is not None
+    assert began <= override.at <= time.time()
 
 
 def test_repeated_override_keeps_its_time_and_author(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1)
-    first = daemon.say("10.0.0.1", "drain", reason="disk swap")
-    assert daemon.say("10.0.0.1", "drain", by="ben") == first
-    assert daemon.say("10.0.0.1", "drain", by="ben", reason=" disk swap\n") == first
-    assert daemon.orders.present == tuple(first)
+    first = daemon.report("10.0.0.1", "drain", reason="disk swap")
+    assert daemon.report("10.0.0.1", "drain", by="ben") == first
+    assert daemon.report("10.0.0.1", "drain", by="ben", reason=" disk swap\n") == first
+    assert daemon.overrides.active == tuple(first)
 
 
 @pytest.mark.parametrize(
@@ -209,32 +211,32 @@ def test_repeated_override_keeps_its_time_and_author(tmp_path: Path) -> None:
 )
 def test_changed_override_gets_the_new_author(tmp_path: Path, change: dict[str, Any], told: str) -> None:
     daemon = Daemon(tmp_path, 1)
-    daemon.say("10.0.0.1", "drain", reason="disk swap")
-    daemon.say("10.0.0.1", **{"mode": "drain", "by": "ben", **change})
-    assert [order.told() for order in daemon.passed] == [told]
+    daemon.report("10.0.0.1", "drain", reason="disk swap")
+    daemon.report("10.0.0.1", **{"mode": "drain", "by": "ben", **change})
+    assert [override.describe() for override in daemon.passed] == [told]
 
 
 def test_ready_clears_the_override_and_its_reason(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1)
-    daemon.say("10.0.0.1", "drain", reason="disk swap")
-    (ready,) = daemon.say("10.0.0.1", "ready", by="ben")
-    assert ready.told() == "ready by ben"
-    assert daemon.orders.present == ()
-    daemon.say("10.0.0.1", "drain", by="ben")
-    assert [order.told() for order in daemon.passed] == ["drain by ben"]
+    daemon.report("10.0.0.1", "drain", reason="disk swap")
+    (ready,) = daemon.report("10.0.0.1", "ready", by="ben")
+    assert ready.describe() == "ready by ben"
+    assert daemon.overrides.active == ()
+    daemon.report("10.0.0.1", "drain", by="ben")
+    assert [override.describe() for override in daemon.passed] == ["drain by ben"]
 
 
 def test_reason_accepts_unicode_and_escapes_control_characters(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1)
-    daemon.say("10.0.0.1", "drain", reason="дисковая замена\u3000می‌خواهم\n\x1b[31m\u202e")
+    daemon.report("10.0.0.1", "drain", reason="дисковая замена\u3000می‌خواهم\n\x1b[31m\u202e")
     assert daemon.passed[0].reason == "дисковая замена\u3000می‌خواهم\\x0a\\x1b[31m\\u202e"
-    daemon.say("10.0.0.1", "drain", reason="字" * schema.MAX_REASON)
+    daemon.report("10.0.0.1", "drain", reason="字" * schema.MAX_REASON)
     with pytest.raises(ControlError, match="at most 200 characters are allowed, got 201"):
-        daemon.say("10.0.0.1", "maint", reason="字" * (schema.MAX_REASON + 1))
+        daemon.report("10.0.0.1", "maint", reason="字" * (schema.MAX_REASON + 1))
     assert str(daemon.passed[0]) == "drain"
 
 
-class Former(msgspec.Struct, frozen=True):
+class LegacyOverride(msgspec.Struct, frozen=True):
     """An override in the format of the earlier release, which has no author, time or reason."""
 
     service: str
@@ -246,24 +248,27 @@ class Former(msgspec.Struct, frozen=True):
 
 def test_file_format_is_compatible_with_the_earlier_release(tmp_path: Path) -> None:
     file = tmp_path / "orders.json"
-    former = (Former(NAME, "10.0.0.1:80", ServerMode.DRAIN, 0, True), Former(NAME, "10.0.0.2:80", ServerMode.WEIGHT, 7, True))
-    file.write_bytes(msgspec.json.encode(former))
+    previous = (
+        LegacyOverride(NAME, "10.0.0.1:80", ServerMode.DRAIN, 0, True),
+        LegacyOverride(NAME, "10.0.0.2:80", ServerMode.WEIGHT, 7, True),
+    )
+    file.write_bytes(msgspec.json.encode(previous))
     before = file.read_bytes()
     daemon = Daemon(tmp_path, 1, 2)
-    assert [(order.told(), order.by, order.at) for order in daemon.orders.present] == [
+    assert [(override.describe(), override.by, override.at) for override in daemon.overrides.active] == [
         ("drain", "", None),
         ("weight 7", "", None),
     ]
     assert file.read_bytes() == before
-    daemon.say("10.0.0.1", "drain", keep=True, reason="disk swap")
-    assert set(msgspec.json.decode(file.read_bytes(), type=tuple[Former, ...])) == set(former)
+    daemon.report("10.0.0.1", "drain", keep=True, reason="disk swap")
+    assert set(msgspec.json.decode(file.read_bytes(), type=tuple[LegacyOverride, ...])) == set(previous)
 
 
 def test_override_applies_to_several_servers(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path, 1, 2, 3)
-    daemon.say("10.0.0.1, 10.0.0.3:80,10.0.0.3", "drain")
-    assert [order.server for order in daemon.passed] == ["10.0.0.1:80", "10.0.0.3:80"]
-    daemon.say("10.0.0.1,10.0.0.3", "ready")
+    daemon.report("10.0.0.1, 10.0.0.3:80,10.0.0.3", "drain")
+    assert [override.server for override in daemon.passed] == ["10.0.0.1:80", "10.0.0.3:80"]
+    daemon.report("10.0.0.1,10.0.0.3", "ready")
     assert daemon.passed == ()
 
 
@@ -271,9 +276,9 @@ def test_override_applies_to_several_servers(tmp_path: Path) -> None:
 def test_one_unknown_server_in_a_list_changes_nothing(tmp_path: Path, names: str, missing: str) -> None:
     daemon = Daemon(tmp_path, 1, 2)
     with pytest.raises(ControlError) as caught:
-        daemon.say(names, "drain")
+        daemon.report(names, "drain")
     assert str(caught.value) == f"nothing was changed: all has no real server {missing}; available: 10.0.0.1:80 10.0.0.2:80"
-    assert daemon.orders.present == ()
+    assert daemon.overrides.active == ()
 
 
 def of_group(*protocols: Protocol) -> Configuration:
@@ -286,19 +291,21 @@ def of_group(*protocols: Protocol) -> Configuration:
     )
 
 
-@pytest.mark.parametrize(("name", "meant"), [("[DNS]:0", ["[DNS]:0"]), ("[DNS]:1", ["[DNS]:1"]), ("DNS", ["[DNS]:0", "[DNS]:1"])])
-def test_log_name_selects_one_service_and_group_name_selects_all(tmp_path: Path, name: str, meant: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("name", "expected"), [("[DNS]:0", ["[DNS]:0"]), ("[DNS]:1", ["[DNS]:1"]), ("DNS", ["[DNS]:0", "[DNS]:1"])]
+)
+def test_log_name_selects_one_service_and_group_name_selects_all(tmp_path: Path, name: str, expected: list[str]) -> None:
     request = schema.Server(name, "10.0.0.1", ServerMode.DRAIN)
-    given = Daemon(tmp_path).orders.give(request, of_group(Protocol.TCP, Protocol.UDP), "")
-    assert [order.service for order in given] == meant
+    given = Daemon(tmp_path).overrides.apply(request, of_group(Protocol.TCP, Protocol.UDP), "")
+    assert [override.service for override in given] == expected
 
 
 def test_override_without_identity_matches_by_name_and_follows_a_rename(tmp_path: Path) -> None:
-    orders = Daemon(tmp_path).orders
+    orders = Daemon(tmp_path).overrides
     (tmp_path / "orders.json").write_text('[{"service": "[DNS]:0", "server": "10.0.0.1:80", "mode": "drain", "keep": true}]')
     orders.recover(of_group(Protocol.UDP, Protocol.TCP))
-    assert [order.service for order in orders.present] == ["[DNS]:0"]
+    assert [override.service for override in orders.active] == ["[DNS]:0"]
     orders.configure(of_group(Protocol.TCP, Protocol.UDP))
-    assert [order.service for order in orders.present] == ["[DNS]:1"]
+    assert [override.service for override in orders.active] == ["[DNS]:1"]
     orders.configure(of_group(Protocol.TCP))
-    assert orders.present == ()
+    assert orders.active == ()

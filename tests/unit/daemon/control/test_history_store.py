@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from relevo.api.schema import Events
-from relevo.daemon.control.history_store import Record
+from relevo.daemon.control.history_store import HistoryStore
 from relevo.observe.event_history import EventKind
 
 
@@ -28,13 +28,13 @@ from relevo.observe.event_history import EventKind
     ],
 )
 def test_query_waits_only_if_up_to_date_and_a_stale_number_gets_all_events(request_: Events, names: str) -> None:
-    async def ask() -> str:
-        record = Record()
+    async def query() -> str:
+        store = HistoryStore()
         for name in "abc":
-            record.add(EventKind.INSTANCE, name, "MASTER")
-        asyncio.get_running_loop().call_soon(record.add, EventKind.INSTANCE, "d", "MASTER")
-        answer = await record.answer(request_)
-        assert answer.started_at == record.started_at
+            store.add(EventKind.INSTANCE, name, "MASTER")
+        asyncio.get_running_loop().call_soon(store.add, EventKind.INSTANCE, "d", "MASTER")
+        answer = await store.query(request_)
+        assert answer.started_at == store.started_at
         return "".join(event.name for event in answer.events)
 
-    assert asyncio.run(ask()) == names
+    assert asyncio.run(query()) == names

@@ -10,65 +10,65 @@ from typing import Any, get_args
 import pytest
 
 from relevo.api import schema
-from relevo.daemon.config.server_overrides import ServerOrders
-from relevo.daemon.control.requests import _describe, answer, handle
+from relevo.daemon.config.server_overrides import ServerOverrides
+from relevo.daemon.control.requests import _describe, dispatch, handle
 from relevo.errors import ControlError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode
 from tests.unit.daemon.config.test_server_overrides import configuration
-from tests.unit.daemon.fake_daemon import House
+from tests.unit.daemon.fake_daemon import FakeDaemon
 
 
 @pytest.mark.parametrize("kind", get_args(schema.Request), ids=lambda kind: kind.__name__)
 def test_every_request_type_has_a_handler(kind: type) -> None:
-    assert kind in answer.registry
+    assert kind in dispatch.registry
 
 
 def test_rejected_request_is_logged(tmp_path: Path) -> None:
-    async def ask() -> House:
-        house = House(tmp_path)
+    async def send_requests() -> FakeDaemon:
+        daemon = FakeDaemon(tmp_path)
         with pytest.raises(ControlError, match="cannot send a test alert"):
-            await handle(house, schema.TestAlert(by="uid 0"))
-        await handle(house, schema.Plane())
-        return house
+            await handle(daemon, schema.TestAlert(by="uid 0"))
+        await handle(daemon, schema.Plane())
+        return daemon
 
-    house = asyncio.run(ask())
-    assert [line.partition(":")[0] for line in house.lines] == ["request"]
-    assert house.lines[0].startswith("request: testalert: refused, by uid 0: cannot send a test alert")
-    assert house.record.history.latest(1)[0].state == "refused"
+    daemon = asyncio.run(send_requests())
+    assert [line.partition(":")[0] for line in daemon.lines] == ["request"]
+    assert daemon.lines[0].startswith("request: testalert: refused, by uid 0: cannot send a test alert")
+    assert daemon.history_store.history.latest(1)[0].state == "refused"
 
 
 @pytest.mark.parametrize(
     "request_", [schema.Failover("VI_9"), schema.Server("192.0.2.9", "10.0.0.1", ServerMode.DRAIN)], ids=["instance", "service"]
 )
 def test_unknown_name_raises_unknown_name(tmp_path: Path, request_: schema.Request) -> None:
-    part = SimpleNamespace(
-        orders=ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None), process=None
+    component = SimpleNamespace(
+        overrides=ServerOverrides(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None), process=None
     )
     with pytest.raises(UnknownName, match=r"unknown (vrrp_instance|virtual server)"):
-        asyncio.run(handle(House(tmp_path, part), request_))
+        asyncio.run(handle(FakeDaemon(tmp_path, component), request_))
 
 
 def test_override_event_has_the_requester_and_reason(tmp_path: Path) -> None:
-    orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
-    house = House(tmp_path, SimpleNamespace(orders=orders))
-    house.configuration = configuration(1)
+    orders = ServerOverrides(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
+    daemon = FakeDaemon(tmp_path, SimpleNamespace(overrides=orders))
+    daemon.configuration = configuration(1)
     request = schema.Server("all", "10.0.0.1", ServerMode.DRAIN, reason="disk\nswap", by="uid 0, anna")
-    (order,) = asyncio.run(handle(house, request)).servers
-    assert order.told() == r"drain by anna: disk\x0aswap"
-    assert house.record.history.latest(1)[0].reason == r"uid 0, anna: disk\x0aswap"
+    (override,) = asyncio.run(handle(daemon, request)).servers
+    assert override.describe() == r"drain by anna: disk\x0aswap"
+    assert daemon.history_store.history.latest(1)[0].reason == r"uid 0, anna: disk\x0aswap"
 
 
 def test_status_request_passes_its_maximum_age(tmp_path: Path) -> None:
-    class Observed(House):
+    class Observed(FakeDaemon):
         ages: tuple[float, ...] = ()
 
         async def snapshot(self, age_s: float = 0.0) -> Any:
             self.ages += (age_s,)
 
-    house = Observed(tmp_path)
-    asyncio.run(handle(house, schema.Status(age_s=5.0)))
-    asyncio.run(handle(house, schema.Status()))
-    assert house.ages == (5.0, 0.0)
+    daemon = Observed(tmp_path)
+    asyncio.run(handle(daemon, schema.Status(age_s=5.0)))
+    asyncio.run(handle(daemon, schema.Status()))
+    assert daemon.ages == (5.0, 0.0)
 
 
 @pytest.mark.parametrize(

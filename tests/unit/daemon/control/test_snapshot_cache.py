@@ -7,12 +7,12 @@ import asyncio
 import pytest
 
 from relevo.daemon.control import snapshot_cache
-from relevo.daemon.control.snapshot_cache import Shared
+from relevo.daemon.control.snapshot_cache import SnapshotCache
 
 
 @pytest.mark.parametrize(("hangs_s", "later_get"), [(3600.0, 2), (0.0, 1)])
 def test_concurrent_clients_share_a_snapshot_and_later_ones_get_a_new_one_unless_it_hung(monkeypatch, hangs_s, later_get):
-    monkeypatch.setattr(snapshot_cache, "HANGS_S", hangs_s)
+    monkeypatch.setattr(snapshot_cache, "HUNG_S", hangs_s)
 
     async def work() -> None:
         begun, gate = 0, asyncio.Event()
@@ -24,7 +24,7 @@ def test_concurrent_clients_share_a_snapshot_and_later_ones_get_a_new_one_unless
             await gate.wait()
             return number
 
-        snapshots = Shared(collect)
+        snapshots = SnapshotCache(collect)
         first = [asyncio.create_task(snapshots.get()) for _ in range(5)]
         while not begun:
             await asyncio.sleep(0)
@@ -42,8 +42,8 @@ def test_concurrent_clients_share_a_snapshot_and_later_ones_get_a_new_one_unless
 
 
 def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_cache, "LONGEST_PAUSE_S", 3600.0)
-    monkeypatch.setattr(snapshot_cache, "PAUSE", 10**9)
+    monkeypatch.setattr(snapshot_cache, "MAX_PAUSE_S", 3600.0)
+    monkeypatch.setattr(snapshot_cache, "PAUSE_FACTOR", 10**9)
 
     async def work() -> None:
         begun, gate = 0, asyncio.Event()
@@ -54,7 +54,7 @@ def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: pytest
             await gate.wait()
             return begun
 
-        snapshots = Shared(collect)
+        snapshots = SnapshotCache(collect)
         first = asyncio.create_task(snapshots.get())
         while not begun:
             await asyncio.sleep(0)
@@ -75,7 +75,7 @@ def test_slow_collection_is_followed_by_a_pause() -> None:
         async def collect() -> None:
             await asyncio.sleep(0.01)
 
-        snapshots = Shared(collect)
+        snapshots = SnapshotCache(collect)
         loop = asyncio.get_running_loop()
         await snapshots.get()
         begun = loop.time()
@@ -87,7 +87,7 @@ def test_slow_collection_is_followed_by_a_pause() -> None:
 
 @pytest.mark.parametrize("age_s", [0.0, 60.0])
 def test_failed_collection_affects_only_its_own_clients(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_cache, "PAUSE", 0)
+    monkeypatch.setattr(snapshot_cache, "PAUSE_FACTOR", 0)
 
     async def work() -> None:
         results = [RuntimeError("once"), None]
@@ -98,7 +98,7 @@ def test_failed_collection_affects_only_its_own_clients(age_s: float, monkeypatc
                 raise error
             return "fine"
 
-        snapshots = Shared(collect)
+        snapshots = SnapshotCache(collect)
         with pytest.raises(RuntimeError, match="once"):
             await snapshots.get()
         assert await snapshots.get(age_s) == "fine"
@@ -112,7 +112,7 @@ def test_cancelled_client_does_not_affect_the_others() -> None:
             await asyncio.sleep(0.02)
             return "fine"
 
-        snapshots = Shared(collect)
+        snapshots = SnapshotCache(collect)
         one, other = asyncio.create_task(snapshots.get()), asyncio.create_task(snapshots.get())
         await asyncio.sleep(0.005)
         one.cancel()

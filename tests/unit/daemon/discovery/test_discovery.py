@@ -10,13 +10,13 @@ import pytest
 from relevo.config import compile_text
 from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.discovery import component
-from relevo.daemon.discovery.component import DiscoveryPart
-from relevo.daemon.discovery.messages import FromWorker, SourceAnswer, Tokens, ToWorker
-from relevo.daemon.discovery.worker import DiscoveryWorker, _folders
+from relevo.daemon.discovery.component import DiscoveryComponent
+from relevo.daemon.discovery.messages import FromWorker, SourceResult, Tokens, ToWorker
+from relevo.daemon.discovery.worker import DiscoveryWorker, _directories
 from relevo.daemon.messages import Stop
 from relevo.fsm.events import Log
 from relevo.model.discovery import FoundServer, Source, SourceKind
-from tests.unit.daemon.fake_daemon import House, until
+from tests.unit.daemon.fake_daemon import FakeDaemon, until
 
 ONE, OTHER = FoundServer("10.0.0.1", 80), FoundServer("10.0.0.2", 80)
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
@@ -30,7 +30,7 @@ class Unreadable:
 
 
 @pytest.mark.parametrize(
-    "odd",
+    "malformed",
     [
         "invalid server '\ud800'",
         (FoundServer("10.0.0.1", 10**30),),
@@ -39,17 +39,17 @@ class Unreadable:
         Unreadable(),
     ],
 )
-def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch, odd):
-    monkeypatch.setattr("relevo.daemon.discovery.worker.PAUSE_S", 0)
+def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch, malformed):
+    monkeypatch.setattr("relevo.daemon.discovery.worker.MIN_REPORT_INTERVAL_S", 0)
 
-    async def story():
-        heard = asyncio.Event()
+    async def scenario():
+        received = asyncio.Event()
 
         async def watch(_source, _token):
-            for answer in ((ONE,), odd, (OTHER,)):
-                heard.clear()
+            for answer in ((ONE,), malformed, (OTHER,)):
+                received.clear()
                 yield answer
-                await heard.wait()
+                await received.wait()
             await asyncio.Event().wait()
 
         ours, theirs = socket.socketpair()
@@ -59,9 +59,9 @@ def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch,
         answers = []
         async with asyncio.timeout(5):
             async for message in supervisor.messages():
-                if isinstance(message, SourceAnswer):
+                if isinstance(message, SourceResult):
                     answers.append(message)
-                    heard.set()
+                    received.set()
                 if len(answers) == 3:
                     break
             supervisor.send(Stop())
@@ -69,13 +69,13 @@ def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch,
         supervisor.close()
         return answers
 
-    first, told, last = asyncio.run(story())
+    first, reported, last = asyncio.run(scenario())
     assert (first.servers, last.servers) == ((ONE,), (OTHER,))
-    assert told.problem or told.servers[0].address not in ("10.0.0.1", None)
+    assert reported.problem or reported.servers[0].address not in ("10.0.0.1", None)
 
 
 def test_source_uses_the_current_token(monkeypatch):
-    monkeypatch.setattr("relevo.daemon.discovery.worker.PAUSE_S", 0)
+    monkeypatch.setattr("relevo.daemon.discovery.worker.MIN_REPORT_INTERVAL_S", 0)
     source = msgspec.structs.replace(SOURCE, token_file="/etc/token")
 
     async def watch(_source, token):
@@ -83,7 +83,7 @@ def test_source_uses_the_current_token(monkeypatch):
             yield f"refused: {token()}"
             await asyncio.sleep(0.001)
 
-    async def story():
+    async def scenario():
         ours, theirs = socket.socketpair()
         supervisor = AsyncChannel(ours, FromWorker)
         await supervisor.open()
@@ -91,16 +91,16 @@ def test_source_uses_the_current_token(monkeypatch):
         running = asyncio.create_task(worker.run())
         async with asyncio.timeout(5):
             async for message in supervisor.messages():
-                if isinstance(message, SourceAnswer) and message.problem == "refused: one":
+                if isinstance(message, SourceResult) and message.problem == "refused: one":
                     supervisor.send(Tokens({"/etc/token": "two"}))
-                elif isinstance(message, SourceAnswer):
+                elif isinstance(message, SourceResult):
                     break
             supervisor.send(Stop())
             await running
         supervisor.close()
         return message.problem
 
-    assert asyncio.run(story()) == "refused: two"
+    assert asyncio.run(scenario()) == "refused: two"
 
 
 CONF = """
@@ -113,22 +113,22 @@ virtual_server 192.0.2.1 80 {
 """
 
 
-class Rig:
+class Harness:
     """The discovery component with one service. ``changed`` is set when its servers change."""
 
-    def __init__(self, folder, source):
-        self.file = folder / "discovered.json"
-        self.house = House(folder)
+    def __init__(self, directory, source):
+        self.file = directory / "discovered.json"
+        self.daemon = FakeDaemon(directory)
         self.changed = asyncio.Event()
-        self.house.tell = lambda _: self.changed.set()
-        self.part = DiscoveryPart(self.house)
+        self.daemon.broadcast = lambda _: self.changed.set()
+        self.component = DiscoveryComponent(self.daemon)
         self.configuration = compile_text(CONF % source, "a.conf").configuration
-        self.part.complete(self.configuration)
+        self.component.augment(self.configuration)
 
-    async def say(self, *servers):
+    async def deliver(self, *servers):
         (service,) = self.configuration.virtual_servers
         self.changed.clear()
-        self.part.take(SourceAnswer(service.discovery.sources[0], servers))
+        self.component.handle_message(SourceResult(service.discovery.sources[0], servers))
         await self.changed.wait()
 
     def stored(self):
@@ -137,32 +137,32 @@ class Rig:
 
 
 def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp_path):
-    monkeypatch.setattr(component, "PAUSE_S", 0)
-    released, writing, most = threading.Event(), [], []
+    monkeypatch.setattr(component, "MIN_UPDATE_INTERVAL_S", 0)
+    released, writing, concurrency = threading.Event(), [], []
 
-    def write(*args, real=component.write_at_once):
+    def write(*args, real=component.write_atomically):
         writing.append(1)
-        most.append(len(writing))
+        concurrency.append(len(writing))
         assert released.wait(5), "the event loop waits for the disk"
         real(*args)
         writing.pop()
 
-    monkeypatch.setattr(component, "write_at_once", write)
+    monkeypatch.setattr(component, "write_atomically", write)
 
-    async def story():
-        rig = Rig(tmp_path, "http http://192.0.2.1/")
+    async def scenario():
+        harness = Harness(tmp_path, "http http://192.0.2.1/")
         async with asyncio.timeout(4):
-            await rig.say(ONE)
+            await harness.deliver(ONE)
             while not writing:
                 await asyncio.sleep(0.001)
-            await rig.say(ONE, OTHER)
-            await rig.say(ONE, OTHER, FoundServer("10.0.0.3"))
+            await harness.deliver(ONE, OTHER)
+            await harness.deliver(ONE, OTHER, FoundServer("10.0.0.3"))
         released.set()
-        await rig.part.end()
-        assert rig.stored() == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+        await harness.component.shutdown()
+        assert harness.stored() == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
-    asyncio.run(story())
-    assert most == [1, 1], "writes are serialised, and outdated lists are skipped"
+    asyncio.run(scenario())
+    assert concurrency == [1, 1], "writes are serialised, and outdated lists are skipped"
 
 
 def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch, tmp_path):
@@ -170,21 +170,21 @@ def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch, tmp_
         return b'["\\ud800"]'
 
     monkeypatch.setattr(component, "prepare", lambda *_: None)
-    monkeypatch.setattr(component, "output_of", output_of)
+    monkeypatch.setattr(component, "run_for_output", output_of)
 
-    async def story():
-        rig = Rig(tmp_path, 'command "/bin/true"')
+    async def scenario():
+        harness = Harness(tmp_path, 'command "/bin/true"')
         async with asyncio.timeout(5):
-            while not rig.house.lines:
+            while not harness.daemon.lines:
                 await asyncio.sleep(0.001)
-        (shown,) = (await rig.part.snapshot())["sources"]
+        (shown,) = (await harness.component.snapshot())["sources"]
         assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server '\\ud800'"
-        await rig.part.end()
+        await harness.component.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-class Balancer:
+class FakeBalancer:
     """A fake balancer component."""
 
     awaits_servers = False
@@ -198,105 +198,105 @@ class Balancer:
 
 
 def test_first_balancer_waits_until_every_service_has_servers(monkeypatch, tmp_path):
-    monkeypatch.setattr(component, "PAUSE_S", 0)
+    monkeypatch.setattr(component, "MIN_UPDATE_INTERVAL_S", 0)
     text = CONF % "http http://192.0.2.1/" + CONF.replace("192.0.2.1 80", "192.0.2.2 80") % "http http://192.0.2.2/"
 
-    async def story():
-        house = House(tmp_path, balancer := Balancer())
-        house.starting = True
-        discovery = DiscoveryPart(house)
+    async def scenario():
+        daemon = FakeDaemon(tmp_path, balancer := FakeBalancer())
+        daemon.starting = True
+        discovery = DiscoveryComponent(daemon)
         configuration = compile_text(text, "a.conf").configuration
-        discovery.match(discovery.complete(configuration))
+        discovery.configure(discovery.augment(configuration))
         one, other = (service.discovery.sources[0] for service in configuration.virtual_servers)
-        discovery.take(SourceAnswer(one, (ONE,)))
-        await until(lambda: house.news != [])  # the first servers have been broadcast
+        discovery.handle_message(SourceResult(one, (ONE,)))
+        await until(lambda: daemon.news != [])  # the first servers have been broadcast
         await asyncio.sleep(0.01)
         assert balancer.awaits_servers
         assert not balancer.started.is_set()
-        discovery.take(SourceAnswer(other, (OTHER,)))
+        discovery.handle_message(SourceResult(other, (OTHER,)))
         async with asyncio.timeout(5):
             await balancer.started.wait()
-        await discovery.end()
+        await discovery.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(monkeypatch, tmp_path):
-    monkeypatch.setattr(component, "TOKENS_S", 0.001)
-    file, looks = tmp_path / "token", []
+    monkeypatch.setattr(component, "TOKEN_REFRESH_S", 0.001)
+    file, reads = tmp_path / "token", []
     file.write_text("one\n")
     file.chmod(0o644)  # the mode that Kubernetes uses
 
     def read_token(path, real=component.read_token):
-        looks.append(path)
+        reads.append(path)
         return real(path)
 
     monkeypatch.setattr(component, "read_token", read_token)
 
-    async def story():
-        rig, sent = Rig(tmp_path, f"http http://192.0.2.1/ token file:{file}"), []
-        monkeypatch.setattr(rig.part, "send", sent.append)
-        rig.part.body()
+    async def scenario():
+        harness, sent = Harness(tmp_path, f"http http://192.0.2.1/ token file:{file}"), []
+        monkeypatch.setattr(harness.component, "send", sent.append)
+        harness.component.entry_point()
         file.write_text("two\n")
         await until(lambda: Tokens({str(file): "two"}) in sent)
         file.unlink()
         await until(lambda: Tokens({}) in sent)
-        seen = len(looks)
-        await until(lambda: len(looks) > seen + 2)
-        assert len([line for line in rig.house.lines if str(file) in str(line)]) == 1
-        await rig.part.end()
+        seen = len(reads)
+        await until(lambda: len(reads) > seen + 2)
+        assert len([line for line in harness.daemon.lines if str(file) in str(line)]) == 1
+        await harness.component.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
-    asked = []
+    runs = []
 
     async def output_of(*_):
-        asked.append(1)
+        runs.append(1)
         raise KeyError("odd")
 
     monkeypatch.setattr(component, "prepare", lambda *_: None)
-    monkeypatch.setattr(component, "output_of", output_of)
-    monkeypatch.setattr(component, "pause_of", lambda _: 0.001)
+    monkeypatch.setattr(component, "run_for_output", output_of)
+    monkeypatch.setattr(component, "poll_interval", lambda _: 0.001)
 
-    async def story():
-        rig = Rig(tmp_path, 'command "/bin/true"')
-        await until(lambda: len(asked) > 1)
-        await rig.part.end()
+    async def scenario():
+        harness = Harness(tmp_path, 'command "/bin/true"')
+        await until(lambda: len(runs) > 1)
+        await harness.component.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_sandbox_covers_symlink_targets_and_directories_created_later(tmp_path):
     for name in ("named", "real"):
         (tmp_path / name).mkdir()
     (tmp_path / "named" / "servers").symlink_to(tmp_path / "real" / "servers")
-    assert set(_folders(str(tmp_path / "named" / "servers"))) == {tmp_path / "named", tmp_path / "real"}
-    assert set(_folders(str(tmp_path / "later" / "servers"))) == {tmp_path}
+    assert set(_directories(str(tmp_path / "named" / "servers"))) == {tmp_path / "named", tmp_path / "real"}
+    assert set(_directories(str(tmp_path / "later" / "servers"))) == {tmp_path}
 
 
 def test_delayed_acceptance_of_a_result_is_logged(monkeypatch, tmp_path):
-    async def story():
-        rig = Rig(tmp_path, "http http://192.0.2.1/")
-        monkeypatch.setattr(rig.part._discovered, "expire", lambda _: [Log("it names 2 servers")])
-        rig.part._publish()
-        await rig.part.end()
-        assert "it names 2 servers" in rig.house.lines
+    async def scenario():
+        harness = Harness(tmp_path, "http http://192.0.2.1/")
+        monkeypatch.setattr(harness.component._discovered, "expire", lambda _: [Log("it names 2 servers")])
+        harness.component._publish()
+        await harness.component.shutdown()
+        assert "it names 2 servers" in harness.daemon.lines
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reload_from_static_servers_to_discovery_keeps_the_servers(tmp_path):
-    async def story():
-        house = House(tmp_path)
-        house.configuration = compile_text(CONF.replace("discover %s", "").replace("*", "10.0.0.1"), "a.conf").configuration
-        discovery, new = DiscoveryPart(house), compile_text(CONF % "file /etc/servers", "a.conf").configuration
-        for rehearsed in (True, False):
-            (service,) = discovery.complete(new, rehearsed=rehearsed).virtual_servers
+    async def scenario():
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = compile_text(CONF.replace("discover %s", "").replace("*", "10.0.0.1"), "a.conf").configuration
+        discovery, new = DiscoveryComponent(daemon), compile_text(CONF % "file /etc/servers", "a.conf").configuration
+        for dry_run in (True, False):
+            (service,) = discovery.augment(new, dry_run=dry_run).virtual_servers
             assert [(str(server.endpoint), server.weight) for server in service.real_servers] == [("10.0.0.1:80", 1)]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_command_with_host_names_is_reported_again_after_being_readded(monkeypatch, tmp_path):
@@ -307,25 +307,25 @@ def test_command_with_host_names_is_reported_again_after_being_readded(monkeypat
         return [(0, 0, 0, "", ("10.0.0.1", 0))]
 
     monkeypatch.setattr(component, "prepare", lambda *_: None)
-    monkeypatch.setattr(component, "output_of", output_of)
+    monkeypatch.setattr(component, "run_for_output", output_of)
 
-    async def story():
+    async def scenario():
         monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo)
         ours, theirs = socket.socketpair()
         supervisor = AsyncChannel(ours, FromWorker)
         await supervisor.open()
         running = asyncio.create_task(DiscoveryWorker({}, {}, AsyncChannel(theirs, ToWorker)).run())
-        rig = Rig(tmp_path, 'command "/bin/true"')
-        monkeypatch.setattr(rig.part, "send", supervisor.send)
-        answers = (message async for message in supervisor.messages() if isinstance(message, SourceAnswer))
+        harness = Harness(tmp_path, 'command "/bin/true"')
+        monkeypatch.setattr(harness.component, "send", supervisor.send)
+        answers = (message async for message in supervisor.messages() if isinstance(message, SourceResult))
         async with asyncio.timeout(5):
             first = await anext(answers)
-            rig.part.complete(compile_text(CONF % "file /etc/servers", "a.conf").configuration)
-            rig.part.complete(rig.configuration)
+            harness.component.augment(compile_text(CONF % "file /etc/servers", "a.conf").configuration)
+            harness.component.augment(harness.configuration)
             assert await anext(answers) == first
             supervisor.send(Stop())
             await running
-        await rig.part.end()
+        await harness.component.shutdown()
         supervisor.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

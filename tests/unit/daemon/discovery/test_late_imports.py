@@ -18,16 +18,16 @@ WORKER = """
 import asyncio, socket, sys, threading
 from relevo.daemon import sandbox
 from relevo.daemon.discovery import worker
-from relevo.daemon.discovery.messages import FromWorker, SourceAnswer, Start
+from relevo.daemon.discovery.messages import FromWorker, SourceResult, Start
 from relevo.model import Endpoint
 from relevo.model.discovery import Source, SourceKind
 from relevo.wire.framing import Deframer, decoder
 
-def hear(sock, sources):
+def receive(sock, sources):
     frames, decode = Deframer(), decoder(FromWorker)
     while sources and (data := sock.recv(65536)):
         answers = map(decode, frames.feed(data))
-        sources -= {each.source for each in answers if isinstance(each, SourceAnswer)}
+        sources -= {each.source for each in answers if isinstance(each, SourceResult)}
     sock.close()  # which ends the worker
 
 class Refuse:
@@ -40,14 +40,14 @@ def confine(role, _files):
     sys.meta_path.insert(0, Refuse)
     return []
 
-url, names, folder = sys.argv[1:]
+url, names, directory = sys.argv[1:]
 options = {"consul": "web", "etcd": "/web/", "kubernetes": "default/web", "http": ""}
-sources = [Source(kind=SourceKind(kind), at=url, name=name, authority=f"{folder}/cert.pem") for kind, name in options.items()]
-sources += [Source(kind=SourceKind.FILE, at=f"{folder}/{name}") for name in ("plain", "marked", "wide", "odd")]
+sources = [Source(kind=SourceKind(kind), at=url, name=name, authority=f"{directory}/cert.pem") for kind, name in options.items()]
+sources += [Source(kind=SourceKind.FILE, at=f"{directory}/{name}") for name in ("plain", "marked", "wide", "odd")]
 sources += [Source(kind=SourceKind.DNS, at="web.example", server=Endpoint("127.0.0.1", int(names)))]
 worker.sandbox.confine = confine
 ours, theirs = socket.socketpair()
-threading.Thread(target=hear, args=(ours, set(sources))).start()
+threading.Thread(target=receive, args=(ours, set(sources))).start()
 worker.serve(Start(tuple(sources)), theirs)
 """
 
@@ -73,21 +73,21 @@ def server(tmp_path):
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
-    made = HTTPServer(("127.0.0.1", 0), Handler)
-    made.socket = context.wrap_socket(made.socket, server_side=True)
-    threading.Thread(target=made.serve_forever, daemon=True).start()
-    yield f"https://localhost:{made.server_port}/"
-    made.shutdown()
+    listener = HTTPServer(("127.0.0.1", 0), Handler)
+    listener.socket = context.wrap_socket(listener.socket, server_side=True)
+    threading.Thread(target=listener.serve_forever, daemon=True).start()
+    yield f"https://localhost:{listener.server_port}/"
+    listener.shutdown()
 
 
-class Names(socketserver.StreamRequestHandler):
+class DnsHandler(socketserver.StreamRequestHandler):
     """A TCP name server in which every name has a CNAME and an address."""
 
     def handle(self):
         while size := self.rfile.read(2):
-            asked = dns.message.from_wire(self.rfile.read(int.from_bytes(size, "big")))
-            answer = dns.message.make_response(asked)
-            name = asked.question[0].name
+            query = dns.message.from_wire(self.rfile.read(int.from_bytes(size, "big")))
+            answer = dns.message.make_response(query)
+            name = query.question[0].name
             answer.answer.append(dns.rrset.from_text(name, 60, "IN", "CNAME", "a.example."))
             answer.answer.append(dns.rrset.from_text("a.example.", 60, "IN", "A", "10.0.0.1"))
             self.wfile.write(answer.to_wire(prepend_length=True))
@@ -95,10 +95,10 @@ class Names(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def names():
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Names) as made:
-        threading.Thread(target=made.serve_forever, daemon=True).start()
-        yield str(made.server_address[1])
-        made.shutdown()
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), DnsHandler) as listener:
+        threading.Thread(target=listener.serve_forever, daemon=True).start()
+        yield str(listener.server_address[1])
+        listener.shutdown()
 
 
 def test_no_source_imports_anything_late(server, names, tmp_path):

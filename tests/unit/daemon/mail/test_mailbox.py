@@ -21,7 +21,7 @@ from relevo.daemon import child, sandbox
 from relevo.daemon.mail import ROLE
 from relevo.daemon.mail import pending_alerts as mailboxes
 from relevo.daemon.mail import worker as mailer
-from relevo.daemon.mail.pending_alerts import Mailbox
+from relevo.daemon.mail.pending_alerts import PendingAlerts
 from relevo.fsm import mail_queue
 from relevo.model import Endpoint, Mail
 from relevo.observe.snapshot import MailSnapshot
@@ -31,9 +31,9 @@ from tests.unit.probes.certificates import self_signed
 
 
 @pytest.fixture(autouse=True)
-def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_retries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 0.05)
-    monkeypatch.setattr(mail_queue, "LONGEST_RETRY_S", 0.2)
+    monkeypatch.setattr(mail_queue, "MAX_RETRY_S", 0.2)
     monkeypatch.setattr(mailboxes, "RESTART_S", 0.05)
 
 
@@ -45,14 +45,14 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-def mailbox(folder: Path, server: Endpoint, **mail: object) -> tuple[Mailbox, Log]:
+def mailbox(directory: Path, server: Endpoint, **mail: object) -> tuple[PendingAlerts, Log]:
     log = Log()
-    box = Mailbox(folder / "mail", log)
+    box = PendingAlerts(directory / "mail", log)
     box.configure(settings(server, **mail), "LVS_1")
     return box, log
 
 
-def process_of(box: Mailbox) -> int:
+def process_of(box: PendingAlerts) -> int:
     assert box._process is not None
     return box._process.pid
 
@@ -76,11 +76,11 @@ def test_alerts_arrive_in_order_and_the_idle_process_exits(tmp_path: Path, monke
     run(test)
 
 
-async def arrives_and_logs(folder: Path, line: str) -> None:
+async def arrives_and_logs(directory: Path, line: str) -> None:
     """Send an alert, and assert that it arrives and that the log has ``line``."""
     inbox = Inbox()
     async with mail_server(inbox) as server:
-        box, log = mailbox(folder, server)
+        box, log = mailbox(directory, server)
         box.send(Alert("a", "body"))
         await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
         assert line in log.text
@@ -105,7 +105,7 @@ def test_alerts_are_sent_with_a_read_only_disk(tmp_path: Path, monkeypatch: pyte
     def refuse(*_: object) -> None:
         raise OSError(30, "Read-only file system")
 
-    monkeypatch.setattr(sandbox, "give", refuse)
+    monkeypatch.setattr(sandbox, "chown_to_role", refuse)
     monkeypatch.setattr(Spool, "_write", lambda *_: False)
 
     run(lambda: arrives_and_logs(tmp_path, "Read-only file system"))
@@ -114,17 +114,19 @@ def test_alerts_are_sent_with_a_read_only_disk(tmp_path: Path, monkeypatch: pyte
 def test_process_changes_to_root_directory_if_the_queue_is_unusable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "mail").write_text("a file in the folder's place")
-    assert mailer._enter(tmp_path / "mail") == [f"cannot prepare the mail queue directory {tmp_path / 'mail'}: File exists"]
+    assert mailer._enter_queue_directory(tmp_path / "mail") == [
+        f"cannot prepare the mail queue directory {tmp_path / 'mail'}: File exists"
+    ]
     assert Path.cwd() == Path("/")
 
 
 def test_process_that_lingers_after_closing_its_channel_does_not_delay_the_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def linger(folder: Path, sock: Any) -> None:
-        heard = b""
-        while b"Finish" not in heard:
-            heard += sock.recv(1 << 16)
+    def linger(directory: Path, sock: Any) -> None:
+        received = b""
+        while b"Finish" not in received:
+            received += sock.recv(1 << 16)
         sock.close()
         time.sleep(60)  # a thread waits for a name server
 
@@ -141,7 +143,7 @@ def test_process_that_lingers_after_closing_its_channel_does_not_delay_the_stop(
 def test_alert_is_sent_by_the_replacement_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     serve = mailer.serve
 
-    def die(folder: Path, sock: Any) -> None:
+    def die(directory: Path, sock: Any) -> None:
         monkeypatch.setattr(mailer, "serve", serve)  # in the child alone
         os.kill(os.getpid(), 9)
 
@@ -163,7 +165,7 @@ def test_alert_is_sent_by_the_replacement_process(tmp_path: Path, monkeypatch: p
 def test_process_that_sends_an_invalid_message_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
     serve = mailer.serve
 
-    def lie(folder: Path, sock: Any) -> None:
+    def send_garbage(directory: Path, sock: Any) -> None:
         sock.sendall(data)
         time.sleep(60)
 
@@ -171,7 +173,7 @@ def test_process_that_sends_an_invalid_message_is_replaced(tmp_path: Path, monke
         inbox = Inbox()
         async with mail_server(inbox) as server:
             box, log = mailbox(tmp_path, server)
-            monkeypatch.setattr(mailer, "serve", lie)
+            monkeypatch.setattr(mailer, "serve", send_garbage)
             box.send(Alert("a", "body"))
             monkeypatch.setattr(mailer, "serve", serve)
             await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
@@ -189,7 +191,7 @@ def test_stop_sends_the_alerts_of_a_dead_process(tmp_path: Path, monkeypatch: py
         inbox = Inbox()
         async with mail_server(inbox) as server:
             box, _ = mailbox(tmp_path, server)
-            monkeypatch.setattr(mailer, "serve", lambda folder, sock: os.kill(os.getpid(), 9))
+            monkeypatch.setattr(mailer, "serve", lambda directory, sock: os.kill(os.getpid(), 9))
             box.send(Alert("a", "body"))
             monkeypatch.setattr(mailer, "serve", serve)
             await until(lambda: box._process is None, "the death of the process")
@@ -204,7 +206,7 @@ def test_alerts_beyond_the_limit_are_dropped_and_counted(tmp_path: Path, monkeyp
 
     async def test() -> None:
         box, log = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
-        monkeypatch.setattr(mailer, "serve", lambda folder, sock: time.sleep(60))
+        monkeypatch.setattr(mailer, "serve", lambda directory, sock: time.sleep(60))
         for _ in range(10):
             box.send(Alert("a", "body"))
         assert (box.snapshot().waiting, box.snapshot().dropped) == (3, 7)
@@ -244,8 +246,8 @@ def test_queue_files_of_the_first_release_are_sent(tmp_path: Path) -> None:
         async with mail_server(inbox) as server:
             box, _ = mailbox(tmp_path, server)
             headers = "Date: Mon, 21 Dec 2026 03:13:04 +0000\nSubject: [X] a\nMessage-ID: <1@a>\nContent-Type: text/plain"
-            box._folder.mkdir(exist_ok=True)
-            (box._folder / "000000000001.eml").write_text(f"{headers}\n\nbody\n")
+            box._directory.mkdir(exist_ok=True)
+            (box._directory / "000000000001.eml").write_text(f"{headers}\n\nbody\n")
             box.recover()
             await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
             await box.flush(1.0)
@@ -298,9 +300,9 @@ def test_nothing_is_imported_inside_the_sandbox(tmp_path: Path, monkeypatch: pyt
         return refused
 
     monkeypatch.setattr(sandbox, "confine", confine_and_import_nothing)
-    with tempfile.TemporaryDirectory() as folder:  # pytest's directory is private to its user
-        Path(folder).chmod(0o755)
-        certificate, key = self_signed(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:  # pytest's directory is private to its user
+        Path(directory).chmod(0o755)
+        certificate, key = self_signed(Path(directory))
         context = server_tls(certificate, key)
         monkeypatch.setenv("SSL_CERT_FILE", certificate)
         _deliver_with_everything(tmp_path, context)
@@ -332,7 +334,7 @@ def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
             secret.write_text(f"{url}\n")
             secret.chmod(0o600)
             log = Log()
-            box = Mailbox(tmp_path / "mail", log)
+            box = PendingAlerts(tmp_path / "mail", log)
             box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
             box.send(Alert("a", "body"))
             await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
@@ -350,7 +352,7 @@ def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path: Path,
         async with listening(receiver) as url:
             file.write_text(content)
             file.chmod(mode)
-            box = Mailbox(tmp_path / "mail", log)
+            box = PendingAlerts(tmp_path / "mail", log)
             box.configure(Mail(webhook=f"file:{file}"), "LVS_1")
             box.send(Alert("a", "body"))
             await until(lambda: "Webhook alert not sent" in log.text, "a failure")

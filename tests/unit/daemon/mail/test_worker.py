@@ -12,15 +12,15 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from relevo.alerts.mail import Origin
+from relevo.alerts.mail import DefaultSender
 from relevo.alerts.message import StoredAlert
-from relevo.daemon.mail.messages import Count, Finish, Post, Settings, Stored
+from relevo.daemon.mail.messages import Finish, QueueAlert, QueueCounters, Settings, Stored
 from relevo.daemon.mail.worker import Mailer
 from relevo.model import Endpoint, Mail
 from tests.unit.alerts.smtp import ADDRESS, settings
 
 
-class Channel:
+class FakeChannel:
     """Delivers a batch of messages. Records the responses, and the queue files that exist before each message."""
 
     def __init__(self, *messages: Any) -> None:
@@ -52,16 +52,16 @@ class Channel:
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def take(*messages: Any) -> Channel:
+def run_worker(*messages: Any) -> FakeChannel:
     """Run a worker with these messages. Its mail server is a local port without a listener."""
 
-    async def run(server: Endpoint) -> Channel:
-        channel = Channel(Settings(settings(server), "LVS_1"), *messages)
-        await Mailer(cast(Any, channel), Origin()).run()
+    async def run(server: Endpoint) -> FakeChannel:
+        channel = FakeChannel(Settings(settings(server), "LVS_1"), *messages)
+        await Mailer(cast(Any, channel), DefaultSender()).run()
         return channel
 
     with socket.socket() as closed:
@@ -69,28 +69,28 @@ def take(*messages: Any) -> Channel:
         return asyncio.run(run(Endpoint(*closed.getsockname())))
 
 
-def post(number: int) -> Post:
-    return Post(number, "subject", "body", 0.0)
+def post(number: int) -> QueueAlert:
+    return QueueAlert(number, "subject", "body", 0.0)
 
 
 def test_batch_of_alerts_is_one_file_and_one_acknowledgement() -> None:
-    channel = take(*map(post, (1, 2, 3)))
+    channel = run_worker(*map(post, (1, 2, 3)))
     assert [each for each in channel.sent if isinstance(each, Stored)] == [Stored(3)]
     assert os.listdir() == ["000000000001-000000000003.mail"]
 
 
 def test_alert_uses_the_settings_in_effect_when_it_arrived() -> None:
-    channel = take(post(1), Settings(Mail(), "LVS_1"))
+    channel = run_worker(post(1), Settings(Mail(), "LVS_1"))
     assert channel.files == [[], [], [], ["000000000001.mail"]]
 
 
 def test_alert_keeps_its_time_and_a_webhook_only_alert_is_not_emailed(tmp_path: Path) -> None:
-    take(Post(1, "subject", "body", 7.0), Post(2, "subject", "body", 8.0, mail=False))
+    run_worker(QueueAlert(1, "subject", "body", 7.0), QueueAlert(2, "subject", "body", 8.0, mail=False))
     (file,) = tmp_path.iterdir()
     assert msgspec.json.decode(file.read_bytes(), type=StoredAlert).at == 7.0
 
 
 def test_counters_are_the_last_message() -> None:
-    *_, count, end = take(post(1), Finish(0.0)).sent
-    assert isinstance(count, Count)
+    *_, count, end = run_worker(post(1), Finish(0.0)).sent
+    assert isinstance(count, QueueCounters)
     assert (count.mail.waiting, end) == (1, "closed")

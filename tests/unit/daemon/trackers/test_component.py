@@ -4,11 +4,11 @@ import asyncio
 import contextlib
 
 from relevo.daemon.trackers import component
-from relevo.daemon.trackers.component import STARTS_AT_ONCE, TrackersPart
+from relevo.daemon.trackers.component import STARTS_AT_ONCE, TrackersComponent
 from relevo.host.processes.run_command import CommandResult, Outcome
 from relevo.model import Configuration, Script, VrrpScript
 from relevo.model.trackers import Trackers
-from tests.unit.daemon.fake_daemon import House, until
+from tests.unit.daemon.fake_daemon import FakeDaemon, until
 
 
 def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
@@ -25,13 +25,13 @@ def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "run_command", run_command)
     scripts = tuple(VrrpScript(name=str(n), script=Script(("/bin/true", str(n)))) for n in range(3 * STARTS_AT_ONCE))
 
-    async def story():
-        house = House(tmp_path)
-        house.configuration = Configuration(trackers=Trackers(scripts=scripts))
-        trackers = TrackersPart(house)
+    async def scenario():
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = Configuration(trackers=Trackers(scripts=scripts))
+        trackers = TrackersComponent(daemon)
         trackers.start()
         await until(lambda: len(seen) >= len(scripts))
-        await trackers.end()
+        await trackers.shutdown()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert max(seen) == STARTS_AT_ONCE

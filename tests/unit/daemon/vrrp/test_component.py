@@ -8,12 +8,12 @@ from typing import Any, cast
 
 import pytest
 
-from relevo.daemon.vrrp.component import DirectorPart
+from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.host.files.key_files import Key
 from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
-from relevo.model.reason import in_words
+from relevo.model.reason import text_reason
 from relevo.node.vrrp.effects import InstanceChanged
-from tests.unit.daemon.fake_daemon import House, Told
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
 
 def test_reload_and_dry_run_carry_the_keys_of_the_new_configuration(tmp_path: Path) -> None:
@@ -23,41 +23,41 @@ def test_reload_and_dry_run_carry_the_keys_of_the_new_configuration(tmp_path: Pa
     signatures = AuthHmac((HmacKey(1, file=str(file)),), active_key=1)
     new = Configuration(vrrp_instances=(VrrpInstance(name="V", interface="lo", virtual_router_id=1, auth_hmac=signatures),))
 
-    async def ask() -> list[Any]:
-        part, told = DirectorPart(House(tmp_path)), Told()
-        part.process = told.as_process()
-        part.rehearse(new)
-        part.match(new)
-        return told.sent
+    async def send_both() -> list[Any]:
+        component, process = VrrpComponent(FakeDaemon(tmp_path)), FakeProcess()
+        component.process = process.as_process()
+        component.dry_run(new)
+        component.configure(new)
+        return process.sent
 
-    assert [(each.configuration, each.keys) for each in asyncio.run(ask())] == [(new, {str(file): Key(b"5a" * 32)})] * 2
+    assert [(each.configuration, each.keys) for each in asyncio.run(send_both())] == [(new, {str(file): Key(b"5a" * 32)})] * 2
 
 
-class Trackers:
+class FakeTrackers:
     """A fake tracker component without trackers."""
 
     def observed(self) -> tuple[()]:
         return ()
 
 
-def start_of(part: DirectorPart) -> Any:
-    return cast(Any, part.body()).args[0]
+def start_of(component: VrrpComponent) -> Any:
+    return cast(Any, component.entry_point()).args[0]
 
 
 @pytest.mark.parametrize("how", ["undone", "master again"])
 def test_planned_failover_persists_until_undone_or_master_again(how: str, tmp_path: Path) -> None:
     async def work() -> None:
-        part = DirectorPart(House(tmp_path, Trackers()))
-        part.take(InstanceChanged("V", "MASTER", 150, in_words("")))
-        handing = asyncio.create_task(part.hand_over("V", "anna"))
+        component = VrrpComponent(FakeDaemon(tmp_path, FakeTrackers()))
+        component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
+        failover = asyncio.create_task(component.fail_over("V", "anna"))
         await asyncio.sleep(0)
-        part.take(InstanceChanged("V", "BACKUP", 150, in_words("")))
-        await handing
-        assert start_of(part).handed_over == {"V"}
+        component.handle_message(InstanceChanged("V", "BACKUP", 150, text_reason("")))
+        await failover
+        assert start_of(component).handed_over == {"V"}
         if how == "undone":
-            part.take_back("V")
+            component.undo_failover("V")
         else:
-            part.take(InstanceChanged("V", "MASTER", 150, in_words("")))
-        assert start_of(part).handed_over == set()
+            component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
+        assert start_of(component).handed_over == set()
 
     asyncio.run(work())

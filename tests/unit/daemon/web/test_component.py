@@ -12,14 +12,14 @@ import pytest
 
 from relevo.api import schema
 from relevo.daemon.web import component as module
-from relevo.daemon.web.component import MAX_CALLS, WebPart, refusal
-from relevo.daemon.web.messages import ApiCall, Shown
+from relevo.daemon.web.component import MAX_CALLS, WebComponent, rejection_reason
+from relevo.daemon.web.messages import ApiCall, CertificateInUse
 from relevo.model import Configuration, PlaneTimeouts, ServerMode
 from relevo.model.certificate import Certificate
 from relevo.model.web import Web
-from tests.unit.daemon.fake_daemon import House, Told, until
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
 
-LOOKS = (schema.Status(), schema.Events(), schema.Rates(), schema.Connections(), schema.Sync(), schema.Plan())
+READS = (schema.Status(), schema.Events(), schema.Rates(), schema.Connections(), schema.Sync(), schema.Plan())
 CHANGES = (
     schema.Reload(),
     schema.Failover("VI_1"),
@@ -30,47 +30,47 @@ CHANGES = (
 NEVER = (schema.Stop(), schema.Plan("/etc/shadow"), schema.Table(), schema.Table(timeouts=PlaneTimeouts(1)), schema.Plane())
 
 
-@pytest.mark.parametrize("request_", [*LOOKS, *CHANGES, *NEVER], ids=lambda each: type(each).__name__.lower())
+@pytest.mark.parametrize("request_", [*READS, *CHANGES, *NEVER], ids=lambda each: type(each).__name__.lower())
 def test_only_requests_that_the_web_block_permits_are_allowed(request_: schema.Request) -> None:
-    for web, allowed in ((Web(), LOOKS), (Web(write_token="/t"), (*LOOKS, *CHANGES)), (Web(sockets=("/s",)), (*LOOKS, *CHANGES))):
-        assert (refusal(request_, web) == "") is (request_ in allowed)
+    for web, allowed in ((Web(), READS), (Web(write_token="/t"), (*READS, *CHANGES)), (Web(sockets=("/s",)), (*READS, *CHANGES))):
+        assert (rejection_reason(request_, web) == "") is (request_ in allowed)
 
 
-def part_with(folder: Path, monkeypatch: pytest.MonkeyPatch, handle: Any) -> tuple[WebPart, Told]:
+def component_with(directory: Path, monkeypatch: pytest.MonkeyPatch, handle: Any) -> tuple[WebComponent, FakeProcess]:
     """Return a web component that uses this request handler, and its fake worker."""
     monkeypatch.setattr(module, "handle", handle)
-    part, told = WebPart(House(folder)), Told()
-    part._declared, part.process = Web(write_token="/t"), told.as_process()
-    return part, told
+    component, process = WebComponent(FakeDaemon(directory)), FakeProcess()
+    component._declared, component.process = Web(write_token="/t"), process.as_process()
+    return component, process
 
 
 def test_concurrent_requests_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(*_: Any) -> None:
         await asyncio.Event().wait()
 
-    async def ask() -> list[int]:
-        part, told = part_with(tmp_path, monkeypatch, never)
+    async def send_requests() -> list[int]:
+        component, process = component_with(tmp_path, monkeypatch, never)
         for number in range(MAX_CALLS + 3):
-            part.take(ApiCall(number, schema.Status()))
-        return [each.number for each in told.sent]
+            component.handle_message(ApiCall(number, schema.Status()))
+        return [each.number for each in process.sent]
 
-    assert asyncio.run(ask()) == [MAX_CALLS, MAX_CALLS + 1, MAX_CALLS + 2]
+    assert asyncio.run(send_requests()) == [MAX_CALLS, MAX_CALLS + 1, MAX_CALLS + 2]
 
 
 def test_request_is_attributed_to_the_web_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[schema.Request] = []
+    requests: list[schema.Request] = []
 
     async def handle(_: Any, request: schema.Request) -> schema.Done:
-        asked.append(request)
+        requests.append(request)
         return schema.Done()
 
-    async def ask() -> None:
-        part, told = part_with(tmp_path, monkeypatch, handle)
-        part.take(ApiCall(1, schema.Reload(by="from 10.1.1.1")))
-        await until(lambda: told.sent != [])
+    async def send_requests() -> None:
+        component, process = component_with(tmp_path, monkeypatch, handle)
+        component.handle_message(ApiCall(1, schema.Reload(by="from 10.1.1.1")))
+        await until(lambda: process.sent != [])
 
-    asyncio.run(ask())
-    assert [each.by for each in asked] == ["web, from 10.1.1.1"]
+    asyncio.run(send_requests())
+    assert [each.by for each in requests] == ["web, from 10.1.1.1"]
 
 
 @pytest.mark.parametrize("name", ["certificate", "key", "read_token", "write_token"])
@@ -80,30 +80,30 @@ def test_reload_replaces_the_worker_only_if_a_token_certificate_or_socket_change
     """Its clients lose their connections, and one of them may have asked for the reload."""
     file = tmp_path / name
     file.write_text("one")
-    part, _ = part_with(tmp_path, monkeypatch, None)
-    part._declared = Web(**{name: str(file)})  # type: ignore[arg-type]
-    part.daemon.configuration = Configuration(web=part._declared)
-    part._depends_on = part.depends_on()
+    component, _ = component_with(tmp_path, monkeypatch, None)
+    component._declared = Web(**{name: str(file)})  # type: ignore[arg-type]
+    component.daemon.configuration = Configuration(web=component._declared)
+    component._fixed_settings = component.fixed_settings()
     stopped: list[str] = []
-    monkeypatch.setattr(part, "stop", lambda _: None)
-    monkeypatch.setattr(part.daemon, "begin", lambda _, what: stopped.append(what))
-    part.reloaded()
+    monkeypatch.setattr(component, "stop", lambda _: None)
+    monkeypatch.setattr(component.daemon, "start_task", lambda _, what: stopped.append(what))
+    component.reloaded()
     assert stopped == []
     file.write_text("two")
     os.utime(file, (0, 0))
-    part.reloaded()
+    component.reloaded()
     assert stopped == ["renew web"]
-    part._depends_on = part.depends_on()
+    component._fixed_settings = component.fixed_settings()
     with socket.socket() as opened:
-        part._sockets.present = {"/run/web": opened}  # it could not be opened before
-        part.reloaded()
+        component._sockets.listeners = {"/run/web": opened}  # it could not be opened before
+        component.reloaded()
     assert stopped == ["renew web"] * 2
 
 
 def test_snapshot_has_the_certificate_in_use_not_the_one_on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    part, _ = part_with(tmp_path, monkeypatch, None)
+    component, _ = component_with(tmp_path, monkeypatch, None)
     shown = Certificate(name="/etc/relevo/web.pem", fingerprint_sha256="ab", begins_at=0.0, ends_at=1.0)
-    part._handle(Shown(shown))
-    assert asyncio.run(part.snapshot())["web_certificate"] is shown
-    part._handle(Shown(None))
-    assert asyncio.run(part.snapshot())["web_certificate"] is None
+    component._handle(CertificateInUse(shown))
+    assert asyncio.run(component.snapshot())["web_certificate"] is shown
+    component._handle(CertificateInUse(None))
+    assert asyncio.run(component.snapshot())["web_certificate"] is None

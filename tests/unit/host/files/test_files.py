@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
+from relevo.api.client import request_daemon
 from relevo.errors import ConfigurationError, ControlError, HostError
 from relevo.host.files import host_facts
-from relevo.host.files.atomic_write import remove_pid_file, write_at_once, write_pid_file
+from relevo.host.files.atomic_write import remove_pid_file, write_atomically, write_pid_file
 from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import routing_tables
 from relevo.host.files.includes import read_included
@@ -20,8 +20,8 @@ from relevo.host.files.secret_files import MAX_KEY, MIN_KEY, read_key, read_pass
 from relevo.host.files.track_files import read_number
 
 
-def key_file(folder: Path, content: bytes, mode: int = 0o600) -> str:
-    path = folder / "key"
+def key_file(directory: Path, content: bytes, mode: int = 0o600) -> str:
+    path = directory / "key"
     path.write_bytes(content)
     path.chmod(mode)
     return str(path)
@@ -101,7 +101,7 @@ def test_pseudo_files_are_rejected_as_configuration(tmp_path: Path, path: str) -
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
 def test_atomic_write_sets_owner_and_mode(tmp_path: Path) -> None:
-    write_at_once(tmp_path / "file", b"x", 0o640, (1, 2))
+    write_atomically(tmp_path / "file", b"x", 0o640, (1, 2))
     status = (tmp_path / "file").stat()
     assert (status.st_mode & 0o777, status.st_uid, status.st_gid) == (0o640, 1, 2)
 
@@ -109,7 +109,7 @@ def test_atomic_write_sets_owner_and_mode(tmp_path: Path) -> None:
 def test_failed_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     with pytest.raises(OSError, match="directory"):
-        write_at_once(tmp_path / "folder", b"x", 0o600)
+        write_atomically(tmp_path / "folder", b"x", 0o600)
     assert [path.name for path in tmp_path.iterdir()] == ["folder"]
 
 
@@ -132,14 +132,14 @@ def test_password_with_invalid_utf_8_is_rejected(tmp_path: Path) -> None:
         read_password(str(file))
 
 
-WAYS = {
+ENCODINGS = {
     "with BOM": codecs.BOM_UTF8 + b"a secret of 24 letters+/\n",
     "Windows": b"a secret of 24 letters+/\r\n",
     "UTF-16": codecs.BOM_UTF16_LE + "a secret of 24 letters+/\r\n".encode("utf-16-le"),
 }
 
 
-@pytest.mark.parametrize("data", WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("data", ENCODINGS.values(), ids=ENCODINGS)
 def test_secret_is_independent_of_file_encoding(tmp_path: Path, data: bytes) -> None:
     file = key_file(tmp_path, data)
     assert (read_key(file), read_password(file)) == (b"a secret of 24 letters+/", "a secret of 24 letters+/")
@@ -148,9 +148,9 @@ def test_secret_is_independent_of_file_encoding(tmp_path: Path, data: bytes) -> 
 
 def test_password_must_be_a_single_line(tmp_path: Path) -> None:
     assert read_password(key_file(tmp_path, b" a b \r\n  \n\t\n")) == " a b "
-    for wrong in (b"", b"\n", b" \n", b"one\ntwo\n", b"\nsecret\n"):
+    for invalid in (b"", b"\n", b" \n", b"one\ntwo\n", b"\nsecret\n"):
         with pytest.raises(HostError, match="must be on the first line, with no other lines"):
-            read_password(key_file(tmp_path, wrong))
+            read_password(key_file(tmp_path, invalid))
 
 
 @pytest.mark.parametrize("key", [codecs.BOM_UTF8 + bytes(range(128, 160)), codecs.BOM_UTF16_LE + bytes(range(65, 97))])
@@ -169,8 +169,8 @@ def test_token_must_be_one_word_and_may_be_world_readable(tmp_path: Path) -> Non
     file.write_text("abc.def\n")
     file.chmod(0o644)
     assert read_token(str(file)) == "abc.def"
-    for wrong in ("", "two words", "two\nlines", "Größe"):
-        file.write_text(wrong)
+    for invalid in ("", "two words", "two\nlines", "Größe"):
+        file.write_text(invalid)
         with pytest.raises(HostError, match="the token must be a single word"):
             read_token(str(file))
 
@@ -184,7 +184,7 @@ def test_routing_table_with_invalid_id_is_ignored(tmp_path: Path, monkeypatch: p
 
 def test_client_does_not_create_missing_run_directory(tmp_path: Path) -> None:
     with pytest.raises(ControlError, match="no daemon is running"):
-        ask_daemon(str(tmp_path / "none"), schema.Status())
+        request_daemon(str(tmp_path / "none"), schema.Status())
     assert not (tmp_path / "none").exists()
 
 

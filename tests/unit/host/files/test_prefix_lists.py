@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.host.files import prefix_lists
-from relevo.host.files.prefix_lists import Tally, parts_of, prefixes_in
-from relevo.host.files.prefix_notation import prefix_of
+from relevo.host.files.prefix_lists import LineCounts, parse_prefixes, read_chunks
+from relevo.host.files.prefix_notation import parse_prefix
 
 
 @pytest.mark.parametrize(
@@ -40,9 +40,9 @@ from relevo.host.files.prefix_notation import prefix_of
     ],
 )
 def test_line_notations_are_parsed(line: str, expected: str) -> None:
-    tally = Tally()
-    assert list(prefixes_in(line.encode(), tally)) == [prefix_of(word.encode()) for word in expected.split()]
-    assert not tally.wrong
+    tally = LineCounts()
+    assert list(parse_prefixes(line.encode(), tally)) == [parse_prefix(word.encode()) for word in expected.split()]
+    assert not tally.invalid
 
 
 @pytest.mark.parametrize(
@@ -65,21 +65,21 @@ def test_line_notations_are_parsed(line: str, expected: str) -> None:
     ],
 )
 def test_ambiguous_or_malformed_line_is_invalid(line: str) -> None:
-    tally = Tally()
-    assert list(prefixes_in(b"\n" + line.encode(), tally)) == []
-    assert (tally.mistakes(), tally.is_no_list) == ("line 2 has no valid address or prefix", True)
+    tally = LineCounts()
+    assert list(parse_prefixes(b"\n" + line.encode(), tally)) == []
+    assert (tally.describe_errors(), tally.is_invalid) == ("line 2 has no valid address or prefix", True)
 
 
 @given(st.lists(st.sampled_from([b"192.0.2.0", b"::", b"/", b"-", b" ", b"24", b"255.255.0.0", b"\xb2", b"\0", b"%", b"#"])))
 def test_arbitrary_input_never_raises(pieces: list[bytes]) -> None:
-    tally = Tally()
-    assert len(list(prefixes_in(b"".join(pieces), tally))) == tally.prefixes
+    tally = LineCounts()
+    assert len(list(parse_prefixes(b"".join(pieces), tally))) == tally.prefixes
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
 def test_list_is_independent_of_file_encoding(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "list").write_bytes("192.0.2.7\r\n192.0.2.8\r\n".encode(encoding))
-    (lines,) = parts_of(str(tmp_path / "list"))
+    (lines,) = read_chunks(str(tmp_path / "list"))
     assert lines.splitlines() == [b"192.0.2.7", b"192.0.2.8"]
 
 
@@ -87,14 +87,14 @@ def test_list_is_independent_of_file_encoding(tmp_path: Path, encoding: str) -> 
     ("line", "addresses"), [("::/8", 2**120 - 2**32), ("::ffff:0:0/96", 0), ("100::/8", 2**120), ("::/0", 2**128)]
 )
 def test_reserved_ipv6_prefix_excludes_mapped_ipv4(line: str, addresses: int) -> None:
-    assert sum(2 ** (128 - bits) for bits, _ in prefixes_in(line.encode(), Tally())) == addresses
+    assert sum(2 ** (128 - bits) for bits, _ in parse_prefixes(line.encode(), LineCounts())) == addresses
 
 
 @pytest.mark.parametrize("line_end", [b"\n", b"\r\n", b"\r"])
 @pytest.mark.parametrize("part", [25, 26, 27, 28])
 def test_chunks_end_at_line_boundaries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line_end: bytes, part: int) -> None:
     """Otherwise 192.0.2.0/24 could be read as 192.0.2.0/2."""
-    monkeypatch.setattr(prefix_lists, "PART", part)
+    monkeypatch.setattr(prefix_lists, "CHUNK_BYTES", part)
     lines = [b"192.0.2.0/24" + line_end] * 20
     (tmp_path / "list").write_bytes(b"".join(lines))
-    assert [line for text in parts_of(str(tmp_path / "list")) for line in text.splitlines(keepends=True)] == lines
+    assert [line for text in read_chunks(str(tmp_path / "list")) for line in text.splitlines(keepends=True)] == lines

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.options import Options, with_own_folders
+from relevo.daemon.options import Options, lock_directories
 from relevo.errors import HostError
 from relevo.host.files import run_dir, state_dir, state_format
 from relevo.host.files.run_dir import SOCKET_NAME, directory_of_daemon, runtime_directory
 from relevo.host.files.state_dir import state_directory
 
-HOLDER = """
+LOCK_HOLDER = """
 import sys
 from pathlib import Path
 from relevo.host.files.run_dir import take
@@ -26,14 +26,16 @@ input()
 
 
 @pytest.fixture(autouse=True)
-def _nothing_stays_taken() -> Iterator[None]:
+def _release_locks() -> Iterator[None]:
     yield
-    while run_dir._taken:
-        os.close(run_dir._taken.pop())
+    while run_dir._locked:
+        os.close(run_dir._locked.pop())
 
 
 def options(tmp_path: Path, apart: str) -> Options:
-    return Options("-", runtime_directory(str(tmp_path / "run")), state_directory(str(tmp_path / "state"), tmp_path), apart=apart)
+    return Options(
+        "-", runtime_directory(str(tmp_path / "run")), state_directory(str(tmp_path / "state"), tmp_path), directory_suffix=apart
+    )
 
 
 def test_relative_directories_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,17 +48,17 @@ def test_relative_directories_are_made_absolute(tmp_path: Path, monkeypatch: pyt
 def test_second_daemon_gets_own_directories_while_the_first_runs(tmp_path: Path) -> None:
     second = options(tmp_path, "second")
     with subprocess.Popen(
-        [sys.executable, "-c", HOLDER, tmp_path / "run"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", LOCK_HOLDER, tmp_path / "run"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as first:
         assert first.stdout is not None
         assert first.stdout.readline() == "True\n"
-        used = with_own_folders(second)
+        used = lock_directories(second)
         assert (used.runtime, used.state) == (tmp_path / "run-second", tmp_path / "state")
-        assert with_own_folders(options(tmp_path, "")).runtime == tmp_path / "run", (
+        assert lock_directories(options(tmp_path, "")).runtime == tmp_path / "run", (
             "an unnamed daemon keeps the default, and reports the conflict"
         )
         first.communicate("\n")
-    used = with_own_folders(second)
+    used = lock_directories(second)
     assert (used.runtime, used.state) == (tmp_path / "run", tmp_path / "state" / "second")
 
 
@@ -76,31 +78,31 @@ def test_commands_find_a_single_daemon_and_list_several(tmp_path: Path, monkeypa
 
 
 def test_state_of_a_newer_release_is_left_unchanged(tmp_path: Path) -> None:
-    used = with_own_folders(options(tmp_path, ""))
+    used = lock_directories(options(tmp_path, ""))
     assert (used.state, used.notes) == (tmp_path / "state", ())
     mark = tmp_path / "state" / "format.json"
     later = mark.read_text().replace(f'"format":{state_format.FORMAT}', f'"format":{state_format.FORMAT + 1}')
     mark.write_text(later)
-    used = with_own_folders(options(tmp_path, ""))
+    used = lock_directories(options(tmp_path, ""))
     assert used.state == tmp_path / "run" / "state"
     assert "was written by a later release" in used.notes[0]
     assert mark.read_text() == later
 
 
 def test_named_daemon_adopts_state_directory_without_marker(tmp_path: Path) -> None:
-    assert not state_format.is_of(tmp_path, "router-1"), "an empty directory is reserved for the unnamed daemon"
+    assert not state_format.belongs_to(tmp_path, "router-1"), "an empty directory is reserved for the unnamed daemon"
     (tmp_path / "orders.json").write_text("[]")
-    assert state_format.is_of(tmp_path, "router-1")
-    state_format.mark(tmp_path, "router-1")
-    assert state_format.is_of(tmp_path, "router-1")
-    assert not state_format.is_of(tmp_path, "router-2")
+    assert state_format.belongs_to(tmp_path, "router-1")
+    state_format.write_marker(tmp_path, "router-1")
+    assert state_format.belongs_to(tmp_path, "router-1")
+    assert not state_format.belongs_to(tmp_path, "router-2")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
 def test_root_takes_ownership_of_another_users_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Symlinks and hard links in the directory do not change the owner of other files."""
     state, other = tmp_path / "state", tmp_path / "other"
-    monkeypatch.setattr(state_dir, "STATE", state)
+    monkeypatch.setattr(state_dir, "DEFAULT_STATE_DIR", state)
     (state / "mail").mkdir(parents=True, mode=0o700)
     (state / "mail" / "1.mail").touch()
     other.touch()
@@ -125,7 +127,7 @@ def test_environment_sets_run_and_state_directories(tmp_path: Path, monkeypatch:
 @pytest.mark.parametrize("named", [False, True])
 def test_user_without_permission_gets_sudo_hint(name: str, named: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / name).mkdir(mode=0o700)
-    monkeypatch.setattr(run_dir, "RUN", tmp_path / "relevo")
+    monkeypatch.setattr(run_dir, "DEFAULT_RUN_DIR", tmp_path / "relevo")
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "user"))
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     monkeypatch.setattr(os, "access", lambda *_: False)
@@ -135,16 +137,16 @@ def test_user_without_permission_gets_sudo_hint(name: str, named: bool, tmp_path
 
 
 def test_skipped_default_state_directory_is_reported_unless_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    usual = tmp_path / "usual"
-    monkeypatch.setattr(state_dir, "_usual_state", lambda: usual)
+    default = tmp_path / "usual"
+    monkeypatch.setattr(state_dir, "_default_state_dir", lambda: default)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
-    usual.mkdir()
-    usual.chmod(0o775)
-    assert (state_directory(None, tmp_path), state_dir.passed_over(None)) == (tmp_path / "state", ())
-    (usual / "orders.json").touch()
-    assert str(usual) in state_dir.passed_over(None)[0]
-    usual.chmod(0o700)
-    assert (state_directory(None, tmp_path), state_dir.passed_over(None)) == (usual, ())
+    default.mkdir()
+    default.chmod(0o775)
+    assert (state_directory(None, tmp_path), state_dir.fallback_warnings(None)) == (tmp_path / "state", ())
+    (default / "orders.json").touch()
+    assert str(default) in state_dir.fallback_warnings(None)[0]
+    default.chmod(0o700)
+    assert (state_directory(None, tmp_path), state_dir.fallback_warnings(None)) == (default, ())
 
 
 def test_unreadable_state_file_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

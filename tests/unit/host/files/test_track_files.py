@@ -6,7 +6,7 @@ import select
 import pytest
 
 from relevo.errors import HostError
-from relevo.host.files.track_files import read_number, write_first_number
+from relevo.host.files.track_files import read_number, write_initial_value
 from relevo.host.files.watched_files import FileWatcher
 from relevo.model import TrackFile
 
@@ -80,23 +80,23 @@ def test_write_is_reported_only_after_close(watcher, tmp_path):
 
 
 def test_directory_created_later_is_watched_after_sweep(watcher, tmp_path):
-    folder = tmp_path / "later"
-    watcher.watch((str(folder / "a"),))
+    directory = tmp_path / "later"
+    watcher.watch((str(directory / "a"),))
     assert names(watcher.sweep()) == ["a"]
-    folder.mkdir()
+    directory.mkdir()
     assert names(watcher.sweep()) == ["a"]  # it may already contain the file
     assert watcher.sweep() == []
-    (folder / "a").write_text("3")
+    (directory / "a").write_text("3")
     assert names(watcher.changed()) == ["a"]
 
 
 def test_removed_directory_reports_its_files(watcher, tmp_path):
-    folder = tmp_path / "goes"
-    folder.mkdir()
-    (folder / "a").write_text("3")
-    watcher.watch((str(folder / "a"),))
-    (folder / "a").unlink()
-    folder.rmdir()
+    directory = tmp_path / "goes"
+    directory.mkdir()
+    (directory / "a").write_text("3")
+    watcher.watch((str(directory / "a"),))
+    (directory / "a").unlink()
+    directory.rmdir()
     assert names(watcher.changed()) == ["a"]
     assert names(watcher.sweep()) == ["a"]
 
@@ -111,12 +111,12 @@ def test_watch_replaces_previous_files(watcher, tmp_path):
 # -- init_file --------------------------------------------------------------------------------------------------------
 
 
-def first(path, value=5, **changes):
+def track_file(path, value=5, **changes):
     return TrackFile(name="a", path=str(path), init_value=value, **changes)
 
 
 def test_init_file_creates_missing_file(tmp_path):
-    write_first_number(first(tmp_path / "a"), starting=False)
+    write_initial_value(track_file(tmp_path / "a"), starting=False)
     assert (tmp_path / "a").read_text() == "5\n"
     assert (tmp_path / "a").stat().st_mode & 0o777 == 0o600
 
@@ -124,10 +124,10 @@ def test_init_file_creates_missing_file(tmp_path):
 def test_existing_file_is_overwritten_only_at_startup_with_init_overwrite(tmp_path):
     path = tmp_path / "a"
     path.write_text("1234567\n")
-    write_first_number(first(path), starting=True)
-    write_first_number(first(path, init_overwrite=True), starting=False)
+    write_initial_value(track_file(path), starting=True)
+    write_initial_value(track_file(path, init_overwrite=True), starting=False)
     assert path.read_text() == "1234567\n"
-    write_first_number(first(path, init_overwrite=True), starting=True)
+    write_initial_value(track_file(path, init_overwrite=True), starting=True)
     assert path.read_text() == "5\n"
 
 
@@ -135,7 +135,7 @@ def test_init_file_fails_for_symlink_and_missing_directory(tmp_path):
     (tmp_path / "victim").write_text("precious")
     (tmp_path / "link").symlink_to(tmp_path / "victim")
     with pytest.raises(HostError, match="cannot write"):
-        write_first_number(first(tmp_path / "link", init_overwrite=True), starting=True)
+        write_initial_value(track_file(tmp_path / "link", init_overwrite=True), starting=True)
     assert (tmp_path / "victim").read_text() == "precious"
     with pytest.raises(HostError, match="cannot write"):
-        write_first_number(first(tmp_path / "no" / "folder"), starting=True)
+        write_initial_value(track_file(tmp_path / "no" / "folder"), starting=True)

@@ -14,7 +14,7 @@ from relevo.errors import HostError
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.host_network_survey import kernel_version
 from relevo.host.network.local_addresses import local_addresses, local_networks
-from relevo.node.vrrp.inputs import SetAddress
+from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.wire import rtnetlink
 from relevo.wire.netlink import Fault, Malformed
 
@@ -32,7 +32,7 @@ def test_remove_all_keeps_the_hosts_own_address(table: tuple[AddressTable, int])
     addresses, index = table
     Path("/proc/sys/net/ipv4/conf/all/promote_secondaries").write_text("0")
     Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries").write_text("0")
-    *virtual, own = (SetAddress(index, f"10.9.0.{number}", 24) for number in (1, 2, 3))
+    *virtual, own = (InterfaceAddress(index, f"10.9.0.{number}", 24) for number in (1, 2, 3))
     for address in (*virtual, own):
         addresses.add(address)
     addresses.remove_all({address.key for address in virtual})
@@ -45,8 +45,8 @@ def test_own_addresses_are_marked_and_foreign_ones_are_not(table: tuple[AddressT
     addresses, index = table
     subprocess.run(["ip", "address", "add", f"{foreign}/24", "dev", "eth0"], check=True)
     for address in (ours, foreign):
-        addresses.add(SetAddress(index, address, 24))
-    addresses.renew(SetAddress(index, ours, 24), 600)
+        addresses.add(InterfaceAddress(index, address, 24))
+    addresses.renew(InterfaceAddress(index, ours, 24), 600)
     assert [observed.set.address for observed in addresses.addresses({}) if observed.marked] == [ours]
 
 
@@ -63,7 +63,7 @@ def test_own_addresses_are_marked_and_foreign_ones_are_not(table: tuple[AddressT
 )
 def test_address_is_listed_as_requested(table: tuple[AddressTable, int], address: str, prefix_length: int, flags: int) -> None:
     addresses, index = table
-    wanted = SetAddress(index, address, prefix_length, flags=flags)
+    wanted = InterfaceAddress(index, address, prefix_length, flags=flags)
     addresses.add(wanted)
     (found,) = [each for each in addresses.addresses({index: "eth0"}) if each.set.address == address]
     assert found.set == wanted
@@ -78,7 +78,7 @@ def test_address_is_listed_as_requested(table: tuple[AddressTable, int], address
 
 def test_point_to_point_address_keeps_its_peer(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
-    wanted = SetAddress(index, "10.9.0.1", 32, peer="10.9.0.2")
+    wanted = InterfaceAddress(index, "10.9.0.1", 32, peer="10.9.0.2")
     addresses.add(wanted)
     assert wanted in [each.set for each in addresses.addresses({index: "eth0"})]
     addresses.remove(wanted)
@@ -106,9 +106,9 @@ def test_secondary_addresses_survive_removal_of_primary(
     setting.write_text(before := "1" if promotes == "1" else "0")
     if not promotes.isdigit():
         monkeypatch.setattr(rtnetlink, "ipv4_setting", unreadable)
-    first, second = SetAddress(index, "10.9.0.1", 24), SetAddress(index, "10.9.0.2", 24, label="eth0:vip")
+    first, second = InterfaceAddress(index, "10.9.0.1", 24), InterfaceAddress(index, "10.9.0.2", 24, label="eth0:vip")
 
-    def listed() -> list[tuple[SetAddress, bool]]:
+    def listed() -> list[tuple[InterfaceAddress, bool]]:
         return [(seen.set, seen.secondary) for seen in addresses.addresses({index: "eth0"}) if "10.9." in seen.set.address]
 
     for address in (first, second, second):  # adding an existing address is not an error
@@ -123,7 +123,7 @@ def test_disabled_ipv6_error_has_a_hint(table: tuple[AddressTable, int]) -> None
     addresses, index = table
     Path("/proc/sys/net/ipv6/conf/eth0/disable_ipv6").write_text("1")
     with pytest.raises(HostError, match="cannot add fd09::1/64") as refused:
-        addresses.add(SetAddress(index, "fd09::1", 64))
+        addresses.add(InterfaceAddress(index, "fd09::1", 64))
     assert "disable_ipv6" in refused.value.hint
 
 
@@ -131,7 +131,7 @@ def test_local_networks_exclude_host_and_link_local_prefixes(table: tuple[Addres
     addresses, index = table
     declared = {"10.9.0.1": 24, "10.8.0.0": 31, "10.7.0.1": 32, "169.254.0.1": 16, "fd09::1": 64}
     for address, length in declared.items():
-        addresses.add(SetAddress(index, address, length))
+        addresses.add(InterfaceAddress(index, address, length))
     assert local_addresses() >= {*declared, "127.0.0.1"}
     assert set(map(str, local_networks())) == {"10.9.0.0/24", "10.8.0.0/31", "fd09::/64"}
 
@@ -139,20 +139,20 @@ def test_local_networks_exclude_host_and_link_local_prefixes(table: tuple[Addres
 @pytest.mark.slow
 def test_dump_is_complete_during_concurrent_changes(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
-    stay = {f"10.9.{number // 200}.{number % 200 + 1}" for number in range(900)}
-    for address in stay:
-        addresses.add(SetAddress(index, address, 32))
+    permanent = {f"10.9.{number // 200}.{number % 200 + 1}" for number in range(900)}
+    for address in permanent:
+        addresses.add(InterfaceAddress(index, address, 32))
     # With a narrower scope, the kernel lists them before ours.
     lines = [f"addr {word} 10.8.0.{number}/32 dev eth0 scope link\n" for word in ("add", "del") for number in range(1, 60)]
     others = subprocess.Popen(["ip", "-batch", "-"], stdin=subprocess.PIPE, text=True)
     assert others.stdin is not None
-    looks = 0
+    dumps = 0
     for _ in range(60):
         others.stdin.writelines(lines)
         others.stdin.flush()
         with contextlib.suppress(HostError):  # an incomplete dump raises instead of being returned
-            assert stay - {each.set.address for each in addresses.addresses({})} == set()
-            looks += 1
+            assert permanent - {each.set.address for each in addresses.addresses({})} == set()
+            dumps += 1
     others.stdin.close()
     assert others.wait(60) == 0
-    assert looks > 10
+    assert dumps > 10

@@ -25,11 +25,11 @@ def families() -> Iterator[GenericNetlink]:
 
 
 def test_request_returns_reply_dump_or_error(families: GenericNetlink) -> None:
-    answer = families.ask(GET_FAMILY, KNOWN)
+    answer = families.request(GET_FAMILY, KNOWN)
     assert answer is not None
     assert read_text(attributes(answer)[NAME]) == "nlctrl"
     assert bytes(answer) in map(bytes, families.dump(GET_FAMILY))
-    assert errno_of(families.ask, GET_FAMILY, NAMELESS) == errno.EINVAL
+    assert errno_of(families.request, GET_FAMILY, NAMELESS) == errno.EINVAL
 
 
 def test_unknown_family_is_named_in_the_error() -> None:

@@ -10,14 +10,14 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.host.network import host_network_survey as module
-from relevo.host.network.host_network_survey import PacketRules, packet_rules
-from relevo.host.network.inbound_filters import Filters
+from relevo.host.network.host_network_survey import HostNetworkSurvey, survey_host_network
+from relevo.host.network.inbound_filters import InboundFilters
 from tests.conftest import shell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
 FORWARD = Path("/proc/sys/net/ipv4/ip_forward")
-SOURCES = Path("/proc/sys/net/ipv4/conf/all/rp_filter")
+RP_FILTER = Path("/proc/sys/net/ipv4/conf/all/rp_filter")
 
 
 def chain(hook: str, content: str) -> str:
@@ -55,10 +55,12 @@ def set_up(line: str) -> None:
     ],
 )
 def test_rules_for_forwarded_packets_are_detected(line: str, noticed: dict[str, bool]) -> None:
-    before = packet_rules()
-    kernel = PacketRules(forwards=before.forwards, forwards_ipv6=before.forwards_ipv6, alone_at=before.alone_at)
+    before = survey_host_network()
+    kernel = HostNetworkSurvey(
+        forwards=before.forwards, forwards_ipv6=before.forwards_ipv6, no_reuseport_addresses=before.no_reuseport_addresses
+    )
     set_up(line)
-    assert packet_rules() == replace(kernel, **noticed)
+    assert survey_host_network() == replace(kernel, **noticed)
 
 
 @pytest.mark.parametrize("program", ["{}-legacy", "{}-nft"])
@@ -83,7 +85,7 @@ def test_source_nat_for_docker_only_is_ignored(program: str, family: str, rule: 
     set_up("ip address add fd17::1/64 dev docker0")
     set_up(f"{program.format('iptables')} -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE")
     set_up(f"{program.format(family)} -t nat -A POSTROUTING {rule} -j MASQUERADE")
-    assert packet_rules().translates_sources is noticed
+    assert survey_host_network().translates_sources is noticed
 
 
 @pytest.mark.parametrize(("forward", "version", "alone"), [("0", (6, 5), True), ("1", (6, 6), False)])
@@ -93,9 +95,9 @@ def test_forwarding_sysctls_and_kernel_version_are_detected(
     FORWARD.write_text(forward)
     Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1" if forward == "0" else "0")
     monkeypatch.setattr(module, "kernel_version", lambda: version)
-    rules = packet_rules()
+    rules = survey_host_network()
     assert rules.forwards_ipv6 is not rules.forwards
-    assert (rules.forwards, "127.0.0.1" in rules.alone_at) == (forward == "1", alone)
+    assert (rules.forwards, "127.0.0.1" in rules.no_reuseport_addresses) == (forward == "1", alone)
 
 
 @pytest.mark.parametrize(
@@ -112,12 +114,12 @@ def test_forwarding_sysctls_and_kernel_version_are_detected(
 )
 def test_inbound_filters_are_detected(begin: str, end: str) -> None:
     """An iptables table still exists after its rules are flushed."""
-    SOURCES.write_text("2")
+    RP_FILTER.write_text("2")
     set_up("ip link add name near type veth peer name far")
-    with closing(Filters()) as filters:
+    with closing(InboundFilters()) as filters:
         assert not filters.present()
         for line, expected in ((begin, True), (end, begin.startswith("iptables"))):
             set_up(line)
             filters.chains_changed = True
-            filters.forget_routes()
+            filters.invalidate_routes()
             assert filters.present() is expected

@@ -11,7 +11,7 @@ import pytest
 
 from relevo.host.network.interfaces import Interfaces, change_monitor, drain, watch_routes
 from relevo.host.network.netlink import ROUTE
-from relevo.host.network.netlink_monitor import PAUSE_S, Changes
+from relevo.host.network.netlink_monitor import DEBOUNCE_S, NetlinkMonitor
 from relevo.model.routes import PROTOCOL
 from tests.conftest import shell
 from tests.unit.daemon.fake_daemon import until
@@ -39,7 +39,7 @@ def test_monitor_reports_links_addresses_and_optionally_rules_and_own_routes(rou
     with change_monitor() as monitor:
         if routes_too:
             watch_routes(monitor)
-        for change, heard in (
+        for change, reported in (
             ("link set lo mtu 9000", True),
             ("-4 rule add from 10.1.0.0/16 table 5", routes_too),
             ("-6 rule add from fd01::/64 table 5", routes_too),
@@ -51,23 +51,23 @@ def test_monitor_reports_links_addresses_and_optionally_rules_and_own_routes(rou
         ):
             drain(monitor)
             shell(f"ip {change}")
-            assert bool(select.select([monitor], [], [], 5 if heard else 0)[0]) is heard, change
+            assert bool(select.select([monitor], [], [], 5 if reported else 0)[0]) is reported, change
 
 
 def test_monitor_calls_back_on_subscribe_and_once_per_burst() -> None:
     calls: list[None] = []
-    changes = Changes(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
+    changes = NetlinkMonitor(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
 
     async def follow() -> None:
         for burst in (1, 2):
-            changes.follow()
+            changes.subscribe()
             assert len(calls) == burst
             for host in (1, 2):
                 shell(f"ip address add 10.0.{burst}.{host}/32 dev eth0")
             await until(lambda burst=burst: len(calls) > burst)
         changes.close()
         shell("ip address add 10.0.3.1/32 dev eth0")
-        await asyncio.sleep(2 * PAUSE_S)
+        await asyncio.sleep(2 * DEBOUNCE_S)
 
     asyncio.run(follow())
     assert len(calls) == 3

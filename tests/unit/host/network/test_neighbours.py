@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from relevo.host.network.interfaces import Interfaces
-from relevo.host.network.neighbours import Neighbours
+from relevo.host.network.neighbours import NeighbourTable
 from tests.conftest import program
 
 
@@ -23,6 +23,6 @@ def test_probe_affects_learnt_entries_but_not_static_ones(address: str, set_as: 
     subprocess.run(entry, check=True)
     link = Interfaces().find("eth0", virtual=False)
     assert link is not None
-    Neighbours().probe(link.index, address)
+    NeighbourTable().probe(link.index, address)
     shown = subprocess.run([ip, "neigh", "show", address], check=True, capture_output=True, text=True).stdout
     assert shown.split()[-1] == becomes

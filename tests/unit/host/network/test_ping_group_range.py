@@ -18,7 +18,7 @@ def test_range_is_extended_and_restored(
 ) -> None:
     monkeypatch.setattr(ping_group_range, "SETTING", file := tmp_path / "ping_group_range")
     file.write_text(f"{before}\n")
-    allowed = ping_group_range.EchoRange()
+    allowed = ping_group_range.PingGroupRange()
     assert [bool(allowed.allow(group)) for group in groups] == [before != during] * len(groups)
     assert file.read_text().split() == during.split()
     allowed.restore()

@@ -15,9 +15,9 @@ from relevo.model import Configuration
 from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
 from relevo.node.vrrp.effects import AddRoute, RemoveRoute
-from relevo.node.vrrp.inputs import SetAddress, World
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
 from relevo.node.vrrp.reconcile_addresses import static_network
-from relevo.node.vrrp.routes import Routes, is_same
+from relevo.node.vrrp.routes import RouteReconciler, is_same
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -60,15 +60,15 @@ def inside(lone_host: None) -> None:
     """This process is in a namespace with an interface that has addresses."""
     table = AddressTable()
     for address, length in (("10.9.0.1", 24), ("fd09::1", 64)):
-        table.add(SetAddress(socket.if_nametoindex("eth0"), address, length))
+        table.add(InterfaceAddress(socket.if_nametoindex("eth0"), address, length))
     table.close()
 
 
 def compiled(routes: str = "", rules: str = "") -> Configuration:
     text = f"static_routes {{{routes}}}\nstatic_rules {{{rules}}}\n"
     result = compile_text(text, "test.conf")
-    said = {each.message for each in result.findings.in_order() if "Relevo monitors it" not in each.message}
-    assert said == {"nothing to run yet: no vrrp_instance and no virtual_server"}, "every line is understood"
+    messages = {each.message for each in result.diagnostics.in_order() if "Relevo monitors it" not in each.message}
+    assert messages == {"nothing to run yet: no vrrp_instance and no virtual_server"}, "every line is understood"
     return result.configuration
 
 
@@ -119,7 +119,7 @@ def test_ipv6_route_with_same_metric_is_rejected_not_merged() -> None:
 
 @pytest.mark.usefixtures("inside")
 def test_ipv6_route_that_lost_its_source_address_is_replaced() -> None:
-    own = SetAddress(socket.if_nametoindex("eth0"), "fd09::9", 64)
+    own = InterfaceAddress(socket.if_nametoindex("eth0"), "fd09::9", 64)
     (route,) = compiled("fd01::/64 via fd09::2 src fd09::9").static.routes
     addresses, table = AddressTable(), RouteTable()
     addresses.add(own)
@@ -129,9 +129,9 @@ def test_ipv6_route_that_lost_its_source_address_is_replaced() -> None:
     addresses.add(own)
     assert orphan.source == "", "the kernel keeps the route without its source"
     link = Link("eth0", own.index, up=True)
-    world = World({"eth0": link}, addresses.addresses({own.index: "eth0"}), *table.listed())
+    network = NetworkState({"eth0": link}, addresses.addresses({own.index: "eth0"}), *table.listed())
     holder = static_network(Configuration(static=StaticNetwork(routes=(route,))))
-    for operation in Routes().operations(world, [holder], [holder]):
+    for operation in RouteReconciler().operations(network, [holder], [holder]):
         table.execute(operation)
     assert [each.source for each in table.listed()[0]] == ["fd09::9"]
     addresses.close()

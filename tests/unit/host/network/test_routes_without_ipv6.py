@@ -25,7 +25,7 @@ def test_ipv4_routes_are_listed_once_without_ipv6(monkeypatch: pytest.MonkeyPatc
         of_routes = request in (wire.list_routes(number, ipv6=False), wire.list_routes(number, ipv6=True))
         return list(messages(wire.add_route(number, ROUTE, {}) if of_routes else policy_rules.add_rule(number, RULE)))
 
-    monkeypatch.setattr(NetlinkSocket, "converse", answer)
+    monkeypatch.setattr(NetlinkSocket, "exchange", answer)
     table = RouteTable()
     assert table.listed() == ((ROUTE,), (RULE,))
     table.close()

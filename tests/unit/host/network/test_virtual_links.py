@@ -13,7 +13,7 @@ from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.netlink import NetlinkError
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.model import LinkKind, VirtualLink
-from relevo.node.vrrp.effects import AddLink, LowerLink, RaiseLink, RemoveLink
+from relevo.node.vrrp.effects import AddLink, RemoveLink, SetLinkDown, SetLinkUp
 from relevo.node.vrrp.links import is_same
 from relevo.wire import rtnetlink
 
@@ -50,11 +50,11 @@ def test_link_is_listed_as_requested(interfaces: Interfaces, wanted: VirtualLink
     assert made is not None
     assert is_same(wanted, made, base)
     assert not made.raised
-    links.execute(RaiseLink(made.name, made.index))
+    links.execute(SetLinkUp(made.name, made.index))
     up = interfaces.find(made.name, virtual=True)
     assert up is not None
     assert up.up
-    links.execute(LowerLink(made.name, made.index))
+    links.execute(SetLinkDown(made.name, made.index))
     with pytest.raises(HostError, match="File exists"):
         links.execute(AddLink(wanted, base.index))
     links.execute(RemoveLink(made.name, made.index))
@@ -67,7 +67,7 @@ def test_macvlan_is_created_without_ipv6_support(interfaces: Interfaces, monkeyp
     def refuse(*_: object) -> bytes:
         raise NetlinkError(errno.EAFNOSUPPORT)
 
-    monkeypatch.setattr(rtnetlink, "make_no_addresses", refuse)
+    monkeypatch.setattr(rtnetlink, "disable_address_generation", refuse)
     base = interfaces.find("eth0")
     assert base is not None
     links = VirtualLinks()

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from relevo.host.network.interfaces import Interfaces
-from relevo.host.processes.bgp_nexthop_interface import DEVICE, PREFIX, Lifeline
+from relevo.host.processes.bgp_nexthop_interface import DEVICE, PREFIX, NextHopInterface
 
 pytestmark = [
     pytest.mark.namespaces,
@@ -23,17 +23,21 @@ def names() -> list[str]:
 
 
 def test_name_is_stable_for_the_same_purpose() -> None:
-    with closing(Lifeline("bird")) as first, closing(Lifeline("bird")) as second, closing(Lifeline("frr")) as other:
+    with (
+        closing(NextHopInterface("bird")) as first,
+        closing(NextHopInterface("bird")) as second,
+        closing(NextHopInterface("frr")) as other,
+    ):
         assert sorted(names()) == sorted([first.name, second.name, other.name])
     assert names() == []
-    with closing(Lifeline("bird")) as later:
+    with closing(NextHopInterface("bird")) as later:
         assert later.name == first.name
 
 
 def test_interface_is_down_until_brought_up() -> None:
-    with closing(Lifeline("bird")) as lifeline, closing(Interfaces()) as interfaces:
-        for raised in (False, True):
-            link = interfaces.find(lifeline.name)
+    with closing(NextHopInterface("bird")) as nexthop, closing(Interfaces()) as interfaces:
+        for admin_up in (False, True):
+            link = interfaces.find(nexthop.name)
             assert link is not None
-            assert (link.raised, lifeline.is_up, link.neighbours) == (raised, raised, False)
-            lifeline.raise_up()
+            assert (link.raised, nexthop.is_up, link.neighbours) == (admin_up, admin_up, False)
+            nexthop.bring_up()

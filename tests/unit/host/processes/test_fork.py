@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from relevo.host.processes.fork import end, fork, fork_connected, how_it_ended
+from relevo.host.processes.fork import describe_exit, fork, fork_connected, kill_and_reap
 from tests.forked import errno_of
 
 
-def ended(pid: int) -> str:
-    return how_it_ended(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+def wait_and_describe(pid: int) -> str:
+    return describe_exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 
 
 @pytest.mark.parametrize(
@@ -33,11 +33,11 @@ def ended(pid: int) -> str:
     ids=["return", "exception", "exit", "killed", "ignored signals"],
 )
 def test_child_never_returns_into_parent_code(body: Callable[[], None], how: str) -> None:
-    assert ended(fork(body, "child", [])) == how
+    assert wait_and_describe(fork(body, "child", [])) == how
 
 
 def test_child_has_own_name_and_loop_and_only_kept_descriptors() -> None:
-    def tell(sock: socket.socket) -> None:
+    def report(sock: socket.socket) -> None:
         asyncio.run(asyncio.sleep(0))
         present = [not errno_of(os.fstat, descriptor) for descriptor in descriptors]
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [])
@@ -45,14 +45,14 @@ def test_child_has_own_name_and_loop_and_only_kept_descriptors() -> None:
         time.sleep(60)
 
     async def parent() -> tuple[int, socket.socket]:
-        return fork_connected(tell, "a-name-of-sixteen", keep=descriptors[1:2])
+        return fork_connected(report, "a-name-of-sixteen", keep=descriptors[1:2])
 
     descriptors = [os.open(os.devnull, os.O_RDONLY) for _ in range(3)]
     pid, sock = asyncio.run(parent())
     try:
         assert sock.recv(200) == b"a-name-of-sixte [False, True, False] set()"
     finally:
-        end(pid, sock)
+        kill_and_reap(pid, sock)
         for descriptor in descriptors:
             os.close(descriptor)
     assert (sock.fileno(), Path(f"/proc/{pid}").exists(), signal.pthread_sigmask(signal.SIG_BLOCK, [])) == (-1, False, set())

@@ -23,19 +23,19 @@ def test_each_path_has_only_the_rights_of_its_rule(tmp_path: Path) -> None:
         "one/file": landlock.OWN,
         "missing": landlock.OWN,
     }
-    folders = [tmp_path / name for name in ("read", "write", "own", "one", "other")]
-    for folder in folders:
-        folder.mkdir()
-        (folder / "file").touch()
+    directories = [tmp_path / name for name in ("read", "write", "own", "one", "other")]
+    for directory in directories:
+        directory.mkdir()
+        (directory / "file").touch()
 
-    def possible(folder: Path) -> str:
-        file = folder / "file"
+    def possible(directory: Path) -> str:
+        file = directory / "file"
         attempts = {
-            "list": lambda: os.listdir(folder),
+            "list": lambda: os.listdir(directory),
             "read": file.read_bytes,
             "write": lambda: file.write_bytes(b""),
-            "make": (folder / "new").touch,
-            "link": lambda: (folder / "link").symlink_to(file),
+            "make": (directory / "new").touch,
+            "link": lambda: (directory / "link").symlink_to(file),
             "remove": file.unlink,
         }
         return " ".join(name for name, attempt in attempts.items() if not errno_of(attempt))
@@ -45,7 +45,7 @@ def test_each_path_has_only_the_rights_of_its_rule(tmp_path: Path) -> None:
         assert ruleset is not None
         libc.no_new_privileges()
         landlock.restrict(ruleset)
-        return [*map(possible, folders)], errno_of(os.kill, os.getppid(), 0)
+        return [*map(possible, directories)], errno_of(os.kill, os.getppid(), 0)
 
     files, signalling = in_child(restricted)
     assert files == ["list read", "list read write", "list read write make remove", "read write", ""]

@@ -18,7 +18,7 @@ from tests.forked import errno_of, in_child
 @pytest.mark.parametrize(("signalled", "status"), [(False, 7), (True, 128 + signal.SIGTERM)])
 def test_pid_1_reaps_orphans_forwards_signals_and_exits_with_the_daemon(signalled: bool, status: int) -> None:
     def container() -> None:
-        pid1.guard("relevo")
+        pid1.fork_if_pid1("relevo")
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(5)

@@ -48,12 +48,12 @@ def test_change_user_is_permanent_and_keeps_only_listed_capabilities() -> None:
 )
 def test_capabilities_required_to_load_bpf(monkeypatch: pytest.MonkeyPatch, held: tuple[int, ...], enough: bool) -> None:
     monkeypatch.setattr(libc, "effective_capabilities", lambda: sum(1 << number for number in held))
-    assert privileges.may_load_programs() is enough
+    assert privileges.can_load_bpf() is enough
 
 
 def test_failing_process_setting_does_not_block_the_others() -> None:
-    def use(processor: int) -> tuple[int, int, set[int], tuple[int, int]]:
-        refused = privileges.apply_settings(ProcessSettings(nice=19, cpus=(processor,), realtime_limit_us=5000))
+    def use(cpu: int) -> tuple[int, int, set[int], tuple[int, int]]:
+        refused = privileges.apply_settings(ProcessSettings(nice=19, cpus=(cpu,), realtime_limit_us=5000))
         return len(refused), os.nice(0), os.sched_getaffinity(0), resource.getrlimit(resource.RLIMIT_RTTIME)
 
     allowed = os.sched_getaffinity(0)
@@ -93,7 +93,7 @@ def test_only_argv0_is_replaced(name: str, changed: bool) -> None:
         return Path("/proc/self/cmdline").read_bytes().rstrip(b"\0").split(b"\0")
 
     name = name if changed else name * len(b" ".join(words()))
-    assert in_child(lambda: libc.set_first_argument(name) or words()) == ([b"k", *words()[1:]] if changed else words())
+    assert in_child(lambda: libc.set_argv0(name) or words()) == ([b"k", *words()[1:]] if changed else words())
 
 
 @pytest.mark.parametrize("no_swap", [True, False])

@@ -19,41 +19,41 @@ import pytest
 from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes import run_command as module
-from relevo.host.processes.run_command import CommandResult, Outcome, output_of, run_command, wait_by_descriptors
-from relevo.host.processes.scripts import Command, Identity, find_identity, prepare, problem_of
+from relevo.host.processes.run_command import CommandResult, Outcome, run_command, run_for_output, use_pidfd_watcher
+from relevo.host.processes.scripts import Command, Identity, find_identity, prepare, start_error
 from relevo.model import GlobalDefs, Script
-from relevo.non_utf8 import text_of
+from relevo.non_utf8 import decode_lossless
 from tests.forked import in_child
 
-LIMIT_S = 60.0
+TIMEOUT_S = 60.0
 ROOT_ONLY = pytest.mark.skipif(os.geteuid() != 0, reason="not root: commands keep this user")
 
 
-def script(folder: Path, name: str, body: str) -> str:
-    path = folder / name
+def script(directory: Path, name: str, body: str) -> str:
+    path = directory / name
     path.write_text(f"#!/bin/sh\n{body}\n")
     path.chmod(0o755)
     return str(path)
 
 
 def run(*argv: str, limit_s: float = 10.0, identity: Identity | None = None) -> CommandResult:
-    return asyncio.run(run_command(argv, limit_s=limit_s, identity=identity))
+    return asyncio.run(run_command(argv, timeout_s=limit_s, identity=identity))
 
 
-def run_too_long(ready: Path, *argv: str) -> CommandResult:
+def run_until_timeout(ready: Path, *argv: str) -> CommandResult:
     """Run a command, and trigger its timeout as soon as it has written a line to ``ready``."""
 
     async def work() -> CommandResult:
-        running = asyncio.create_task(run_command(argv, limit_s=LIMIT_S))
+        running = asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S))
         while not running.done() and not (ready.exists() and ready.read_text().endswith("\n")):
             await asyncio.sleep(0.01)
-        put_forward(LIMIT_S)
+        advance_clock(TIMEOUT_S)
         return await running
 
     return asyncio.run(work())
 
 
-def put_forward(seconds: float) -> None:
+def advance_clock(seconds: float) -> None:
     """Advance the clock of the running loop."""
     loop = asyncio.get_running_loop()
     loop.time = lambda: time.monotonic() + seconds  # type: ignore[method-assign]
@@ -85,11 +85,11 @@ def test_command_that_exited_during_a_stall_does_not_time_out(tmp_path: Path) ->
 
     async def work() -> list[CommandResult]:
         argvs = [["/bin/sh", "-c", f"mkdir {tmp_path}/$$; exit 3"] for _ in range(8)]
-        running = [asyncio.create_task(run_command(argv, limit_s=LIMIT_S)) for argv in argvs]
+        running = [asyncio.create_task(run_command(argv, timeout_s=TIMEOUT_S)) for argv in argvs]
         while len(os.listdir(tmp_path)) < len(running):
             await asyncio.sleep(0.001)
         assert wait_until(lambda: not any(alive(int(pid)) for pid in os.listdir(tmp_path)))  # blocks the event loop
-        put_forward(LIMIT_S)
+        advance_clock(TIMEOUT_S)
         return await asyncio.gather(*running)
 
     assert {result.number for result in asyncio.run(work())} == {3}
@@ -133,8 +133,10 @@ def test_non_utf_8_program_and_arguments_are_preserved(tmp_path: Path) -> None:
     path = os.fsdecode(bytes(tmp_path) + b"/pr\xfcfen")
     Path(path).write_text('#!/bin/sh\nprintf %s "$1" > "$0.out"\n')
     Path(path).chmod(0o755)
-    command = prepare(Script((text_of(os.fsencode(path)), text_of(b"gr\xfcn"))), GlobalDefs(enable_script_security=True))
-    assert problem_of(command) == ""
+    command = prepare(
+        Script((decode_lossless(os.fsencode(path)), decode_lossless(b"gr\xfcn"))), GlobalDefs(enable_script_security=True)
+    )
+    assert start_error(command) == ""
     assert run(*command.argv).succeeded
     assert Path(f"{path}.out").read_bytes() == b"gr\xfcn"
 
@@ -149,16 +151,16 @@ def test_stdin_is_empty_and_output_is_discarded(tmp_path: Path, capfd: pytest.Ca
 
 def test_waiting_for_commands_uses_no_threads() -> None:
     async def many() -> tuple[list[CommandResult], int]:
-        wait_by_descriptors()
-        tasks = [asyncio.create_task(run_command(["/bin/sleep", "0.2"], limit_s=10.0)) for _ in range(30)]
+        use_pidfd_watcher()
+        tasks = [asyncio.create_task(run_command(["/bin/sleep", "0.2"], timeout_s=10.0)) for _ in range(30)]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         threads = threading.active_count()
         return await asyncio.gather(*tasks), threads
 
-    former = threading.active_count()  # may include a thread that is just exiting
+    previous = threading.active_count()  # may include a thread that is just exiting
     results, threads = asyncio.run(many())
     assert results == [CommandResult(Outcome.EXITED)] * 30
-    assert threads <= former
+    assert threads <= previous
 
 
 def test_command_is_a_session_leader(tmp_path: Path) -> None:
@@ -171,7 +173,7 @@ def test_command_is_a_session_leader(tmp_path: Path) -> None:
 
 def test_timeout_kills_command_and_its_children(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
-    result = run_too_long(pids, script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait"))
+    result = run_until_timeout(pids, script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait"))
     assert result == CommandResult(Outcome.TIMED_OUT, 0, "timed out after 60 s and was killed")
     assert not result.succeeded
     assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
@@ -180,7 +182,7 @@ def test_timeout_kills_command_and_its_children(tmp_path: Path) -> None:
 def test_command_can_clean_up_on_sigterm(tmp_path: Path) -> None:
     out, ready = tmp_path / "out", tmp_path / "ready"
     tidy = script(tmp_path, "tidy", f"trap 'echo cleaned > {out}; exit 0' TERM; echo > {ready}; while :; do sleep 0.02; done")
-    assert run_too_long(ready, tidy).outcome is Outcome.TIMED_OUT
+    assert run_until_timeout(ready, tidy).outcome is Outcome.TIMED_OUT
     assert out.read_text() == "cleaned\n"
 
 
@@ -188,7 +190,7 @@ def test_command_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(module, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
-    assert run_too_long(pid, stubborn).outcome is Outcome.TIMED_OUT
+    assert run_until_timeout(pid, stubborn).outcome is Outcome.TIMED_OUT
     assert not alive(int(pid.read_text()))
 
 
@@ -196,7 +198,7 @@ def test_child_that_ignores_sigterm_is_killed_after_its_parent_exits(tmp_path: P
     monkeypatch.setattr(module, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
-    assert run_too_long(pid, script(tmp_path, "parent", f"{child} & wait")).outcome is Outcome.TIMED_OUT
+    assert run_until_timeout(pid, script(tmp_path, "parent", f"{child} & wait")).outcome is Outcome.TIMED_OUT
     number = int(pid.read_text())
     try:
         assert wait_until(lambda: not alive(number))
@@ -218,7 +220,7 @@ def test_cancellation_kills_the_command(tmp_path: Path) -> None:
     hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
 
     async def work() -> None:
-        task = asyncio.create_task(run_command((hanging,), limit_s=60.0))
+        task = asyncio.create_task(run_command((hanging,), timeout_s=60.0))
         while not (pid.exists() and pid.read_text()):
             await asyncio.sleep(0.01)
         task.cancel()
@@ -263,17 +265,17 @@ def test_command_times_out_without_cap_kill() -> None:
 def test_background_children_are_killed_when_output_is_captured(tmp_path: Path) -> None:
     """Otherwise they would accumulate with each run."""
     command = Command([script(tmp_path, "lister", "sleep 30 > /dev/null & echo $!")], None)
-    number = int(asyncio.run(output_of(command, 10.0)))
+    number = int(asyncio.run(run_for_output(command, 10.0)))
     assert wait_until(lambda: not alive(number))
 
 
 def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    starting, most = [], 0
+    starting, peak = [], 0
 
     async def start(*argv: str, real: Callable[..., Any] = asyncio.create_subprocess_exec, **how: Any) -> Any:
-        nonlocal most
+        nonlocal peak
         starting.append(argv)
-        most = max(most, len(starting))
+        peak = max(peak, len(starting))
         await asyncio.sleep(0)
         try:
             return await real(*argv, **how)
@@ -284,17 +286,17 @@ def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> 
 
     async def many() -> None:
         allowed = asyncio.Semaphore(2)
-        await asyncio.gather(*(run_command(["/bin/true"], limit_s=10.0, starting=allowed) for _ in range(6)))
+        await asyncio.gather(*(run_command(["/bin/true"], timeout_s=10.0, starting=allowed) for _ in range(6)))
 
     asyncio.run(many())
-    assert most == 2
+    assert peak == 2
 
 
 @pytest.mark.parametrize("first", ["", "\n#!/bin/sh\n", "#/bin/bash\n", "!#/bin/bash\n", "\ufeff#!/bin/sh\n", "#!\n"])
 def test_script_without_shebang_is_run_by_the_shell(tmp_path: Path, first: str) -> None:
     path = Path(script(tmp_path, "check", ""))
     path.write_text(f'{first}test "$1" = "a; b" && exit 7\n')
-    assert problem_of(Command((str(path),), None)) == ""
+    assert start_error(Command((str(path),), None)) == ""
     assert run(str(path), "a; b").number == 7
 
 
@@ -302,7 +304,7 @@ def test_script_without_shebang_is_run_by_the_shell(tmp_path: Path, first: str) 
 def test_script_with_crlf_line_endings_is_rejected(tmp_path: Path, first: str) -> None:
     path = Path(script(tmp_path, "check", ""))
     path.write_bytes(f"{first}\r\nexit 0\r\n".encode())
-    assert problem_of(Command((str(path),), None)).endswith("has Windows (CRLF) line endings")
+    assert start_error(Command((str(path),), None)).endswith("has Windows (CRLF) line endings")
 
 
 @pytest.mark.parametrize("written", ["</dev/tcp/127.0.0.1/{}", "< /dev/tcp/localhost/{}", ">/dev/tcp/127.0.0.1/{}"])
@@ -311,7 +313,7 @@ def test_dev_tcp_redirection_connects(written: str) -> None:
         server.bind(("127.0.0.1", 0))
         port = server.getsockname()[1]
         command = prepare(Script(tuple(written.format(port).split())), GlobalDefs())
-        assert problem_of(command) == ""
+        assert start_error(command) == ""
         assert run(*command.argv).reason.endswith(f"port {port}: Connection refused")
         server.listen()
         assert run(*command.argv).succeeded

@@ -9,7 +9,15 @@ import pytest
 
 from relevo.errors import HostError
 from relevo.host.processes import scripts
-from relevo.host.processes.scripts import Command, Identity, find_identity, insecure, interpreted, prepare, problem_of
+from relevo.host.processes.scripts import (
+    Command,
+    Identity,
+    find_identity,
+    interpreted_files,
+    prepare,
+    security_error,
+    start_error,
+)
 from relevo.model import GlobalDefs, Script
 from tests.unit.host.processes.test_run_command import ROOT_ONLY, script
 
@@ -40,14 +48,14 @@ def test_parent_directories_and_symlink_target_must_be_owned_by_root(tmp_path: P
     inner.mkdir()
     inner.chmod(0o777)
     safe = script(inner, "safe", "exit 0")
-    assert insecure(safe, None) == f"{inner} is writable by users other than root"
+    assert security_error(safe, None) == f"{inner} is writable by users other than root"
     inner.chmod(0o755)
     os.chown(safe, 65_534, -1)
-    assert insecure(safe, None) == f"{safe} is writable by users other than root"
+    assert security_error(safe, None) == f"{safe} is writable by users other than root"
     link = tmp_path / "link"
     link.symlink_to(safe)
-    assert insecure(str(link), None) == f"{safe} is writable by users other than root"
-    assert insecure(str(tmp_path / "missing"), None) == f"{tmp_path}/missing: No such file or directory"
+    assert security_error(str(link), None) == f"{safe} is writable by users other than root"
+    assert security_error(str(tmp_path / "missing"), None) == f"{tmp_path}/missing: No such file or directory"
 
 
 @ROOT_ONLY
@@ -56,9 +64,11 @@ def test_script_in_sticky_root_directory_is_secure_as_in_keepalived(tmp_path: Pa
     shared.mkdir()
     safe = script(shared, "safe", "exit 0")
     shared.chmod(0o1777)
-    assert insecure(safe, None) == ""
+    assert security_error(safe, None) == ""
     Path(safe).chmod(0o1777)
-    assert insecure(safe, None) == f"{safe} is writable by users other than root", "the sticky bit applies to directories only"
+    assert security_error(safe, None) == f"{safe} is writable by users other than root", (
+        "the sticky bit applies to directories only"
+    )
 
 
 @ROOT_ONLY
@@ -66,16 +76,16 @@ def test_script_writable_by_non_root_group_is_insecure(tmp_path: Path) -> None:
     one = script(tmp_path, "one", "exit 0")
     Path(one).chmod(0o775)
     os.chown(one, 0, 65_534)
-    assert insecure(one, None) == f"{one} is writable by users other than root"
+    assert security_error(one, None) == f"{one} is writable by users other than root"
 
 
 @ROOT_ONLY
 def test_system_binary_and_non_root_script_pass_security_check(tmp_path: Path) -> None:
-    assert insecure("/bin/sh", None) == ""
-    assert insecure("/bin/sh", Identity(0, 0)) == ""
+    assert security_error("/bin/sh", None) == ""
+    assert security_error("/bin/sh", Identity(0, 0)) == ""
     one = script(tmp_path, "one", "exit 0")
     Path(one).chmod(0o777)
-    assert insecure(one, Identity(65_534, 65_534)) == ""
+    assert security_error(one, Identity(65_534, 65_534)) == ""
 
 
 @pytest.mark.parametrize(
@@ -85,12 +95,12 @@ def test_system_binary_and_non_root_script_pass_security_check(tmp_path: Path) -
 def test_file_run_by_an_interpreter_is_checked(tmp_path: Path, before: str) -> None:
     script = tmp_path / "script"
     script.touch()
-    assert interpreted([*before.split(), str(script), "/etc/passwd"]) == [str(script)]
+    assert interpreted_files([*before.split(), str(script), "/etc/passwd"]) == [str(script)]
 
 
 @pytest.mark.parametrize("line", ["/bin/sh -c true", "/bin/sh", "/usr/bin/logger SCRIPT", "/bin/sh missing", "/opt/mysh SCRIPT"])
 def test_arguments_are_not_checked_without_interpreter_and_file(tmp_path: Path, line: str) -> None:
-    assert interpreted(line.replace("SCRIPT", "/etc/passwd").split()) == []
+    assert interpreted_files(line.replace("SCRIPT", "/etc/passwd").split()) == []
 
 
 @ROOT_ONLY
@@ -109,6 +119,6 @@ def test_supplementary_group_grants_execute_permission(tmp_path: Path) -> None:
     program = tmp_path / "script"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o710)
-    group, stranger = program.stat().st_gid, 65_533
-    assert problem_of(Command((str(program),), Identity(stranger, stranger, (group,)))) == ""
-    assert "is not executable" in problem_of(Command((str(program),), Identity(stranger, stranger)))
+    group, other_id = program.stat().st_gid, 65_533
+    assert start_error(Command((str(program),), Identity(other_id, other_id, (group,)))) == ""
+    assert "is not executable" in start_error(Command((str(program),), Identity(other_id, other_id)))

@@ -12,7 +12,7 @@ import threading
 
 import pytest
 
-from relevo.daemon.sandbox import DESCRIPTORS, RUN
+from relevo.daemon.sandbox import BASE_CALLS, IO_CALLS
 from relevo.host import libc
 from relevo.host.processes import seccomp
 from tests.forked import errno_of, in_child
@@ -30,7 +30,7 @@ def test_only_listed_calls_are_allowed(threads: bool) -> None:
         return True
 
     def filtered() -> tuple[dict[str, int | None], bool]:
-        calls = [*RUN, *DESCRIPTORS, "getcwd", "a call of another architecture"]
+        calls = [*BASE_CALLS, *IO_CALLS, "getcwd", "a call of another architecture"]
         kept = seccomp.prepare(calls, [socket.AF_UNIX], [termios.FIONREAD], threads=threads)
         assert kept is not None
         libc.no_new_privileges()

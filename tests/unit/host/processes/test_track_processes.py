@@ -33,7 +33,7 @@ def expect(watcher, count):
     while watcher.counts()["kind"] != count and time.monotonic() < end:
         if watcher.fileno() is not None:
             watcher.read_events()
-        if not watcher.by_events:
+        if not watcher.uses_events:
             watcher.sweep()
     assert watcher.counts()["kind"] == count
 
@@ -88,7 +88,7 @@ end = time.monotonic() + 10
 while watcher.counts()["kind"] != 1 and time.monotonic() < end:
     if watcher.fileno() is not None:
         watcher.read_events()
-    if not watcher.by_events:
+    if not watcher.uses_events:
         watcher.sweep()
 print(watcher.counts()["kind"], flush=True)
 process.kill()

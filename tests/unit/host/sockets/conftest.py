@@ -14,8 +14,8 @@ from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, in
 from relevo.model.link import Link
 from relevo.wire.rtnetlink import NODAD
 
-OURS, MASTER, STRANGER = "10.3.0.1", "10.3.0.2", "10.3.0.3"
-ADDRESSES = {"here": (OURS, "fe80::1", "fd03::1"), "there": (MASTER, STRANGER, "fe80::2", "fe80::3", "fd03::2")}
+OURS, MASTER, UNKNOWN_HOST = "10.3.0.1", "10.3.0.2", "10.3.0.3"
+ADDRESSES = {"here": (OURS, "fe80::1", "fd03::1"), "there": (MASTER, UNKNOWN_HOST, "fe80::2", "fe80::3", "fd03::2")}
 Cable = tuple[NetworkNamespaces, Link]
 
 
@@ -46,7 +46,7 @@ def cable(namespaces: None, laid: list[Cable]) -> Cable:
     if not laid:
         made = NetworkNamespaces()
         for name in ADDRESSES:
-            made.make(name)
+            made.create(name)
         with made.inside("here"), netlink() as net:
             net.link("add", ifname="eth0", kind="veth", peer={"ifname": "eth0", "net_ns_fd": made.descriptor("there")})
         for name, addresses in ADDRESSES.items():

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.host.sockets.address_conflict_listener import MAX_CLAIMS, ClaimListener, OwnerListener
-from relevo.host.sockets.garp_sender import NeighbourSender
+from relevo.host.sockets.garp_sender import GarpSender
 from relevo.wire.arp import Claim
 from relevo.wire.vrrp import PROTOCOL
 from tests.unit.host.sockets.conftest import Cable, await_input, link_here
@@ -23,7 +23,7 @@ def test_only_claims_to_own_addresses_are_received_in_batches(cable: Cable, ours
     with made.inside("here"):
         listener = ClaimListener(ipv6=":" in ours)
         listener.listen_for({ours})
-    with made.inside("there"), closing(NeighbourSender()) as sender, closing(listener):
+    with made.inside("there"), closing(GarpSender()) as sender, closing(listener):
         link = link_here()
         for address in (other, *[ours] * (MAX_CLAIMS + 1)):
             assert sender.send(link, address) == ""

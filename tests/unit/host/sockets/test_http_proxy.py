@@ -12,8 +12,8 @@ from relevo.host.sockets.http_client import proxy_for
 from tests.unit.probes.certificates import self_signed
 
 NAME = "chat.example"
-ACCOUNT = b"Proxy-Authorization: Basic " + b64encode(b"me:hush/@")
-REFUSES = "credentials rejected"
+CREDENTIALS = b"Proxy-Authorization: Basic " + b64encode(b"me:hush/@")
+REJECTED = "credentials rejected"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
@@ -63,12 +63,12 @@ def certificate(tmp_path_factory):
 @pytest.fixture
 def through(monkeypatch, certificate):
     """Return a function that requests a URL through a proxy, which also acts as the server, and returns the request heads."""
-    monkeypatch.setattr(http_client, "_refused_until", {})
+    monkeypatch.setattr(http_client, "_auth_retry_at", {})
     monkeypatch.setenv("SSL_CERT_FILE", certificate[0])
     serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     serving.load_cert_chain(*certificate)
 
-    async def ask(url, answer=b"HTTP/1.0 200 Connection established\r\n\r\n", scheme="http"):
+    async def fetch(url, answer=b"HTTP/1.0 200 Connection established\r\n\r\n", scheme="http"):
         heads = []
 
         async def serve(reader, writer):
@@ -94,13 +94,13 @@ def through(monkeypatch, certificate):
                 assert await response.read() == b"ok"
         return heads
 
-    return lambda *arguments, **named: asyncio.run(ask(*arguments, **named))
+    return lambda *arguments, **named: asyncio.run(fetch(*arguments, **named))
 
 
 def test_http_proxy_receives_full_url_without_server_credentials(through):
     (head,) = through(f"http://bot:key@{NAME}:8080/hooks?a=b")
     assert head.startswith(b"GET http://chat.example:8080/hooks?a=b HTTP/1.1\r\n")
-    assert ACCOUNT in head
+    assert CREDENTIALS in head
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
@@ -108,7 +108,7 @@ def test_tunnel_hides_path_from_proxy_and_proxy_credentials_from_server(through,
     outer, inner = through(f"https://{NAME}/hooks", scheme=scheme)
     assert outer.startswith(b"CONNECT chat.example:443 HTTP/1.1\r\n")
     assert inner.startswith(b"GET /hooks HTTP/1.1\r\n")
-    assert (ACCOUNT in outer, b"hooks" in outer, b"Proxy" in inner) == (True, False, False)
+    assert (CREDENTIALS in outer, b"hooks" in outer, b"Proxy" in inner) == (True, False, False)
 
 
 def test_server_certificate_is_verified_through_a_tunnel(through):
@@ -118,7 +118,12 @@ def test_server_certificate_is_verified_through_a_tunnel(through):
 
 @pytest.mark.parametrize(
     ("scheme", "status", "reason"),
-    [("http", 407, REFUSES), ("https", 407, REFUSES), ("https", 401, REFUSES), ("https", 403, "CONNECT failed with status 403")],
+    [
+        ("http", 407, REJECTED),
+        ("https", 407, REJECTED),
+        ("https", 401, REJECTED),
+        ("https", 403, "CONNECT failed with status 403"),
+    ],
 )
 def test_proxy_error_names_the_proxy_but_not_the_password(through, scheme, status, reason):
     with pytest.raises(ValueError, match=rf"^proxy 127\.0\.0\.1:\d+ \({scheme}_proxy\): {reason}") as raised:
@@ -127,14 +132,14 @@ def test_proxy_error_names_the_proxy_but_not_the_password(through, scheme, statu
 
 
 def test_rejected_credentials_are_not_retried_immediately(through):
-    async def ask_again():
+    async def fetch_again():
         async with http_client.request(f"https://{NAME}/"):
             pass
 
-    with pytest.raises(ValueError, match=REFUSES):
+    with pytest.raises(ValueError, match=REJECTED):
         through(f"https://{NAME}/", b"HTTP/1.1 407 no\r\n\r\n")
-    with pytest.raises(ValueError, match=REFUSES):  # the proxy has stopped, so a connection attempt would be refused
-        asyncio.run(ask_again())
-    http_client._refused_until.clear()
+    with pytest.raises(ValueError, match=REJECTED):  # the proxy has stopped, so a connection attempt would be refused
+        asyncio.run(fetch_again())
+    http_client._auth_retry_at.clear()
     with pytest.raises(ValueError, match=r"\(https_proxy\): Connection refused"):
-        asyncio.run(ask_again())
+        asyncio.run(fetch_again())

@@ -22,8 +22,8 @@ from relevo.wire.ndp import neighbour_advertisement
 
 NETWORK, AUXILIARY = 0xFFF00000, 0xFFFFF000
 ETHERTYPE, PACKET_TYPE, RANDOM = 0, 4, 56
-HARDWARE = b"\2\0\0\0\0\1"
-OPTIONS_OF_A_SOCKET = 20_480
+MAC_ADDRESS = b"\2\0\0\0\0\1"
+OPTMEM_MAX = 20_480
 """net.core.optmem_max in bytes, as it is on older kernels."""
 
 
@@ -52,19 +52,19 @@ def passes(
 
 @pytest.mark.parametrize("ipv6", [False, True])
 def test_known_senders_pass_and_others_are_sampled(ipv6: bool) -> None:
-    known, stranger = ("fe80::2", "fe80::3") if ipv6 else ("10.0.0.2", "10.0.0.3")
+    known, unknown = ("fe80::2", "fe80::3") if ipv6 else ("10.0.0.2", "10.0.0.3")
 
     def packet(source: str) -> bytes:
         return bytes(8) + IPv6Address(source).packed if ipv6 else bytes(12) + socket.inet_aton(source)
 
     program = accept_senders(["fe80::9" if ipv6 else "10.0.0.9", known], 1024, ipv6=ipv6)
     assert passes(program, packet(known), random=1 << 31)
-    assert not passes(program, packet(stranger), random=1 << 31)
-    assert passes(program, packet(stranger), random=(1 << 22) - 1)
+    assert not passes(program, packet(unknown), random=1 << 31)
+    assert passes(program, packet(unknown), random=(1 << 22) - 1)
 
 
 def test_incoming_arp_for_own_addresses_passes() -> None:
-    ours, another = (gratuitous_arp(HARDWARE, address)[14:] for address in ("10.0.0.2", "10.0.0.3"))
+    ours, another = (gratuitous_arp(MAC_ADDRESS, address)[14:] for address in ("10.0.0.2", "10.0.0.3"))
     program = accept_claims(["10.0.0.1", "10.0.0.2"])
     assert passes(program, ours)
     assert not passes(program, ours, outgoing=True)
@@ -72,7 +72,7 @@ def test_incoming_arp_for_own_addresses_passes() -> None:
 
 
 def test_incoming_neighbour_advertisements_for_own_addresses_pass() -> None:
-    ours, another = (neighbour_advertisement(HARDWARE, address)[14:] for address in ("fd00::2", "fd00::3"))
+    ours, another = (neighbour_advertisement(MAC_ADDRESS, address)[14:] for address in ("fd00::2", "fd00::3"))
     program = accept_advertisements(["fd00::1", "fd00::2"])
     assert passes(program, ours)
     assert not passes(program, ours, outgoing=True)
@@ -97,4 +97,4 @@ def test_two_filters_fit_into_optmem_max_of_older_kernels() -> None:
     addresses = [f"fd00::{number:x}" for number in range(MAX_ADDRESSES)]
     for program in (accept_advertisements(addresses), accept_senders(addresses, 1024, ipv6=True)):
         least = 8 * len(program)  # the kernel translates an instruction into one or more of eight bytes
-        assert 2 * least < OPTIONS_OF_A_SOCKET
+        assert 2 * least < OPTMEM_MAX

@@ -22,7 +22,7 @@ ADDRESSES = {"here": ("10.9.0.1", "fd09::1"), "there": ("10.9.0.2", "fd09::2")}
 def spaces(namespaces: None) -> Iterator[NetworkNamespaces]:
     made = NetworkNamespaces()
     for name in ADDRESSES:
-        made.make(name)
+        made.create(name)
     for name in ADDRESSES:
         with made.inside(name):  # makes the link-local address usable immediately, so that the source stays the same
             Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")

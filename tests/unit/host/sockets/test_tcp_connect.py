@@ -24,9 +24,9 @@ def test_strict_x509_verification_is_disabled(monkeypatch, tmp_path):
 
     monkeypatch.setattr(ssl, "create_default_context", strict)
     certificate, _ = self_signed(Path(tmp_path))
-    for authority in ("", certificate):
-        assert not verifying_context(authority).verify_flags & ssl.VERIFY_X509_STRICT
-        assert verifying_context(authority).verify_mode is ssl.CERT_REQUIRED
+    for ca_file in ("", certificate):
+        assert not verifying_context(ca_file).verify_flags & ssl.VERIFY_X509_STRICT
+        assert verifying_context(ca_file).verify_mode is ssl.CERT_REQUIRED
 
 
 @pytest.mark.parametrize("content", [None, "no certificate"])
@@ -35,29 +35,29 @@ def test_invalid_ca_file_is_named_in_the_error(tmp_path, content):
     if content is not None:
         file.write_text(content)
 
-    async def ask():
-        async with request("https://127.0.0.1/", authority=str(file)):
+    async def fetch():
+        async with request("https://127.0.0.1/", ca_file=str(file)):
             pass
 
     with pytest.raises(ValueError, match=r"ca\.pem: "):
-        asyncio.run(ask())
+        asyncio.run(fetch())
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_protocol_mismatch_suggests_the_other_scheme(scheme):
-    async def speak(reader, writer):
+    async def respond(reader, writer):
         await reader.read(1)
         writer.write(b"220 mail.example\r\n" if scheme == "https" else b"\x15\x03\x01\x00\x02\x02F\r\n\r\n")
         writer.close()
 
-    async def ask():
-        server = await asyncio.start_server(speak, "127.0.0.1", 0)
+    async def fetch():
+        server = await asyncio.start_server(respond, "127.0.0.1", 0)
         async with server, request(f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}/"):
             pass
 
     other = "with HTTP: check whether the URL should use https" if scheme == "http" else "with TLS: check .* should use http:"
     with pytest.raises((ValueError, h11.RemoteProtocolError), match=other):
-        asyncio.run(ask())
+        asyncio.run(fetch())
 
 
 OPENSSL_CNF = "openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n"

@@ -9,15 +9,15 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.errors import HostError
-from relevo.host.sockets.icmp_errors import UndeliveredListener
-from relevo.host.sockets.vrrp_socket import Arrived, RawPort, UdpPort, open_port
+from relevo.host.sockets.icmp_errors import IcmpErrorListener
+from relevo.host.sockets.vrrp_socket import RawVrrpSocket, ReceivedPacket, UdpVrrpSocket, open_socket
 from relevo.lab.namespaces import NetworkNamespaces
 from relevo.model.reason import Reason, Why
 from relevo.node.flood_guard import SAMPLE
-from relevo.node.vrrp.effects import PortSpec
+from relevo.node.vrrp.effects import SocketSpec
 from relevo.wire import ah
 from relevo.wire.vrrp import TOS, Envelope
-from tests.unit.host.sockets.conftest import MASTER, OURS, STRANGER, Cable, await_input, link_here
+from tests.unit.host.sockets.conftest import MASTER, OURS, UNKNOWN_HOST, Cable, await_input, link_here
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -34,9 +34,9 @@ def send(made: NetworkNamespaces, source: str, count: int, *, protocol: int = 11
             sock.sendto(b"advert", (GROUP, 0) if protocol == 112 else (OURS, 3117))
 
 
-def received(port: RawPort | UdpPort) -> list[str]:
+def received(vrrp_socket: RawVrrpSocket | UdpVrrpSocket) -> list[str]:
     found = []
-    while (arrived := port.receive()) is not None:
+    while (arrived := vrrp_socket.receive()) is not None:
         assert arrived.envelope is not None
         found.append(arrived.envelope.source)
     return found
@@ -45,47 +45,47 @@ def received(port: RawPort | UdpPort) -> list[str]:
 def test_removing_a_missing_filter_succeeds(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
-        port = RawPort(PortSpec(OURS, link, GROUP), link)
+        vrrp_socket = RawVrrpSocket(SocketSpec(OURS, link, GROUP), link)
     try:
-        assert port.limit(None) == ""
+        assert vrrp_socket.limit(None) == ""
     finally:
-        port.close()
+        vrrp_socket.close()
 
 
 @pytest.mark.parametrize("kind", ["raw", "udp"])
 def test_flood_filter_passes_known_sender_and_samples_others(cable: Cable, kind: str) -> None:
     made, link = cable
     with made.inside("here"):
-        port = RawPort(PortSpec(OURS, link, GROUP), link) if kind == "raw" else UdpPort(OURS, 3117)
+        vrrp_socket = RawVrrpSocket(SocketSpec(OURS, link, GROUP), link) if kind == "raw" else UdpVrrpSocket(OURS, 3117)
     protocol = 112 if kind == "raw" else 17
     try:
-        send(made, STRANGER, 10, protocol=protocol)
-        assert received(port) == [STRANGER] * 10
-        assert port.limit([MASTER]) == ""
-        heard: list[str] = []
+        send(made, UNKNOWN_HOST, 10, protocol=protocol)
+        assert received(vrrp_socket) == [UNKNOWN_HOST] * 10
+        assert vrrp_socket.limit([MASTER]) == ""
+        sources: list[str] = []
         for _ in range(64):  # the queue only needs to hold a sample and the known sender's packets
-            send(made, STRANGER, COUNT // 64, protocol=protocol)
+            send(made, UNKNOWN_HOST, COUNT // 64, protocol=protocol)
             send(made, MASTER, 1, protocol=protocol)
-            heard += received(port)
-        assert heard.count(MASTER) == 64
-        assert 16 <= heard.count(STRANGER) <= 256, "64 on average"
-        assert port.limit([]) == ""
+            sources += received(vrrp_socket)
+        assert sources.count(MASTER) == 64
+        assert 16 <= sources.count(UNKNOWN_HOST) <= 256, "64 on average"
+        assert vrrp_socket.limit([]) == ""
         send(made, MASTER, 100, protocol=protocol)
-        assert len(received(port)) <= 5
-        assert port.limit(None) == ""
-        send(made, STRANGER, 10, protocol=protocol)
-        assert received(port) == [STRANGER] * 10
+        assert len(received(vrrp_socket)) <= 5
+        assert vrrp_socket.limit(None) == ""
+        send(made, UNKNOWN_HOST, 10, protocol=protocol)
+        assert received(vrrp_socket) == [UNKNOWN_HOST] * 10
     finally:
-        port.close()
+        vrrp_socket.close()
 
 
 def test_flood_filter_works_over_ipv6(cable: Cable) -> None:
     made, link = cable
     senders = ("fe80::2", "fe80::3")
     with made.inside("here"):
-        port = RawPort(PortSpec("fe80::1", link, "ff02::12"), link)
+        vrrp_socket = RawVrrpSocket(SocketSpec("fe80::1", link, "ff02::12"), link)
 
-    def say(source: str, count: int) -> None:
+    def send_adverts(source: str, count: int) -> None:
         with made.inside("there"), socket.socket(socket.AF_INET6, socket.SOCK_RAW, 112) as sock:
             index = socket.if_nametoindex("eth0")
             sock.bind((source, 0, 0, index))
@@ -95,58 +95,58 @@ def test_flood_filter_works_over_ipv6(cable: Cable) -> None:
                 sock.sendto(b"advert", ("ff02::12", 0, 0, index))
 
     try:
-        say(senders[0], 1)
-        arrived = port.receive()
+        send_adverts(senders[0], 1)
+        arrived = vrrp_socket.receive()
         assert arrived is not None
         assert (arrived.payload, arrived.envelope) == (b"advert", Envelope(senders[0], "ff02::12", 255))
-        assert port.limit([f"fe80::4:{n}" for n in range(31)] + [senders[1]]) == ""
-        say(senders[0], 40)
-        say(senders[1], 5)
-        heard = received(port)
-        assert heard.count(senders[1]) == 5
-        assert heard.count(senders[0]) <= 3
-        assert port.limit(None) == ""
-        say(senders[0], 10)
-        assert received(port) == [senders[0]] * 10
+        assert vrrp_socket.limit([f"fe80::4:{n}" for n in range(31)] + [senders[1]]) == ""
+        send_adverts(senders[0], 40)
+        send_adverts(senders[1], 5)
+        sources = received(vrrp_socket)
+        assert sources.count(senders[1]) == 5
+        assert sources.count(senders[0]) <= 3
+        assert vrrp_socket.limit(None) == ""
+        send_adverts(senders[0], 10)
+        assert received(vrrp_socket) == [senders[0]] * 10
     finally:
-        port.close()
+        vrrp_socket.close()
 
 
 def test_flood_filter_supports_many_senders(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
-        port = RawPort(PortSpec(OURS, link, GROUP), link)
+        vrrp_socket = RawVrrpSocket(SocketSpec(OURS, link, GROUP), link)
     try:
-        assert port.limit([f"10.4.0.{n}" for n in range(31)] + [MASTER]) == ""
+        assert vrrp_socket.limit([f"10.4.0.{n}" for n in range(31)] + [MASTER]) == ""
         send(made, MASTER, 5)
-        assert received(port) == [MASTER] * 5
+        assert received(vrrp_socket) == [MASTER] * 5
     finally:
-        port.close()
+        vrrp_socket.close()
 
 
 @pytest.mark.parametrize(
     ("spec", "receiver", "ttl"),
     [
-        (PortSpec(MASTER, group=GROUP, ttl=7), OURS, 255),
-        (PortSpec(MASTER, ttl=7), OURS, 7),
-        (PortSpec(MASTER, ttl=0), OURS, 1),
-        (PortSpec(STRANGER, udp_port=3118), OURS, None),
-        (PortSpec("fe80::2", group="ff02::12", ttl=7), "fe80::1", 255),
-        (PortSpec("fe80::3", ttl=7), "fe80::1", 7),
-        (PortSpec("fd03::2", udp_port=3118), "fd03::1", None),
+        (SocketSpec(MASTER, group=GROUP, ttl=7), OURS, 255),
+        (SocketSpec(MASTER, ttl=7), OURS, 7),
+        (SocketSpec(MASTER, ttl=0), OURS, 1),
+        (SocketSpec(UNKNOWN_HOST, udp_port=3118), OURS, None),
+        (SocketSpec("fe80::2", group="ff02::12", ttl=7), "fe80::1", 255),
+        (SocketSpec("fe80::3", ttl=7), "fe80::1", 7),
+        (SocketSpec("fd03::2", udp_port=3118), "fd03::1", None),
     ],
 )
 def test_advert_arrives_with_envelope_and_is_not_looped_back(
-    cable: Cable, spec: PortSpec, receiver: str, ttl: int | None
+    cable: Cable, spec: SocketSpec, receiver: str, ttl: int | None
 ) -> None:
     made, link = cable
     destination = spec.group or receiver
     with made.inside("here"):
-        ours = open_port(replace(spec, source=receiver, link=link))
-    with made.inside("there"), closing(open_port(replace(spec, link=link_here()))) as theirs, closing(ours):
+        ours = open_socket(replace(spec, source=receiver, link=link))
+    with made.inside("there"), closing(open_socket(replace(spec, link=link_here()))) as theirs, closing(ours):
         assert theirs.send(b"advert", destination) == ""
         await_input(ours)
-        assert ours.receive() == Arrived(b"advert", Envelope(spec.source, destination, ttl))
+        assert ours.receive() == ReceivedPacket(b"advert", Envelope(spec.source, destination, ttl))
         assert (ours.receive(), theirs.receive()) == (None, None)
 
 
@@ -154,8 +154,8 @@ def test_adverts_have_network_control_precedence(cable: Cable) -> None:
     made, link = cable
     with made.inside("there"):
         wire = socket.socket(socket.AF_INET, socket.SOCK_RAW, 112)
-    with made.inside("here"), closing(RawPort(PortSpec(OURS, link), link)) as port, wire:
-        port.send(b"advert", MASTER)
+    with made.inside("here"), closing(RawVrrpSocket(SocketSpec(OURS, link), link)) as vrrp_socket, wire:
+        vrrp_socket.send(b"advert", MASTER)
         await_input(wire)
         assert wire.recv(100)[1] == TOS
 
@@ -163,8 +163,8 @@ def test_adverts_have_network_control_precedence(cable: Cable) -> None:
 def test_ah_advert_arrives_with_valid_signature(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
-        ours = open_port(PortSpec(OURS, link, GROUP, ah=True))
-    with made.inside("there"), closing(open_port(PortSpec(MASTER, link_here(), GROUP, ah=True))) as theirs, closing(ours):
+        ours = open_socket(SocketSpec(OURS, link, GROUP, ah=True))
+    with made.inside("there"), closing(open_socket(SocketSpec(MASTER, link_here(), GROUP, ah=True))) as theirs, closing(ours):
         assert theirs.send(ah.wrap(b"advert..", ah.Header(MASTER, GROUP, 255, 1, 9), b"key"), GROUP) == ""
         await_input(ours)
         arrived = ours.receive()
@@ -177,24 +177,24 @@ def test_open_and_send_failures_report_the_cause(cable: Cable, udp_port: int) ->
     made, link = cable
     with made.inside("here"):
         with pytest.raises(HostError, match=f"{MASTER}.*Cannot assign requested address"):
-            open_port(PortSpec(MASTER, link, udp_port=udp_port))
-        with closing(open_port(PortSpec(OURS, link, udp_port=udp_port))) as port:
-            assert port.send(bytes(70_000), MASTER) == "Message too long"
+            open_socket(SocketSpec(MASTER, link, udp_port=udp_port))
+        with closing(open_socket(SocketSpec(OURS, link, udp_port=udp_port))) as vrrp_socket:
+            assert vrrp_socket.send(bytes(70_000), MASTER) == "Message too long"
 
 
 def test_macvlan_can_send_from_a_non_local_ipv6_address(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
-        open_port(PortSpec("fe80::99", link, "ff02::12", sender=link)).close()
+        open_socket(SocketSpec("fe80::99", link, "ff02::12", sender=link)).close()
         with pytest.raises(HostError):
-            open_port(PortSpec("fe80::99", link, "ff02::12"))
+            open_socket(SocketSpec("fe80::99", link, "ff02::12"))
 
 
-@pytest.mark.parametrize(("ours", "peer"), [(OURS, STRANGER), ("fd03::1", "fd03::2")])
+@pytest.mark.parametrize(("ours", "peer"), [(OURS, UNKNOWN_HOST), ("fd03::1", "fd03::2")])
 def test_peer_without_vrrp_daemon_is_reported(cable: Cable, ours: str, peer: str) -> None:
     made, link = cable
-    with made.inside("here"), closing(open_port(PortSpec(ours, link))) as port:
-        listener = UndeliveredListener(ipv6=":" in ours, with_ah=False)
-        port.send(bytes(8), peer)  # the kernel ignores ICMP errors for shorter payloads
+    with made.inside("here"), closing(open_socket(SocketSpec(ours, link))) as vrrp_socket:
+        listener = IcmpErrorListener(ipv6=":" in ours, with_ah=False)
+        vrrp_socket.send(bytes(8), peer)  # the kernel ignores ICMP errors for shorter payloads
         await_input(listener)
-        assert (listener.receive(), listener.receive()) == ({peer: Reason(Why.NO_PROGRAM)}, {})
+        assert (listener.receive(), listener.receive()) == ({peer: Reason(Why.NO_VRRP_DAEMON)}, {})

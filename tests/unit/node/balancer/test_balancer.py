@@ -5,8 +5,8 @@ import pytest
 
 from relevo.fsm.check import Failure, Result, Weight
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
-from relevo.fsm.pool import CheckVerdict, State
-from relevo.fsm.reporting import Hold, Release, Symptom
+from relevo.fsm.pool import CheckUpdate, State
+from relevo.fsm.reporting import ClearProblem, ProblemLog, RaiseProblem
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -18,7 +18,7 @@ from relevo.model import (
     RealServer,
     Script,
     ServerMode,
-    ServerOrder,
+    ServerOverride,
     SyncDaemon,
     Sysctl,
     TcpCheck,
@@ -32,7 +32,7 @@ from relevo.model import (
 )
 from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, FileCheck, MiscCheck
 from relevo.model.diff import CheckName
-from relevo.model.plan import Do
+from relevo.model.plan import StepAction
 from relevo.model.problems import Kind
 from relevo.model.service_table import (
     AddServer,
@@ -44,10 +44,18 @@ from relevo.model.service_table import (
     ServiceState,
     SyncRole,
 )
-from relevo.model.sysctls import DRAINS
+from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.effects import AbandonProbe, MatchTable, ServerFound, StartProbe
-from relevo.node.balancer.inputs import Masters, Orders, PlaneFailed, ProbeFinished, Recalled, TableMatched, UseConfiguration
+from relevo.node.balancer.effects import CancelProbe, ReconcileTable, ServerFound, StartProbe
+from relevo.node.balancer.inputs import (
+    MasterInstances,
+    PlaneFailed,
+    ProbeFinished,
+    RestoredState,
+    TableReconciled,
+    UseConfiguration,
+    UseOverrides,
+)
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady
 from relevo.sim.services import ServiceHost
@@ -79,17 +87,17 @@ def service(*servers, **changes):
     return VirtualServer(**{"endpoint": VIP, "protocol": Protocol.TCP, "real_servers": servers} | changes)
 
 
-def file(*services, **changes):
+def configuration_of(*services, **changes):
     return Configuration(virtual_servers=services, **changes)
 
 
-class Story:
+class Scenario:
     """A balancer on a virtual clock, and servers that go up and down."""
 
     def __init__(self, *services, dead=(), **changes):
         self.dead = set(dead)
         self.host = ServiceHost(lambda check: check.connect not in self.dead)
-        self.host.configure(file(*services, **changes))
+        self.host.configure(configuration_of(*services, **changes))
 
     def wait(self, seconds):
         self.host.run(self.host.now + seconds)
@@ -97,7 +105,7 @@ class Story:
 
     def reload(self, *services, **changes):
         self.effects.clear()
-        self.host.configure(file(*services, **changes))
+        self.host.configure(configuration_of(*services, **changes))
         return [each.text if isinstance(each, Log) else each for each in self.effects]
 
     @property
@@ -118,43 +126,45 @@ class Story:
 
 
 def test_failed_server_is_removed_with_keepalived_log_lines():
-    story = Story(service(server(1), server(2))).wait(2.0)
-    story.effects.clear()
-    story.dead = {at(1)}
-    story.wait(10.0)
-    assert story.texts() == [
+    scenario = Scenario(service(server(1), server(2))).wait(2.0)
+    scenario.effects.clear()
+    scenario.dead = {at(1)}
+    scenario.wait(10.0)
+    assert scenario.texts() == [
         "TCP_CHECK on service [10.0.0.1]:tcp:80 failed (connection refused), retrying.",
         "TCP connection to [10.0.0.1]:tcp:80 failed (connection refused).",
         f"Check on service [10.0.0.1]:tcp:80 for VS {NAME} failed after 1 retry.",
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME}",
     ]
-    assert story.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))]
-    assert story.table() == {at(2): 1}
+    assert scenario.events() == [
+        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))
+    ]
+    assert scenario.table() == {at(2): 1}
 
 
 def test_recovered_server_is_added_and_restores_quorum():
-    story = Story(service(server(1, http(1))), dead=[at(1)]).wait(2.0)
-    assert story.table() == {}
-    story.effects.clear()
-    story.dead = set()
-    story.wait(6.0)
-    assert story.texts() == [
+    scenario = Scenario(service(server(1, http(1))), dead=[at(1)]).wait(2.0)
+    assert scenario.table() == {}
+    scenario.effects.clear()
+    scenario.dead = set()
+    scenario.wait(6.0)
+    assert scenario.texts() == [
         "HTTP_GET to [10.0.0.1]:tcp:80 success.",
         f"Adding service [10.0.0.1]:tcp:80 to VS {NAME}",
         f"Gained quorum 1+0=1 <= 1 for VS {NAME}",
     ]
-    assert story.events()[-1] == QuorumChanged(NAME, True, 1)
+    assert scenario.events()[-1] == QuorumChanged(NAME, True, 1)
 
 
 def test_second_failing_check_is_an_event_without_a_transition():
-    story = Story(service(server(1, tcp(1), http(1)), server(2)), dead=[at(1)]).wait(2.0)
-    changes = [each for each in story.events() if isinstance(each, ServerChanged)]
+    scenario = Scenario(service(server(1, tcp(1), http(1)), server(2)), dead=[at(1)]).wait(2.0)
+    changes = [each for each in scenario.events() if isinstance(each, ServerChanged)]
     assert [(e.transition, e.check) for e in changes] == [(True, "TCP_CHECK"), (False, "HTTP_GET")]
 
 
 def test_first_checks_are_spread_by_the_warm_up():
     balancer = Balancer(lambda: 0.5)
-    balancer.receive(UseConfiguration(file(service(server(1, tcp(1, warmup_s=4.0))))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1, warmup_s=4.0))))), 0.0)
     assert balancer.deadline() == 3.0
     assert balancer.expire(2.9) == []
     [probe] = balancer.expire(3.0)
@@ -167,14 +177,14 @@ def test_checks_due_in_the_same_slot_start_together(delay_loop_s, together_at):
     draws = iter((0.001, 0.002, 0.004))
     balancer = Balancer(lambda: next(draws))
     servers = (server(number, tcp(number, delay_loop_s=delay_loop_s, warmup_s=1.0)) for number in (1, 2, 3))
-    balancer.receive(UseConfiguration(file(service(*servers))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(*servers))), 0.0)
     assert balancer.deadline() == together_at
     assert len(balancer.expire(together_at)) == 3
 
 
 def test_the_result_of_a_cancelled_probe_is_ignored():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
     [probe] = balancer.expire(1.0)
     assert balancer.receive(ProbeFinished(("gone", at(9), ("TCP_CHECK", 0)), Result()), 1.0) == []
     balancer.receive(ProbeFinished(probe.key, Result()), 1.1)
@@ -185,27 +195,29 @@ def test_the_result_of_a_cancelled_probe_is_ignored():
 
 
 def test_edited_check_keeps_its_status_and_is_probed_soon():
-    story = Story(service(server(1), server(2)), dead=[at(1)]).wait(8.0)
-    assert story.reload(service(server(1, tcp(1, retry=3)), server(2))) == []
-    assert story.table() == {at(2): 1}
-    story.dead = set()
-    story.wait(1.1)
-    assert story.table() == {at(1): 1, at(2): 1}
+    scenario = Scenario(service(server(1), server(2)), dead=[at(1)]).wait(8.0)
+    assert scenario.reload(service(server(1, tcp(1, retry=3)), server(2))) == []
+    assert scenario.table() == {at(2): 1}
+    scenario.dead = set()
+    scenario.wait(1.1)
+    assert scenario.table() == {at(1): 1, at(2): 1}
 
 
 def test_edited_checks_skip_the_warm_up_and_are_staggered():
     balancer, slow = Balancer(lambda: 0.9), {"delay_loop_s": 60.0, "warmup_s": 60.0}
     for retry in (1, 2):
         servers = [server(number, tcp(number, retry=retry, **slow)) for number in range(1, 101)]
-        balancer.receive(UseConfiguration(file(service(*servers))), 0.0)
+        balancer.receive(UseConfiguration(configuration_of(service(*servers))), 0.0)
     assert [len(probes(balancer, now)) for now in (1.0, 1.1)] == [1, 99]
 
 
 def test_probe_with_old_settings_is_cancelled():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
     [probe] = balancer.expire(1.0)
-    assert AbandonProbe(probe.key) in balancer.receive(UseConfiguration(file(service(server(1, tcp(1, retry=3))))), 1.05)
+    assert CancelProbe(probe.key) in balancer.receive(
+        UseConfiguration(configuration_of(service(server(1, tcp(1, retry=3))))), 1.05
+    )
     assert balancer.receive(ProbeFinished(probe.key, Result(Failure.TIMEOUT)), 1.1) == []
     assert balancer.deadline() == 2.06  # the first slot after 2.05
 
@@ -213,43 +225,43 @@ def test_probe_with_old_settings_is_cancelled():
 def test_repeated_reloads_do_not_postpone_a_check():
     balancer = Balancer(lambda: 0.0)
     for tenth in range(8):
-        balancer.receive(UseConfiguration(file(service(server(1, tcp(1, retry=tenth % 2))))), tenth / 10)
+        balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1, retry=tenth % 2))))), tenth / 10)
     assert balancer.deadline() == 1.0
 
 
 def test_removed_check_leaves_no_deadline():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
-    balancer.receive(UseConfiguration(file()), 0.5)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of()), 0.5)
     assert balancer.deadline() is None
 
 
 def test_dry_run_does_not_affect_the_check_schedule():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
-    asked = balancer.copy()
-    asked.receive(UseConfiguration(file()), 0.5)
-    assert asked.deadline() is None
+    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
+    clone = balancer.copy()
+    clone.receive(UseConfiguration(configuration_of()), 0.5)
+    assert clone.deadline() is None
     assert balancer.deadline() == 1.0
 
 
 def test_new_check_type_starts_with_the_server_status():
-    story = Story(service(server(1), server(2)), dead=[at(1)]).wait(8.0)
-    assert story.reload(service(server(1, http(1)), server(2))) == []
-    assert story.table() == {at(2): 1}
+    scenario = Scenario(service(server(1), server(2)), dead=[at(1)]).wait(8.0)
+    assert scenario.reload(service(server(1, http(1)), server(2))) == []
+    assert scenario.table() == {at(2): 1}
 
 
 def test_an_added_or_removed_server_is_reported_with_the_quorum():
-    story = Story(service(server(1), server(2), sorry_server=at(9)), dead=[at(2)]).wait(8.0)
-    assert story.reload(service(server(2), sorry_server=at(9))) == [
+    scenario = Scenario(service(server(1), server(2), sorry_server=at(9)), dead=[at(2)]).wait(8.0)
+    assert scenario.reload(service(server(2), sorry_server=at(9))) == [
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME} (removed from the configuration)",
         ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "reload", because("removed from the configuration")),
         f"Lost quorum 1-0=1 > 0 for VS {NAME}",
         QuorumChanged(NAME, False, 0),
         f"Adding sorry server [10.0.0.9]:tcp:80 to VS {NAME}",
     ]
-    assert story.table() == {at(9): 1}
-    assert story.reload(service(server(2), server(3), sorry_server=at(9))) == [
+    assert scenario.table() == {at(9): 1}
+    assert scenario.reload(service(server(2), server(3), sorry_server=at(9))) == [
         f"Adding service [10.0.0.3]:tcp:80 to VS {NAME} (added to the configuration)",
         ServerChanged(NAME, "[10.0.0.3]:tcp:80", True, True, "reload", because("added to the configuration")),
         f"Gained quorum 1+0=1 <= 1 for VS {NAME}",
@@ -259,20 +271,20 @@ def test_an_added_or_removed_server_is_reported_with_the_quorum():
 
 
 def test_a_changed_weight_is_logged():
-    story = Story(service(server(1)))
-    assert story.reload(service(server(1, weight=5))) == [
+    scenario = Scenario(service(server(1)))
+    assert scenario.reload(service(server(1, weight=5))) == [
         f"Changing weight from 1 to 5 for active service [10.0.0.1]:tcp:80 of VS {NAME}"
     ]
-    assert story.table() == {at(1): 5}
+    assert scenario.table() == {at(1): 5}
 
 
 def test_a_service_that_is_removed_loses_its_quorum_and_its_servers():
-    story = Story(service(server(1)))
+    scenario = Scenario(service(server(1)))
     gone = ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "reload", because("its virtual server was removed"))
-    assert story.reload() == [f"Removing VS {NAME} (removed by a reload)", QuorumChanged(NAME, False, 0), gone]
-    assert story.host.table == {}
+    assert scenario.reload() == [f"Removing VS {NAME} (removed by a reload)", QuorumChanged(NAME, False, 0), gone]
+    assert scenario.host.table == {}
     came = [f"Adding VS {NAME} on reload", f"Gained quorum 1+0=1 <= 1 for VS {NAME}", QuorumChanged(NAME, True, 1)]
-    assert story.reload(service(server(1))) == came
+    assert scenario.reload(service(server(1))) == came
 
 
 @pytest.mark.parametrize(
@@ -286,37 +298,41 @@ def test_a_service_that_is_removed_loses_its_quorum_and_its_servers():
 def test_startup_reports_quorum_like_keepalived(changes, events):
     """keepalived runs quorum_up when it begins with a quorum, and quorum_down when it begins with the sorry server."""
     alpha = changes.pop("alpha", False)
-    story = Story(service(server(1, tcp(1, alpha=alpha)), **changes))
-    assert story.events() == events
-    events = story.wait(2.0).events()
+    scenario = Scenario(service(server(1, tcp(1, alpha=alpha)), **changes))
+    assert scenario.events() == events
+    events = scenario.wait(2.0).events()
     assert events[-1:] == [QuorumChanged(NAME, True, 1)]
 
 
 def test_first_check_failure_with_alpha_is_reported_once():
-    story = Story(service(server(1, tcp(1, alpha=True))), dead=[at(1)]).wait(30.0)
-    assert story.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))]
-    assert not any("Removing service" in text for text in story.texts())
+    scenario = Scenario(service(server(1, tcp(1, alpha=True))), dead=[at(1)]).wait(30.0)
+    assert scenario.events() == [
+        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))
+    ]
+    assert not any("Removing service" in text for text in scenario.texts())
 
 
 @pytest.mark.parametrize("before", [(), (server(1, tcp(1, alpha=True), weight=3),)], ids=["added", "edited"])
 def test_first_check_failure_with_alpha_is_reported_after_a_reload(before):
-    story = Story(service(server(2), *before), dead=[at(1)])
-    story.reload(service(server(2), server(1, tcp(1, alpha=True))))
-    story.wait(30.0)
-    assert story.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))]
+    scenario = Scenario(service(server(2), *before), dead=[at(1)])
+    scenario.reload(service(server(2), server(1, tcp(1, alpha=True))))
+    scenario.wait(30.0)
+    assert scenario.events() == [
+        ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))
+    ]
 
 
 def test_shutdown_notifies_live_servers_of_omega_services():
-    story = Story(service(server(1), server(2), omega=True), dead=[at(2)]).wait(8.0)
-    assert story.host.balancer.services.shutdown_notice() == {NAME: ("[10.0.0.1]:tcp:80",)}
-    assert Story(service(server(1))).host.balancer.services.shutdown_notice() == {}
+    scenario = Scenario(service(server(1), server(2), omega=True), dead=[at(2)]).wait(8.0)
+    assert scenario.host.balancer.services.shutdown_notice() == {NAME: ("[10.0.0.1]:tcp:80",)}
+    assert Scenario(service(server(1))).host.balancer.services.shutdown_notice() == {}
 
 
 @pytest.mark.parametrize(("inhibit", "present"), [(False, ()), (True, ("[10.0.0.1]:tcp:80",))])
 def test_shutdown_with_sorry_server_notifies_only_inhibited_servers(inhibit, present):
     servers = [server(number, inhibit_on_failure=inhibit) for number in (1, 2)]
-    story = Story(service(*servers, quorum=2, sorry_server=at(9), omega=True), dead=[at(2)]).wait(8.0)
-    assert story.host.balancer.services.shutdown_notice() == {NAME: present}
+    scenario = Scenario(service(*servers, quorum=2, sorry_server=at(9), omega=True), dead=[at(2)]).wait(8.0)
+    assert scenario.host.balancer.services.shutdown_notice() == {NAME: present}
 
 
 # -- data plane -------------------------------------------------------------------------------------------------------
@@ -331,20 +347,20 @@ OTHER = VirtualServer(endpoint=Endpoint("192.0.2.9", 80), protocol=Protocol.TCP)
 
 def test_shared_table_keeps_foreign_services_and_removes_owned_ones():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
     observed = [state(OTHER), state()]
     assert balancer.table.operations(observed, shared=True) == [
         AddServer(observed[1].service.key, balancer.table.desired()[0].servers[0])
     ]
-    balancer.receive(UseConfiguration(file()), 1.0)
+    balancer.receive(UseConfiguration(configuration_of()), 1.0)
     assert balancer.table.operations(observed, shared=True) == [DeleteService(observed[1].service.key)]
     assert balancer.table.removals(observed, shared=True) == [DeleteService(observed[1].service.key)]
 
 
 def test_restarted_balancer_removes_services_dropped_by_a_reload():
     balancer = Balancer(lambda: 0.0)
-    balancer.table.recall(frozenset(service().keys))
-    balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
+    balancer.table.adopt(frozenset(service().keys))
+    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
     assert balancer.table.operations([state(OTHER), state()], shared=True) == [DeleteService(service().keys[0])]
 
 
@@ -355,13 +371,13 @@ def test_restarted_balancer_removes_services_dropped_by_a_reload():
 )
 def test_restarted_balancer_restores_check_status(alpha, dead, changes):
     declared = service(*(server(number, tcp(number, alpha=alpha)) for number in (1, 2, 3)), sorry_server=at(9), **changes)
-    story = Story(declared, global_defs=GlobalDefs(rs_init_notifies=True)).wait(2.0)
-    story.dead = {at(number) for number in dead}
-    former, successor = story.wait(10.0).host.balancer, Balancer(lambda: 0.0)
-    had_quorum = former.pools[NAME].state is State.UP
-    successor.receive(Recalled(tuple(former.services.results().items()), frozenset([NAME] if had_quorum else [])), 20.0)
-    effects = successor.receive(UseConfiguration(former.configuration), 20.0)
-    assert successor.table.desired() == former.table.desired()
+    scenario = Scenario(declared, global_defs=GlobalDefs(rs_init_notifies=True)).wait(2.0)
+    scenario.dead = {at(number) for number in dead}
+    previous, successor = scenario.wait(10.0).host.balancer, Balancer(lambda: 0.0)
+    had_quorum = previous.pools[NAME].state is State.UP
+    successor.receive(RestoredState(tuple(previous.services.results().items()), frozenset([NAME] if had_quorum else [])), 20.0)
+    effects = successor.receive(UseConfiguration(previous.configuration), 20.0)
+    assert successor.table.desired() == previous.table.desired()
     assert [effect.up for effect in effects if isinstance(effect, QuorumChanged)] == [had_quorum]
     assert not any(isinstance(effect, ServerFound) for effect in effects)
     assert len(probes(successor, 21.0)) == 3
@@ -369,29 +385,29 @@ def test_restarted_balancer_restores_check_status(alpha, dead, changes):
 
 def test_lvs_flush_removes_foreign_services_at_startup_or_shutdown():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
     assert balancer.table.operations([state(OTHER)], shared=True) == [DeleteService(OTHER)]
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_flush_on_stop=True))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_flush_on_stop=True))), 0.0)
     assert balancer.table.operations([state(OTHER)], shared=True) == []
     assert balancer.table.removals([state(OTHER)], shared=True) == [DeleteService(OTHER)]
 
 
 def test_manual_services_in_a_private_table_are_kept():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file()), 0.0)
-    balancer.table.manual.note(AddService(ServiceEntry(key=OTHER)), "")
+    balancer.receive(UseConfiguration(configuration_of()), 0.0)
+    balancer.table.manual.record(AddService(ServiceEntry(key=OTHER)), "")
     assert balancer.table.operations([state(OTHER), state()], shared=False) == [DeleteService(service().keys[0])]
 
 
 @pytest.mark.parametrize("only_planned", [False, True])
 def test_manual_service_is_owned_once_it_is_configured(only_planned):
     balancer = Balancer(lambda: 0.0)
-    balancer.table.manual.note(AddService(state().service), "")
+    balancer.table.manual.record(AddService(state().service), "")
     declaring = balancer.copy() if only_planned else balancer
-    declaring.receive(UseConfiguration(file(service(server(1)))), 0.0)
+    declaring.receive(UseConfiguration(configuration_of(service(server(1)))), 0.0)
     declaring.table.operations([state()], shared=False)
-    balancer.receive(UseConfiguration(file()), 1.0)
+    balancer.receive(UseConfiguration(configuration_of()), 1.0)
     assert balancer.table.operations([state()], shared=False) == ([] if only_planned else [DeleteService(service().keys[0])])
 
 
@@ -403,41 +419,42 @@ def test_data_plane_ready_and_each_problem_are_reported_once():
     )
     others = (listening, state(OTHER, listening="no server"))
     refused = ((operation, "no room"),)
-    first = balancer.receive(TableMatched(others, (operation,), refused, "no such interface"), 0.0)
+    first = balancer.receive(TableReconciled(others, (operation,), refused, "no such interface"), 0.0)
     assert first == [
-        Hold(Kind.PLANE_LIMITED, "data plane", "AddService was rejected: no room", ask="relevo status --listing"),
-        Symptom("cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
-        Symptom("connection sync failed: no such interface", kind=Kind.SYNC_FAILS),
+        RaiseProblem(Kind.PLANE_LIMITED, "data plane", "AddService was rejected: no room", ask="relevo status --listing"),
+        ProblemLog("cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
+        ProblemLog("connection sync failed: no such interface", kind=Kind.SYNC_FAILS),
         PlaneReady(),
     ]
-    assert balancer.receive(TableMatched((listening,), (operation,), refused, "no such interface"), 5.0) == []
-    assert balancer.receive(TableMatched((), (), (), ""), 10.0) == [Release(Kind.PLANE_LIMITED, "data plane")]
+    assert balancer.receive(TableReconciled((listening,), (operation,), refused, "no such interface"), 5.0) == []
+    assert balancer.receive(TableReconciled((), (), (), ""), 10.0) == [ClearProblem(Kind.PLANE_LIMITED, "data plane")]
 
 
 def test_data_plane_failure_and_recovery_are_logged_once():
     balancer = Balancer(lambda: 0.0)
-    assert balancer.receive(PlaneFailed("no answer"), 0.0) == [Symptom("no answer", kind=Kind.PLANE_FAILED)]
+    assert balancer.receive(PlaneFailed("no answer"), 0.0) == [ProblemLog("no answer", kind=Kind.PLANE_FAILED)]
     assert balancer.receive(PlaneFailed("no answer"), 0.0) == []
     assert not balancer.table.ready
-    assert balancer.receive(TableMatched(()), 0.0) == [Log("The data plane is responding again"), PlaneReady()]
+    assert balancer.receive(TableReconciled(()), 0.0) == [Log("The data plane is responding again"), PlaneReady()]
 
 
 def test_settings_are_applied_only_when_they_change():
     balancer = Balancer(lambda: 0.0)
     sysctl = Sysctl("sloppy_tcp", (1,))
     balancer.receive(
-        UseConfiguration(file(global_defs=GlobalDefs(lvs_timeouts=PlaneTimeouts(tcp_s=100), lvs_sysctls=(sysctl,)))), 0.0
+        UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_timeouts=PlaneTimeouts(tcp_s=100), lvs_sysctls=(sysctl,)))),
+        0.0,
     )
-    assert balancer.table.wanted_timeouts(PlaneTimeouts(900, 120, 300)) is None, "the data plane was created with these timeouts"
-    assert balancer.table.wanted_sysctls() == (sysctl, DRAINS)
-    assert balancer.table.wanted_sysctls() is None
-    balancer.receive(UseConfiguration(file()), 1.0)
-    assert balancer.table.wanted_timeouts(PlaneTimeouts(900, 120, 300)) == PlaneTimeouts(tcp_s=900)
-    assert balancer.table.wanted_timeouts(PlaneTimeouts(900, 120, 300)) is None
-    assert balancer.table.wanted_sysctls() == (DRAINS,)
-    kept = Sysctl(DRAINS.name, (0,))
-    balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_sysctls=(kept,)))), 2.0)
-    assert balancer.table.wanted_sysctls() == (kept,), "a configured value overrides the default"
+    assert balancer.table.pending_timeouts(PlaneTimeouts(900, 120, 300)) is None, "the data plane was created with these timeouts"
+    assert balancer.table.pending_sysctls() == (sysctl, EXPIRE_QUIESCENT)
+    assert balancer.table.pending_sysctls() is None
+    balancer.receive(UseConfiguration(configuration_of()), 1.0)
+    assert balancer.table.pending_timeouts(PlaneTimeouts(900, 120, 300)) == PlaneTimeouts(tcp_s=900)
+    assert balancer.table.pending_timeouts(PlaneTimeouts(900, 120, 300)) is None
+    assert balancer.table.pending_sysctls() == (EXPIRE_QUIESCENT,)
+    kept = Sysctl(EXPIRE_QUIESCENT.name, (0,))
+    balancer.receive(UseConfiguration(configuration_of(global_defs=GlobalDefs(lvs_sysctls=(kept,)))), 2.0)
+    assert balancer.table.pending_sysctls() == (kept,), "a configured value overrides the default"
 
 
 def test_connection_sync_role_follows_the_instance():
@@ -445,15 +462,15 @@ def test_connection_sync_role_follows_the_instance():
     sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", instance="V"), lvs_sysctls=(Sysctl("sync_ports", (4,)),))
     balancer = Balancer(lambda: 0.0)
     assert balancer.table.sync_task() is None
-    balancer.receive(UseConfiguration(file(global_defs=sync, vrrp_instances=(instance,))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(global_defs=sync, vrrp_instances=(instance,))), 0.0)
     task = balancer.table.sync_task()
     assert (task.roles, task.sync_id, task.ports) == ({SyncRole.BACKUP}, 51, 4)
-    assert balancer.receive(Masters(frozenset({"V"})), 0.0) == [MatchTable()]
-    assert balancer.receive(Masters(frozenset({"V"})), 0.0) == []
+    assert balancer.receive(MasterInstances(frozenset({"V"})), 0.0) == [ReconcileTable()]
+    assert balancer.receive(MasterInstances(frozenset({"V"})), 0.0) == []
     assert balancer.table.sync_task().roles == {SyncRole.MASTER}
     assert balancer.configuration.virtual_addresses() == {"192.0.2.1"}
     both = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", sync_id=7))
-    balancer.receive(UseConfiguration(file(global_defs=both)), 1.0)
+    balancer.receive(UseConfiguration(configuration_of(global_defs=both)), 1.0)
     assert (balancer.table.sync_task().roles, balancer.table.sync_task().sync_id) == (set(SyncRole), 7)
 
 
@@ -463,11 +480,11 @@ def test_connection_sync_role_follows_the_instance():
 def test_log_all_failures_logs_every_failure():
     lines = {}
     for wanted in (False, True):
-        story = Story(service(server(1, tcp(1, retry=3, log_all_failures=wanted))))
-        story.wait(2.0)
-        story.dead.add(at(1))
-        story.wait(20.0)
-        lines[wanted] = [text for text in story.texts() if "on service" in text and "retries" not in text]
+        scenario = Scenario(service(server(1, tcp(1, retry=3, log_all_failures=wanted))))
+        scenario.wait(2.0)
+        scenario.dead.add(at(1))
+        scenario.wait(20.0)
+        lines[wanted] = [text for text in scenario.texts() if "on service" in text and "retries" not in text]
     failed = "TCP_CHECK on service [10.0.0.1]:tcp:80 failed (connection refused)"
     assert lines[False] == [f"{failed}, retrying."]
     assert lines[True][:3] == [f"{failed}, {number} in a row." for number in (1, 2, 3)]
@@ -476,9 +493,9 @@ def test_log_all_failures_logs_every_failure():
 @pytest.mark.parametrize(("wanted", "found"), [(True, ["[10.0.0.1]:tcp:80"]), (False, [])])
 def test_rs_init_notifies_reports_initial_servers_once(wanted, found):
     alpha = server(2, tcp(2, alpha=True))
-    story = Story(service(server(1), alpha), global_defs=GlobalDefs(rs_init_notifies=wanted))
-    assert [each.server for each in story.effects if isinstance(each, ServerFound)] == found
-    reloaded = story.reload(service(server(1), alpha), global_defs=GlobalDefs(rs_init_notifies=wanted))
+    scenario = Scenario(service(server(1), alpha), global_defs=GlobalDefs(rs_init_notifies=wanted))
+    assert [each.server for each in scenario.effects if isinstance(each, ServerFound)] == found
+    reloaded = scenario.reload(service(server(1), alpha), global_defs=GlobalDefs(rs_init_notifies=wanted))
     assert not [each for each in reloaded if isinstance(each, ServerFound)]
 
 
@@ -490,15 +507,15 @@ def misc(number):
     return MiscCheck(timing=timing, script=Script((f"/check-{number}",)), timeout_s=1.0, dynamic=True)
 
 
-class Weighed:
-    """One server of weight 10 with these checks; ``say`` delivers a result of one of them."""
+class WeightScenario:
+    """One server of weight 10 with these checks; ``finish_probe`` delivers a result of one of them."""
 
     def __init__(self, *checks, **changes):
         self.balancer, self.now = Balancer(lambda: 0.0), 0.0
-        self.configuration = file(service(server(1, *checks, weight=10), **changes))
+        self.configuration = configuration_of(service(server(1, *checks, weight=10), **changes))
         self.balancer.receive(UseConfiguration(self.configuration), 0.0)
 
-    def say(self, name, result):
+    def finish_probe(self, name, result):
         self.now += 100.0
         self.balancer.expire(self.now)
         return self.lines(self.balancer.receive(ProbeFinished((NAME, at(1), name), result), self.now))
@@ -514,48 +531,51 @@ class Weighed:
         return {entry.endpoint: entry.weight for entry in desired.servers}.get(at(1))
 
 
-def instead(weight):
+def absolute_weight(weight):
     return Result(weight=Weight(weight, instead=True))
 
 
-def changing(before, after):
+def weight_change_lines(before, after):
     return [f"Changing weight from {before} to {after} for active service [10.0.0.1]:tcp:80 of VS {NAME}"]
 
 
 def test_dynamic_check_weights_are_summed():
     """keepalived.conf(5): each adds the difference between its weight and the declared one."""
-    story = Weighed(misc(1), misc(2))
-    assert story.say(("MISC_CHECK", 0), instead(13)) == changing(10, 13)
-    assert story.say(("MISC_CHECK", 1), instead(20)) == changing(13, 23)
-    assert story.say(("MISC_CHECK", 1), instead(20)) == []
-    assert story.say(("MISC_CHECK", 0), Result()) == changing(23, 20)
-    assert story.weight() == 20
-    assert story.say(("MISC_CHECK", 1), instead(0)) == [*changing(20, 0), f"Lost quorum 1-0=1 > 0 for VS {NAME}"]
+    scenario = WeightScenario(misc(1), misc(2))
+    assert scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(13)) == weight_change_lines(10, 13)
+    assert scenario.finish_probe(("MISC_CHECK", 1), absolute_weight(20)) == weight_change_lines(13, 23)
+    assert scenario.finish_probe(("MISC_CHECK", 1), absolute_weight(20)) == []
+    assert scenario.finish_probe(("MISC_CHECK", 0), Result()) == weight_change_lines(23, 20)
+    assert scenario.weight() == 20
+    assert scenario.finish_probe(("MISC_CHECK", 1), absolute_weight(0)) == [
+        *weight_change_lines(20, 0),
+        f"Lost quorum 1-0=1 > 0 for VS {NAME}",
+    ]
 
 
 def test_failed_check_drops_its_weight_without_a_log_line():
-    story = Weighed(misc(1))
-    story.say(("MISC_CHECK", 0), instead(30))
-    assert story.say(("MISC_CHECK", 0), Result(Failure.SCRIPT, "exited with status 1")) == [
+    scenario = WeightScenario(misc(1))
+    scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(30))
+    assert scenario.finish_probe(("MISC_CHECK", 0), Result(Failure.SCRIPT, "exited with status 1")) == [
         "Misc check by [/check-1] to [10.0.0.1]:tcp:80 failed (script failed: exited with status 1).",
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME}",
         f"Lost quorum 1-0=1 > 0 for VS {NAME}",
     ]
-    assert story.weight() is None
-    assert story.say(("MISC_CHECK", 0), instead(7)) == [
+    assert scenario.weight() is None
+    assert scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(7)) == [
         "Misc check by [/check-1] to [10.0.0.1]:tcp:80 success.",
         f"Adding service [10.0.0.1]:tcp:80 to VS {NAME}",
         f"Gained quorum 1+0=1 <= 7 for VS {NAME}",
     ]
-    assert story.weight() == 7
+    assert scenario.weight() == 7
 
 
 def test_the_weight_is_bounded():
-    story = Weighed(FileCheck(track_file="f", weight=1000), misc(1))
-    story.read("f", 1000)
-    assert story.weight() == 65_535
-    story.read("f", -1000)
-    assert story.weight() == 0
+    scenario = WeightScenario(FileCheck(track_file="f", weight=1000), misc(1))
+    scenario.read("f", 1000)
+    assert scenario.weight() == 65_535
+    scenario.read("f", -1000)
+    assert scenario.weight() == 0
 
 
 @pytest.mark.parametrize(
@@ -576,47 +596,51 @@ def test_the_weight_is_bounded():
     ],
 )
 def test_file_check_value_sets_weight_or_fails(check, number, weight):
-    story = Weighed(check)
-    assert story.weight() == 10
-    story.read("f", number)
-    assert story.weight() == weight
-    runner = story.balancer.services.checks.runners[NAME, at(1), ("FILE_CHECK", 0)]
+    scenario = WeightScenario(check)
+    assert scenario.weight() == 10
+    scenario.read("f", number)
+    assert scenario.weight() == weight
+    runner = scenario.balancer.services.checks.runners[NAME, at(1), ("FILE_CHECK", 0)]
     assert (runner.machine.last is not None and runner.machine.last.failure is Failure.FILE) is (weight is None)
-    story.read("f", 0)
-    assert story.weight() == (None if check.weight == 0 and check.reverse else 10)
+    scenario.read("f", 0)
+    assert scenario.weight() == (None if check.weight == 0 and check.reverse else 10)
 
 
 @pytest.mark.parametrize(("alpha", "weight"), [(False, 10), (True, None)])
 def test_a_server_is_up_while_its_bfd_session_is(alpha, weight):
-    story = Weighed(BfdCheck(session="b", alpha=alpha))
-    assert story.weight() == weight
+    scenario = WeightScenario(BfdCheck(session="b", alpha=alpha))
+    assert scenario.weight() == weight
     for up in (1, 0, 1):
-        story.balancer.receive(Observation(TrackerKind.BFD, up, "b"), story.now)
-        assert story.weight() == (10 if up else None)
-    runner = story.balancer.services.checks.runners[NAME, at(1), ("BFD_CHECK", 0)]
-    story.balancer.receive(Observation(TrackerKind.BFD, 0, "b"), story.now)
+        scenario.balancer.receive(Observation(TrackerKind.BFD, up, "b"), scenario.now)
+        assert scenario.weight() == (10 if up else None)
+    runner = scenario.balancer.services.checks.runners[NAME, at(1), ("BFD_CHECK", 0)]
+    scenario.balancer.receive(Observation(TrackerKind.BFD, 0, "b"), scenario.now)
     assert runner.machine.last.failure is Failure.SESSION
 
 
 def test_file_check_value_survives_reloads():
-    story = Weighed(tcp(1))
-    story.read("f", 5)
-    story.balancer.receive(UseConfiguration(file(service(server(1, tcp(1), FileCheck(track_file="f"), weight=10)))), 1.0)
-    assert story.weight() == 15
-    story.balancer.receive(UseConfiguration(file(service(server(1, tcp(1), FileCheck(track_file="f"), weight=20)))), 2.0)
-    assert story.weight() == 25
-    story.balancer.receive(UseConfiguration(file(service(server(1, tcp(1), weight=20)))), 3.0)
-    assert story.weight() == 20
-    story.read("f", 9)
-    assert story.weight() == 20
+    scenario = WeightScenario(tcp(1))
+    scenario.read("f", 5)
+    scenario.balancer.receive(
+        UseConfiguration(configuration_of(service(server(1, tcp(1), FileCheck(track_file="f"), weight=10)))), 1.0
+    )
+    assert scenario.weight() == 15
+    scenario.balancer.receive(
+        UseConfiguration(configuration_of(service(server(1, tcp(1), FileCheck(track_file="f"), weight=20)))), 2.0
+    )
+    assert scenario.weight() == 25
+    scenario.balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1), weight=20)))), 3.0)
+    assert scenario.weight() == 20
+    scenario.read("f", 9)
+    assert scenario.weight() == 20
 
 
 def test_quorum_uses_weights_reported_by_checks():
-    story = Weighed(misc(1), quorum=15)
-    assert story.balancer.pools[NAME].state is State.DOWN
-    lines = story.say(("MISC_CHECK", 0), instead(15))
-    assert lines == [*changing(10, 15), f"Gained quorum 15+0=15 <= 15 for VS {NAME}"]
-    assert story.say(("MISC_CHECK", 0), instead(14))[1:] == [f"Lost quorum 15-0=15 > 14 for VS {NAME}"]
+    scenario = WeightScenario(misc(1), quorum=15)
+    assert scenario.balancer.pools[NAME].state is State.DOWN
+    lines = scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(15))
+    assert lines == [*weight_change_lines(10, 15), f"Gained quorum 15+0=15 <= 15 for VS {NAME}"]
+    assert scenario.finish_probe(("MISC_CHECK", 0), absolute_weight(14))[1:] == [f"Lost quorum 15-0=15 > 14 for VS {NAME}"]
 
 
 @pytest.mark.parametrize(("before", "after", "served"), [({1}, {2}, {2}), ({1, 3}, {2}, {1, 2, 3})])
@@ -626,7 +650,7 @@ def test_misc_check_recovery_rechecks_the_only_other_passing_server(before, afte
     scripts = {number: misc(number) for number in (1, 2, 3)}
     scripts[2] = msgspec.structs.replace(scripts[2], timing=msgspec.structs.replace(TIMING, delay_loop_s=2.0))
     host = ServiceHost(lambda check: any(check == scripts[number] for number in passing))
-    host.configure(file(service(*(server(number, script) for number, script in scripts.items()))))
+    host.configure(configuration_of(service(*(server(number, script) for number, script in scripts.items()))))
     host.run(2.0)  # all were probed at 1 s; the second server is due again at 3 s, the others at 6 s
     passing = after
     host.run(3.5)
@@ -637,14 +661,14 @@ def test_misc_check_recovery_rechecks_the_only_other_passing_server(before, afte
 # -- identical checks -------------------------------------------------------------------------------------------------
 
 
-def elsewhere(port, *servers, **changes):
+def service_on_port(port, *servers, **changes):
     return service(*servers, endpoint=Endpoint("192.0.2.1", port), **changes)
 
 
-def answered(result, *services):
+def balancer_with_result(result, *services):
     """Return a balancer that has run one probe after a second and received this result."""
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(*services)), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(*services)), 0.0)
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, result), 1.0)
     return balancer
@@ -656,7 +680,9 @@ def probes(balancer, now):
 
 def test_identical_checks_of_a_hundred_services_share_one_probe():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(*(elsewhere(port, server(1), server(2)) for port in range(1, 101)))), 0.0)
+    balancer.receive(
+        UseConfiguration(configuration_of(*(service_on_port(port, server(1), server(2)) for port in range(1, 101)))), 0.0
+    )
     started = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     assert [effect.key[1] for effect in started] == [at(1), at(2)]
     assert balancer.expire(1.0) == []
@@ -671,7 +697,11 @@ def test_different_checks_of_one_server_are_probed_separately():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(
         UseConfiguration(
-            file(elsewhere(1, server(1)), elsewhere(2, server(1, tcp(1, retry=3))), elsewhere(3, server(1, http(1))))
+            configuration_of(
+                service_on_port(1, server(1)),
+                service_on_port(2, server(1, tcp(1, retry=3))),
+                service_on_port(3, server(1, http(1))),
+            )
         ),
         0.0,
     )
@@ -679,25 +709,27 @@ def test_different_checks_of_one_server_are_probed_separately():
 
 
 def test_follower_takes_over_when_the_leader_is_removed():
-    balancer = answered(Result(), elsewhere(1, server(1)), elsewhere(2, server(1)))
-    balancer.receive(UseConfiguration(file(elsewhere(2, server(1)))), 2.0)
+    balancer = balancer_with_result(Result(), service_on_port(1, server(1)), service_on_port(2, server(1)))
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(2, server(1)))), 2.0)
     assert probes(balancer, 5.9) == []
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:2"]
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 6.1)  # while it runs
+    balancer.receive(
+        UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 6.1
+    )  # while it runs
     assert probes(balancer, 7.1) == []
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:2", at(1), ("TCP_CHECK", 0)), Result()), 7.2)
     assert probes(balancer, 12.2) == ["[192.0.2.1]:tcp:2"]
 
 
 def test_new_service_starts_with_the_result_of_an_identical_check():
-    balancer = answered(Result(Failure.REFUSED), elsewhere(1, server(1)))
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 2.0)
+    balancer = balancer_with_result(Result(Failure.REFUSED), service_on_port(1, server(1)))
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 2.0)
     assert [desired.servers for desired in balancer.table.desired()] == [(), ()]
 
 
 def test_a_failure_counts_once_for_each_of_two_equal_checks():
-    balancer = answered(Result(), elsewhere(1, server(1)))
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 2.0)
+    balancer = balancer_with_result(Result(), service_on_port(1, server(1)))
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 2.0)
     for now, up in ((6.0, [1, 1]), (7.0, [0, 0])):  # one retry
         (probe,) = [effect for effect in balancer.expire(now) if isinstance(effect, StartProbe)]
         balancer.receive(ProbeFinished(probe.key, Result(Failure.REFUSED)), now)
@@ -706,37 +738,46 @@ def test_a_failure_counts_once_for_each_of_two_equal_checks():
 
 def test_new_check_keeps_server_status_and_advances_the_leader():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1, http(1))))), 0.0)
+    balancer.receive(
+        UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1, http(1))))), 0.0
+    )
     for effect in balancer.expire(1.0):
         failed = effect.key[0] == "[192.0.2.1]:tcp:1"
         balancer.receive(ProbeFinished(effect.key, Result(Failure.REFUSED if failed else None)), 1.0)
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 2.0)
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 2.0)
     assert [len(desired.servers) for desired in balancer.table.desired()] == [0, 1]
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:1"]
 
 
 def test_follower_passes_its_result_to_a_new_check():
-    balancer = answered(Result(Failure.REFUSED), elsewhere(1, server(1)), elsewhere(2, server(1)))
-    balancer.receive(UseConfiguration(file(elsewhere(2, server(1)), elsewhere(3, server(1)))), 2.0)
+    balancer = balancer_with_result(Result(Failure.REFUSED), service_on_port(1, server(1)), service_on_port(2, server(1)))
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(2, server(1)), service_on_port(3, server(1)))), 2.0)
     assert [desired.servers for desired in balancer.table.desired()] == [(), ()]
 
 
 def test_new_service_does_not_copy_the_result_of_an_edited_check():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1, tcp(2))), elsewhere(2, server(1)))), 0.0)
+    balancer.receive(
+        UseConfiguration(configuration_of(service_on_port(1, server(1, tcp(2))), service_on_port(2, server(1)))), 0.0
+    )
     for effect in [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]:
         balancer.receive(ProbeFinished(effect.key, Result(Failure.REFUSED if "tcp:2" in effect.key[0] else None)), 1.0)
-    balancer.receive(UseConfiguration(file(*(elsewhere(port, server(1)) for port in (1, 2, 3)))), 2.0)
+    balancer.receive(UseConfiguration(configuration_of(*(service_on_port(port, server(1)) for port in (1, 2, 3)))), 2.0)
     assert [len(desired.servers) for desired in balancer.table.desired()] == [1, 0, 0]
 
 
 def test_edited_check_leaves_and_rejoins_its_group():
     balancer = Balancer(lambda: 0.0)
-    both = file(elsewhere(1, server(1)), elsewhere(2, server(1)))
+    both = configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))
     balancer.receive(UseConfiguration(both), 0.0)
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, Result()), 1.0)
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1, tcp(1, delay_loop_s=7.0))))), 2.0)
+    balancer.receive(
+        UseConfiguration(
+            configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1, tcp(1, delay_loop_s=7.0))))
+        ),
+        2.0,
+    )
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:2"]  # an edited check is probed soon
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:2", at(1), ("TCP_CHECK", 0)), Result()), 3.0)
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
@@ -746,10 +787,10 @@ def test_edited_check_leaves_and_rejoins_its_group():
 
 
 def test_check_added_during_a_probe_runs_after_the_leader_is_removed():
-    balancer = answered(Result(), elsewhere(1, server(1)))
+    balancer = balancer_with_result(Result(), service_on_port(1, server(1)))
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 6.1)
-    balancer.receive(UseConfiguration(file(elsewhere(2, server(1)))), 6.2)
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(1, server(1)), service_on_port(2, server(1)))), 6.1)
+    balancer.receive(UseConfiguration(configuration_of(service_on_port(2, server(1)))), 6.2)
     assert probes(balancer, 100.0) == ["[192.0.2.1]:tcp:2"]
 
 
@@ -759,26 +800,33 @@ def test_result_for_another_port_is_not_shared():
     balancer = Balancer(lambda: next(draws))
     slow = tcp(1, warmup_s=4.0)
     other = TcpCheck(timing=slow.timing, connect=Endpoint(at(1).address, 8080), connect_timeout_s=1.0)
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1, other)), elsewhere(2, server(1, slow)))), 0.0)
+    balancer.receive(
+        UseConfiguration(configuration_of(service_on_port(1, server(1, other)), service_on_port(2, server(1, slow)))), 0.0
+    )
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, Result(Failure.REFUSED)), 1.0)
-    balancer.receive(UseConfiguration(file(elsewhere(1, server(1, slow)), elsewhere(2, server(1, slow), hysteresis=1))), 1.5)
+    balancer.receive(
+        UseConfiguration(
+            configuration_of(service_on_port(1, server(1, slow)), service_on_port(2, server(1, slow), hysteresis=1))
+        ),
+        1.5,
+    )
     assert [len(desired.servers) for desired in balancer.table.desired()] == [0, 1]
 
 
 # -- ha_suspend -------------------------------------------------------------------------------------------------------
 
 
-def floating(*services):
+def with_vrrp(*services):
     vip = VirtualAddress(address="192.0.2.1")
     instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=1, addresses=(vip,))
-    return file(*services, vrrp_instances=(instance,))
+    return configuration_of(*services, vrrp_instances=(instance,))
 
 
 def test_ha_suspend_checks_only_while_the_vip_is_local():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    both = floating(elsewhere(1, server(1), ha_suspend=True), elsewhere(2, server(2)))
+    both = with_vrrp(service_on_port(1, server(1), ha_suspend=True), service_on_port(2, server(2)))
     lines = [effect.text for effect in balancer.receive(UseConfiguration(both), 0.0) if isinstance(effect, Log)]
     assert lines[2:] == ["Suspending healthcheckers for VS [192.0.2.1]:tcp:1: its address is on another node"]
     assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:2"]
@@ -793,7 +841,9 @@ def test_ha_suspend_checks_only_while_the_vip_is_local():
 def test_suspended_check_is_not_a_leader():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(UseConfiguration(floating(elsewhere(1, server(1), ha_suspend=True), elsewhere(2, server(1)))), 0.0)
+    balancer.receive(
+        UseConfiguration(with_vrrp(service_on_port(1, server(1), ha_suspend=True), service_on_port(2, server(1)))), 0.0
+    )
     assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:2"]
 
 
@@ -801,7 +851,7 @@ def test_suspended_check_is_not_a_leader():
 def test_resumed_service_gets_the_status_of_an_identical_check(alpha, result, servers):
     balancer, shared = Balancer(lambda: 0.0), server(1, tcp(1, alpha=alpha))
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(UseConfiguration(floating(elsewhere(1, shared, ha_suspend=True), elsewhere(2, shared))), 0.0)
+    balancer.receive(UseConfiguration(with_vrrp(service_on_port(1, shared, ha_suspend=True), service_on_port(2, shared))), 0.0)
     for now in (1.0, 2.0):
         for probe in balancer.expire(now):
             balancer.receive(ProbeFinished(probe.key, result), now)
@@ -810,25 +860,25 @@ def test_resumed_service_gets_the_status_of_an_identical_check(alpha, result, se
 
 
 def test_ha_suspend_has_no_effect_on_addresses_outside_vrrp():
-    for local, configuration in ((None, file), (frozenset(), file), (None, floating)):
+    for local, configuration in ((None, configuration_of), (frozenset(), configuration_of), (None, with_vrrp)):
         balancer = Balancer(lambda: 0.0)
         balancer.receive(LocalAddresses(local, frozenset()), 0.0)
-        balancer.receive(UseConfiguration(configuration(elsewhere(1, server(1), ha_suspend=True))), 0.0)
+        balancer.receive(UseConfiguration(configuration(service_on_port(1, server(1), ha_suspend=True))), 0.0)
         assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:1"]
 
 
 def test_sorry_server_has_its_own_forwarding_method():
     declared = service(server(1), sorry_server=at(9), sorry_forwarding=Forwarding.TUN, sorry_tunnel=Tunnel(TunnelKind.GRE))
-    story = Story(declared, dead=[at(1)]).wait(8.0)
-    (entry,) = [s.server for state in story.host.table.values() for s in state.servers]
+    scenario = Scenario(declared, dead=[at(1)]).wait(8.0)
+    (entry,) = [s.server for state in scenario.host.table.values() for s in state.servers]
     assert (entry.endpoint, entry.forwarding, entry.tunnel) == (at(9), Forwarding.TUN, Tunnel(TunnelKind.GRE))
 
 
 # -- server overrides -------------------------------------------------------------------------------------------------
 
 
-def order(mode, weight=0, number=1):
-    return ServerOrder(NAME, f"10.0.0.{number}:80", mode, weight)
+def override(mode, weight=0, number=1):
+    return ServerOverride(NAME, f"10.0.0.{number}:80", mode, weight)
 
 
 def weights(balancer):
@@ -836,83 +886,83 @@ def weights(balancer):
     return {entry.endpoint: entry.weight for entry in desired.servers}
 
 
-def said(balancer, *orders):
-    return [effect.text for effect in balancer.receive(Orders(orders), 1.0) if isinstance(effect, Log)]
+def apply_overrides(balancer, *orders):
+    return [effect.text for effect in balancer.receive(UseOverrides(orders), 1.0) if isinstance(effect, Log)]
 
 
 def test_override_wins_over_checks_and_configuration_until_ready():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1, weight=5), server(2)))), 0.0)
-    assert said(balancer, order(ServerMode.DRAIN)) == changing(5, 0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1, weight=5), server(2)))), 0.0)
+    assert apply_overrides(balancer, override(ServerMode.DRAIN)) == weight_change_lines(5, 0)
     assert weights(balancer) == {at(1): 0, at(2): 1}
-    assert said(balancer, order(ServerMode.DRAIN)) == []
-    assert said(balancer, order(ServerMode.WEIGHT, 9)) == changing(0, 9)
-    assert said(balancer, order(ServerMode.MAINT)) == [f"Removing service [10.0.0.1]:tcp:80 from VS {NAME} (maint)"]
+    assert apply_overrides(balancer, override(ServerMode.DRAIN)) == []
+    assert apply_overrides(balancer, override(ServerMode.WEIGHT, 9)) == weight_change_lines(0, 9)
+    assert apply_overrides(balancer, override(ServerMode.MAINT)) == [f"Removing service [10.0.0.1]:tcp:80 from VS {NAME} (maint)"]
     assert weights(balancer) == {at(2): 1}
-    assert said(balancer) == [f"Adding service [10.0.0.1]:tcp:80 to VS {NAME} (ready)"]
+    assert apply_overrides(balancer) == [f"Adding service [10.0.0.1]:tcp:80 to VS {NAME} (ready)"]
     assert weights(balancer) == {at(1): 5, at(2): 1}
 
 
 def test_override_author_and_reason_appear_in_log_and_event():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
-    given = msgspec.structs.replace(order(ServerMode.MAINT), by="anna", reason="disk swap")
-    line, changed, *_ = balancer.receive(Orders([given]), 1.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    given = msgspec.structs.replace(override(ServerMode.MAINT), by="anna", reason="disk swap")
+    line, changed, *_ = balancer.receive(UseOverrides([given]), 1.0)
     assert line.text == f"Removing service [10.0.0.1]:tcp:80 from VS {NAME} (maint by anna: disk swap)"
     assert str(changed.reason) == "maint by anna: disk swap"
 
 
 def test_server_in_maintenance_is_still_checked():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
-    balancer.receive(Orders([order(ServerMode.MAINT)]), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer.receive(UseOverrides([override(ServerMode.MAINT)]), 0.0)
     list(balancer.expire(1.0))
     (line, *_) = balancer.receive(ProbeFinished((NAME, at(1), ("TCP_CHECK", 0)), Result(Failure.REFUSED)), 1.0)
     assert line.text == "TCP connection to [10.0.0.1]:tcp:80 failed (connection refused)."
-    assert said(balancer) == []
+    assert apply_overrides(balancer) == []
     assert weights(balancer) == {at(2): 1}
 
 
 def test_override_survives_reloads_and_balancer_restarts():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
-    balancer.receive(Orders([order(ServerMode.DRAIN)]), 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1, weight=7), server(2), quorum=1))), 1.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer.receive(UseOverrides([override(ServerMode.DRAIN)]), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1, weight=7), server(2), quorum=1))), 1.0)
     assert weights(balancer) == {at(1): 0, at(2): 1}
     again = Balancer(lambda: 0.0)
-    again.receive(Orders((order(ServerMode.DRAIN), order(ServerMode.MAINT, number=9))), 0.0)
-    again.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
+    again.receive(UseOverrides((override(ServerMode.DRAIN), override(ServerMode.MAINT, number=9))), 0.0)
+    again.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
     assert weights(again) == {at(1): 0, at(2): 1}
 
 
 def test_startup_with_overrides_reports_quorum_once():
     """A restarted balancer must not report a service as up, which runs scripts, and then as down."""
     balancer = Balancer(lambda: 0.0)
-    balancer.services.orders = tuple(order(ServerMode.MAINT, number=number) for number in (1, 2))
-    effects = balancer.receive(UseConfiguration(file(service(server(1), server(2), sorry_server=at(9)))), 0.0)
+    balancer.services.overrides = tuple(override(ServerMode.MAINT, number=number) for number in (1, 2))
+    effects = balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2), sorry_server=at(9)))), 0.0)
     assert [each.up for each in effects if isinstance(each, QuorumChanged)] == [False]
     assert not any(isinstance(each, ServerChanged) for each in effects)
 
 
 def test_new_check_in_maintenance_starts_with_the_server_status():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
-    balancer.receive(Orders([order(ServerMode.MAINT)]), 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1, tcp(1), http(1)), server(2)))), 1.0)
-    assert said(balancer) == [f"Adding service [10.0.0.1]:tcp:80 to VS {NAME} (ready)"]
+    balancer.receive(UseConfiguration(configuration_of(service(server(1), server(2)))), 0.0)
+    balancer.receive(UseOverrides([override(ServerMode.MAINT)]), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1, tcp(1), http(1)), server(2)))), 1.0)
+    assert apply_overrides(balancer) == [f"Adding service [10.0.0.1]:tcp:80 to VS {NAME} (ready)"]
 
 
 def test_last_server_drains_while_the_sorry_server_is_active():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1), sorry_server=at(9)))), 0.0)
-    balancer.receive(Orders([order(ServerMode.DRAIN)]), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1), sorry_server=at(9)))), 0.0)
+    balancer.receive(UseOverrides([override(ServerMode.DRAIN)]), 0.0)
     assert weights(balancer) == {at(1): 0, at(9): 1}
 
 
 def test_check_lateness_is_the_99th_percentile():
     balancer = Balancer(lambda: 0.0)
     assert balancer.services.checks.lateness_s == 0.0
-    balancer.receive(UseConfiguration(file(*(elsewhere(port, server(port)) for port in range(1, 200)))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(*(service_on_port(port, server(port)) for port in range(1, 200)))), 0.0)
     list(balancer.expire(1.25))
     assert balancer.services.checks.lateness_s == pytest.approx(0.25)
 
@@ -920,7 +970,7 @@ def test_check_lateness_is_the_99th_percentile():
 # -- agents -----------------------------------------------------------------------------------------------------------
 
 AGENT = ("AGENT_CHECK", 0)
-SILENT = Result(Failure.REFUSED)
+UNREACHABLE = Result(Failure.REFUSED)
 
 
 def agent():
@@ -932,30 +982,30 @@ def percent(number):
 
 
 def test_agent_percentage_scales_the_configured_weight():
-    story = Weighed(agent())
-    assert story.say(AGENT, percent(55)) == changing(10, 5)
-    assert story.say(AGENT, percent(1)) == changing(5, 1)
-    assert story.say(AGENT, percent(0))[0] == changing(1, 0)[0]
-    story.say(AGENT, percent(200))
-    assert story.weight() == 20
+    scenario = WeightScenario(agent())
+    assert scenario.finish_probe(AGENT, percent(55)) == weight_change_lines(10, 5)
+    assert scenario.finish_probe(AGENT, percent(1)) == weight_change_lines(5, 1)
+    assert scenario.finish_probe(AGENT, percent(0))[0] == weight_change_lines(1, 0)[0]
+    scenario.finish_probe(AGENT, percent(200))
+    assert scenario.weight() == 20
 
 
-@pytest.mark.parametrize("silence", [SILENT, Result(Failure.TIMEOUT), Result(Failure.REPLY, "hello")])
+@pytest.mark.parametrize("silence", [UNREACHABLE, Result(Failure.TIMEOUT), Result(Failure.REPLY, "hello")])
 def test_unresponsive_agent_keeps_its_last_result(silence):
-    story = Weighed(agent())
-    assert story.say(AGENT, silence) == []
-    assert story.weight() == 10
-    story.say(AGENT, percent(50))
-    story.say(AGENT, silence)
-    assert story.weight() == 5
-    story.say(AGENT, Result(Failure.AGENT, "maint"))
-    assert story.weight() is None
-    assert story.say(AGENT, silence) == story.say(AGENT, silence) == []
-    assert story.weight() is None
-    last = story.balancer.services.checks.runners[NAME, at(1), AGENT].machine.last
+    scenario = WeightScenario(agent())
+    assert scenario.finish_probe(AGENT, silence) == []
+    assert scenario.weight() == 10
+    scenario.finish_probe(AGENT, percent(50))
+    scenario.finish_probe(AGENT, silence)
+    assert scenario.weight() == 5
+    scenario.finish_probe(AGENT, Result(Failure.AGENT, "maint"))
+    assert scenario.weight() is None
+    assert scenario.finish_probe(AGENT, silence) == scenario.finish_probe(AGENT, silence) == []
+    assert scenario.weight() is None
+    last = scenario.balancer.services.checks.runners[NAME, at(1), AGENT].machine.last
     assert str(last.reason) == f"agent says: maint; no update since: {silence.reason}"
-    story.say(AGENT, Result(detail="up"))
-    assert story.weight() == 10
+    scenario.finish_probe(AGENT, Result(detail="up"))
+    assert scenario.weight() == 10
 
 
 # -- wait_for_checks ----------------------------------------------------------------------------------------------------
@@ -963,91 +1013,91 @@ def test_unresponsive_agent_keeps_its_last_result(silence):
 
 def test_a_service_can_wait_for_the_first_result_of_every_check():
     slow = tcp(2, warmup_s=0.0, delay_loop_s=0.5)
-    story = Story(service(server(1), server(2, slow), wait_for_checks=True), dead=[at(2)])
-    assert story.table() == {}
-    assert story.texts()[1] == f"VS {NAME} accepts no connections until each of its health checks has a result"
-    story.wait(0.7)
-    assert story.host.balancer.services.first_round.awaited == {NAME: {(NAME, at(1), ("TCP_CHECK", 0))}}
-    assert story.table() == {}
-    story.wait(1.0)
-    assert story.table() == {at(1): 1}
-    assert story.texts()[-1] == f"VS {NAME} now accepts connections: each of its health checks has a result"
+    scenario = Scenario(service(server(1), server(2, slow), wait_for_checks=True), dead=[at(2)])
+    assert scenario.table() == {}
+    assert scenario.texts()[1] == f"VS {NAME} accepts no connections until each of its health checks has a result"
+    scenario.wait(0.7)
+    assert scenario.host.balancer.services.initial_checks.pending == {NAME: {(NAME, at(1), ("TCP_CHECK", 0))}}
+    assert scenario.table() == {}
+    scenario.wait(1.0)
+    assert scenario.table() == {at(1): 1}
+    assert scenario.texts()[-1] == f"VS {NAME} now accepts connections: each of its health checks has a result"
 
 
 def test_waiting_service_keeps_its_table_entry_from_the_previous_run():
     balancer = Balancer(lambda: 0.0)
-    balancer.receive(UseConfiguration(file(service(server(1), wait_for_checks=True))), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(service(server(1), wait_for_checks=True))), 0.0)
     (wanted,) = balancer.table.desired()
     left = ServiceState(service=msgspec.structs.replace(wanted.service, scheduler="sh"))
     assert balancer.table.operations([left], shared=False) == []
 
 
 def test_reload_does_not_restart_the_wait_for_checks():
-    story = Story(service(server(1), wait_for_checks=True)).wait(2.0)
-    story.reload(service(server(1), server(2), wait_for_checks=True))
-    assert story.table() == {at(1): 1, at(2): 1}
+    scenario = Scenario(service(server(1), wait_for_checks=True)).wait(2.0)
+    scenario.reload(service(server(1), server(2), wait_for_checks=True))
+    assert scenario.table() == {at(1): 1, at(2): 1}
 
 
 # -- slow start and max_unavailable ---------------------------------------------------------------------------------------
 
 
 def test_a_slow_start_reaches_the_table_step_by_step():
-    story = Story(service(server(1, weight=100, slow_start_s=20.0)), dead=[at(1)]).wait(2.0)
-    story.dead = set()
-    story.effects.clear()
-    story.wait(5.5)
-    assert f"Adding service [10.0.0.1]:tcp:80 to VS {NAME}, slow start over 20 s" in story.texts()
-    began = story.host.balancer.pools[NAME].servers[at(1)].since
-    weights = [story.wait(began + at_s - story.host.now).table()[at(1)] for at_s in (4.5, 10.5, 18.5, 19.5)]
+    scenario = Scenario(service(server(1, weight=100, slow_start_s=20.0)), dead=[at(1)]).wait(2.0)
+    scenario.dead = set()
+    scenario.effects.clear()
+    scenario.wait(5.5)
+    assert f"Adding service [10.0.0.1]:tcp:80 to VS {NAME}, slow start over 20 s" in scenario.texts()
+    began = scenario.host.balancer.pools[NAME].servers[at(1)].since
+    weights = [scenario.wait(began + at_s - scenario.host.now).table()[at(1)] for at_s in (4.5, 10.5, 18.5, 19.5)]
     assert weights == [25, 55, 95, 100]
-    assert not any("Changing weight" in text for text in story.texts())
+    assert not any("Changing weight" in text for text in scenario.texts())
 
 
 def test_server_kept_by_max_unavailable_is_reported():
-    story = Story(service(server(1), server(2), max_unavailable=50)).wait(2.0)
-    story.effects.clear()
-    story.dead = {at(1), at(2)}
-    story.wait(10.0)
-    assert story.table() == {at(2): 1}
+    scenario = Scenario(service(server(1), server(2), max_unavailable=50)).wait(2.0)
+    scenario.effects.clear()
+    scenario.dead = {at(1), at(2)}
+    scenario.wait(10.0)
+    assert scenario.table() == {at(2): 1}
     kept = (
         f"Keeping service [10.0.0.2]:tcp:80 of VS {NAME} despite a failed check (connection refused): max_unavailable 50% reached"
     )
-    assert kept in story.texts()
-    assert story.events()[-1] == ServerChanged(
+    assert kept in scenario.texts()
+    assert scenario.events()[-1] == ServerChanged(
         NAME, "[10.0.0.2]:tcp:80", False, False, "TCP_CHECK", because("connection refused")
     )
 
 
 def test_reload_respects_max_unavailable():
-    story = Weighed(tcp(1))
+    scenario = WeightScenario(tcp(1))
     servers = [server(number) for number in range(1, 5)]
-    story.balancer.receive(UseConfiguration(file(service(*servers, max_unavailable=25))), 0.0)
-    story.read("f", 1)
+    scenario.balancer.receive(UseConfiguration(configuration_of(service(*servers, max_unavailable=25))), 0.0)
+    scenario.read("f", 1)
     failing = [server(number, tcp(number), FileCheck(track_file="f", weight=0)) for number in range(1, 5)]
-    story.balancer.receive(UseConfiguration(file(service(*failing, max_unavailable=25))), 1.0)
-    (desired,) = story.balancer.table.desired()
+    scenario.balancer.receive(UseConfiguration(configuration_of(service(*failing, max_unavailable=25))), 1.0)
+    (desired,) = scenario.balancer.table.desired()
     assert len(desired.servers) == 3
 
 
 def test_data_plane_is_ready_only_after_the_first_checks():
-    story = Story(service(server(1), wait_for_checks=True))
-    assert PlaneReady() not in story.effects
-    assert PlaneReady() in story.wait(2.0).effects
+    scenario = Scenario(service(server(1), wait_for_checks=True))
+    assert PlaneReady() not in scenario.effects
+    assert PlaneReady() in scenario.wait(2.0).effects
 
 
 def test_suspended_checks_are_not_waited_for():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
-    balancer.receive(UseConfiguration(floating(elsewhere(1, server(1), ha_suspend=True, wait_for_checks=True))), 0.0)
-    assert balancer.services.first_round.awaited == {}
+    balancer.receive(UseConfiguration(with_vrrp(service_on_port(1, server(1), ha_suspend=True, wait_for_checks=True))), 0.0)
+    assert balancer.services.initial_checks.pending == {}
 
 
 def test_plan_shows_a_service_that_waits_for_its_first_checks():
-    story = Story(service(server(1)))
-    steps = story.host.plan(
-        file(service(server(1)), service(server(2), endpoint=Endpoint("192.0.2.2", 80), wait_for_checks=True))
+    scenario = Scenario(service(server(1)))
+    steps = scenario.host.plan(
+        configuration_of(service(server(1)), service(server(2), endpoint=Endpoint("192.0.2.2", 80), wait_for_checks=True))
     )
-    assert [(step.name, step.detail) for step in steps if step.do is Do.ADD_SERVICE] == [
+    assert [(step.name, step.detail) for step in steps if step.do is StepAction.ADD_SERVICE] == [
         ("TCP 192.0.2.2:80", "after the first checks")
     ]
 
@@ -1055,39 +1105,39 @@ def test_plan_shows_a_service_that_waits_for_its_first_checks():
 def test_new_leader_is_scheduled_when_the_running_one_is_removed():
     balancer = Balancer(lambda: 0.0)
     one, other = service(server(1)), service(server(1), endpoint=Endpoint("192.0.2.2", 80))
-    balancer.receive(UseConfiguration(file(one)), 0.0)
+    balancer.receive(UseConfiguration(configuration_of(one)), 0.0)
     assert len(balancer.expire(1.0)) == 1
-    balancer.receive(UseConfiguration(file(one, other)), 1.1)
-    balancer.receive(UseConfiguration(file(other)), 1.2)
+    balancer.receive(UseConfiguration(configuration_of(one, other)), 1.1)
+    balancer.receive(UseConfiguration(configuration_of(other)), 1.2)
     assert balancer.deadline() is not None
 
 
 def test_kept_server_retains_its_agent_weight():
-    story = Weighed(agent(), max_unavailable=1)
+    scenario = WeightScenario(agent(), max_unavailable=1)
     more = msgspec.structs.replace(
-        story.configuration.virtual_servers[0], real_servers=(server(1, agent(), weight=10), server(2))
+        scenario.configuration.virtual_servers[0], real_servers=(server(1, agent(), weight=10), server(2))
     )
-    story.balancer.receive(UseConfiguration(file(more)), 0.0)
-    story.balancer.receive(Observation(TrackerKind.FILE, 0, "none"), 0.0)
-    story.balancer.pools[NAME].receive(CheckVerdict(at(2), CheckName("TCP_CHECK", 0), False, "timeout"), 1.0)
-    story.say(AGENT, percent(0))
-    story.say(AGENT, Result(Failure.AGENT, "maint"))
-    assert story.weight() == 0
+    scenario.balancer.receive(UseConfiguration(configuration_of(more)), 0.0)
+    scenario.balancer.receive(Observation(TrackerKind.FILE, 0, "none"), 0.0)
+    scenario.balancer.pools[NAME].receive(CheckUpdate(at(2), CheckName("TCP_CHECK", 0), False, "timeout"), 1.0)
+    scenario.finish_probe(AGENT, percent(0))
+    scenario.finish_probe(AGENT, Result(Failure.AGENT, "maint"))
+    assert scenario.weight() == 0
 
 
 def test_alpha_server_stays_down_until_its_agent_responds():
-    patient = msgspec.structs.replace(agent(), timing=msgspec.structs.replace(agent().timing, alpha=True))
-    story = Weighed(patient)
-    story.say(AGENT, SILENT)
-    assert story.weight() is None
-    story.say(AGENT, percent(50))
-    assert story.weight() == 5
-    story.say(AGENT, SILENT)
-    assert story.weight() == 5
+    alpha_agent = msgspec.structs.replace(agent(), timing=msgspec.structs.replace(agent().timing, alpha=True))
+    scenario = WeightScenario(alpha_agent)
+    scenario.finish_probe(AGENT, UNREACHABLE)
+    assert scenario.weight() is None
+    scenario.finish_probe(AGENT, percent(50))
+    assert scenario.weight() == 5
+    scenario.finish_probe(AGENT, UNREACHABLE)
+    assert scenario.weight() == 5
 
 
 def test_server_drained_by_agent_stays_in_the_table_with_the_sorry_server():
-    story = Weighed(agent(), sorry_server=at(9))
-    story.say(AGENT, percent(0))
-    (desired,) = story.balancer.table.desired()
+    scenario = WeightScenario(agent(), sorry_server=at(9))
+    scenario.finish_probe(AGENT, percent(0))
+    (desired,) = scenario.balancer.table.desired()
     assert {entry.endpoint: entry.weight for entry in desired.servers} == {at(1): 0, at(9): 1}

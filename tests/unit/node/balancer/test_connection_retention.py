@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from relevo.fsm.check import Failure, Result
-from relevo.model import Endpoint, GlobalDefs, Protocol, ServerMode, ServerOrder, Sysctl
+from relevo.model import Endpoint, GlobalDefs, Protocol, ServerMode, ServerOverride, Sysctl
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.effects import Effect, MatchTable, StartProbe
-from relevo.node.balancer.inputs import Orders, ProbeFinished, UseConfiguration
-from tests.unit.node.balancer.test_balancer import NAME, at, file, server, service, tcp
+from relevo.node.balancer.effects import Effect, ReconcileTable, StartProbe
+from relevo.node.balancer.inputs import ProbeFinished, UseConfiguration, UseOverrides
+from tests.unit.node.balancer.test_balancer import NAME, at, configuration_of, server, service, tcp
 
 TIMEOUT_S = 3.0
 SORRY = Endpoint("10.0.0.99", 80)
@@ -24,28 +24,28 @@ Fault = Callable[[int, float], Failure | None]
 
 
 class Pool:
-    """Three servers on a virtual clock. ``cut`` records when the data plane reset the connections of each."""
+    """Three servers on a virtual clock. ``reset_at`` records when the data plane reset the connections of each."""
 
     def __init__(self, fault: Fault, seed: int = 0, *, timing: dict[str, Any] | None = None, **changes: Any) -> None:
         settings = changes.pop("global_defs", GlobalDefs())
         servers = (server(number, tcp(number, warmup_s=5.0, **timing or {})) for number in (1, 2, 3))
         self.balancer = Balancer(draw=random.Random(seed).random)
         self.now = 0.0
-        self.cut: dict[int, float] = {}
+        self.reset_at: dict[int, float] = {}
         self._fault, self._order = fault, count()
         self._probes: list[tuple[float, int, ProbeFinished]] = []
-        self.give(UseConfiguration(file(service(*servers, **changes), global_defs=settings)))
+        self.deliver(UseConfiguration(configuration_of(service(*servers, **changes), global_defs=settings)))
 
-    def give(self, observed: Any) -> None:
+    def deliver(self, observed: Any) -> None:
         self._execute(self.balancer.receive(observed, self.now))
 
     def run(self, until: float) -> dict[int, float]:
         while self.now < until:
             self.now = min(self.balancer.deadline() or until, self._probes[0][0] if self._probes else until, until)
             while self._probes and self._probes[0][0] <= self.now:
-                self.give(heapq.heappop(self._probes)[2])
+                self.deliver(heapq.heappop(self._probes)[2])
             self._execute(self.balancer.expire(self.now))
-        return self.cut
+        return self.reset_at
 
     def _execute(self, effects: list[Effect]) -> None:
         for effect in effects:
@@ -53,10 +53,10 @@ class Pool:
                 failure = self._fault(int(effect.key.server.address[-1]), self.now)
                 ends = self.now + (TIMEOUT_S if failure is Failure.TIMEOUT else 0.01)
                 heapq.heappush(self._probes, (ends, next(self._order), ProbeFinished(effect.key, Result(failure))))
-            elif isinstance(effect, MatchTable) and self.now > 10:
+            elif isinstance(effect, ReconcileTable) and self.now > 10:
                 kept = {entry.endpoint for entry in self.balancer.table.desired()[0].servers}
-                kept |= {endpoint for _, endpoint in self.balancer.table.spared(frozenset({"expire_nodest_conn"}))}
-                self.cut = {number: self.now for number in (1, 2, 3) if at(number) not in kept} | self.cut
+                kept |= {endpoint for _, endpoint in self.balancer.table.retained(frozenset({"expire_nodest_conn"}))}
+                self.reset_at = {number: self.now for number in (1, 2, 3) if at(number) not in kept} | self.reset_at
 
 
 @pytest.mark.parametrize("failure", [Failure.TIMEOUT, Failure.UNREACHABLE])
@@ -67,17 +67,17 @@ def test_link_flap_resets_no_connections(failure: Failure, changes: dict[str, An
         timing = {"delay_loop_s": chosen.choice((1.0, 3.0, 6.0, 20.0)), "retry": chosen.choice((0, 1, 3))}
         begins, lasts = 20 + 20 * chosen.random(), chosen.choice((1, 4, 10, 10, 25))
 
-        def blink(_: int, now: float, begins: float = begins, lasts: float = lasts) -> Failure | None:
+        def flap(_: int, now: float, begins: float = begins, lasts: float = lasts) -> Failure | None:
             return failure if begins <= now < begins + lasts else None
 
-        assert Pool(blink, seed, timing=timing, **changes).run(100) == {}, (seed, timing, begins, lasts)
+        assert Pool(flap, seed, timing=timing, **changes).run(100) == {}, (seed, timing, begins, lasts)
 
 
 def test_dead_server_is_reset_one_round_after_its_removal() -> None:
     pool = Pool(lambda number, now: Failure.TIMEOUT if number == 1 and now > 20 else None)
-    cut = pool.run(60)
+    reset_at = pool.run(60)
     left_at = pool.balancer.services.pools[NAME].servers[at(1)].since
-    assert cut == {1: pytest.approx(left_at + 5 + TIMEOUT_S, abs=0.1)}
+    assert reset_at == {1: pytest.approx(left_at + 5 + TIMEOUT_S, abs=0.1)}
 
 
 def test_server_that_does_not_recover_with_the_others_is_reset() -> None:
@@ -92,20 +92,20 @@ def test_responding_failed_server_is_reset_immediately_if_there_is_an_alternativ
     failure: Failure, changes: dict[str, Any], lost: int
 ) -> None:
     pool = Pool(lambda _, now: failure if now > 20 else None, **changes)
-    cut = pool.run(60)
+    reset_at = pool.run(60)
     servers = pool.balancer.services.pools[NAME].servers
-    assert len(cut) == lost
-    assert all(time == servers[at(number)].since for number, time in cut.items())
+    assert len(reset_at) == lost
+    assert all(time == servers[at(number)].since for number, time in reset_at.items())
 
 
 def test_server_removed_by_an_administrator_is_reset_immediately() -> None:
     pool = Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None)
     assert pool.run(60) == {}
-    pool.give(Orders((ServerOrder(service=NAME, server=str(at(1)), mode=ServerMode.MAINT),)))
-    assert pool.cut == {1: 60}
-    pool.give(UseConfiguration(file(service(server(1), server(3)))))
-    pool.give(Orders(()))
-    assert pool.cut.keys() == {1, 2}
+    pool.deliver(UseOverrides((ServerOverride(service=NAME, server=str(at(1)), mode=ServerMode.MAINT),)))
+    assert pool.reset_at == {1: 60}
+    pool.deliver(UseConfiguration(configuration_of(service(server(1), server(3)))))
+    pool.deliver(UseOverrides(()))
+    assert pool.reset_at.keys() == {1, 2}
 
 
 @pytest.mark.parametrize(
@@ -121,10 +121,10 @@ def test_alpha_servers_retain_connections_until_a_check_fails(changes: dict[str,
     runners = pool.balancer.services.checks.runners
     for tenth in range(60):
         pool.run(tenth / 10)
-        spared = {endpoint for _, endpoint in pool.balancer.table.spared(frozenset())}
-        unasked = {key.server for key, runner in runners.items() if runner.machine.last is None}
-        if unasked:
-            kept = spared | {entry.endpoint for entry in pool.balancer.table.desired()[0].servers}
-            assert kept - {SORRY} == {at(2), at(3)} | unasked
-    assert not unasked
-    assert not spared
+        retained = {endpoint for _, endpoint in pool.balancer.table.retained(frozenset())}
+        unchecked = {key.server for key, runner in runners.items() if runner.machine.last is None}
+        if unchecked:
+            kept = retained | {entry.endpoint for entry in pool.balancer.table.desired()[0].servers}
+            assert kept - {SORRY} == {at(2), at(3)} | unchecked
+    assert not unchecked
+    assert not retained

@@ -1,7 +1,7 @@
 """Two services of one group, whose names depend on their order in the file."""
 
 from relevo.model import Protocol, VirtualServer
-from tests.unit.node.balancer.test_balancer import Story, at, http, server, service, tcp
+from tests.unit.node.balancer.test_balancer import Scenario, at, http, server, service, tcp
 
 
 def test_dead_server_stays_down_when_same_name_services_swap_places() -> None:
@@ -11,6 +11,6 @@ def test_dead_server_stays_down_when_same_name_services_swap_places() -> None:
     def by_udp(namesakes: int) -> VirtualServer:
         return service(server(1, tcp(1)), group="DNS", namesakes=namesakes, protocol=Protocol.UDP)
 
-    story = Story(by_tcp(0), by_udp(1), dead={at(2)}).wait(20.0)
-    story.reload(by_udp(0), by_tcp(1))
-    assert {key.protocol: len(state.servers) for key, state in story.host.table.items()} == {"TCP": 0, "UDP": 1}
+    scenario = Scenario(by_tcp(0), by_udp(1), dead={at(2)}).wait(20.0)
+    scenario.reload(by_udp(0), by_tcp(1))
+    assert {key.protocol: len(state.servers) for key, state in scenario.host.table.items()} == {"TCP": 0, "UDP": 1}

@@ -9,8 +9,8 @@ from relevo.model.bgp import Bgp
 from relevo.model.checks import CheckTiming, TcpCheck
 from relevo.model.configuration import Directors, GlobalDefs
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
-from relevo.node.balancer.config_consistency import FILE_PATIENCE_S, TABLE_PATIENCE_S
-from relevo.node.balancer.hello_exchange import Cluster, DirectorChanged, SendHello
+from relevo.node.balancer.config_consistency import CONFIG_GRACE_S, TABLE_GRACE_S
+from relevo.node.balancer.hello_exchange import HelloExchange, PeerChanged, SendHello
 from relevo.node.balancer.peer_table import LOST_S
 from relevo.wire.hello import MAX_HELLO, Hello
 from relevo.wire.signed_hello import decode, encode
@@ -31,10 +31,10 @@ class Group:
 
     def __init__(self, *files):
         self.now = 100.0
-        self.directors = [Cluster(f"d{number}", 50.0) for number in range(len(files))]
+        self.directors = [HelloExchange(f"d{number}", 50.0) for number in range(len(files))]
         self.log = []
-        self.seen = [table(1, 2) for _ in files]
-        self.silenced = set()
+        self.tables = [table(1, 2) for _ in files]
+        self.without_routes = set()
         for number, numbers in enumerate(files):
             self.load(number, numbers)
 
@@ -42,27 +42,27 @@ class Group:
         services = (service(*(server(number) for number in numbers)),)
         self.directors[number].configure(Configuration(virtual_servers=services, bgp=BGP), self.now)
 
-    def talk(self, seconds, silent=()):
+    def exchange_hellos(self, seconds, silent=()):
         end = self.now + seconds
         while self.now < end:
             for number, director in enumerate(self.directors):
-                director.observe(self.seen[number])
-                for effect in director.expire([] if number in self.silenced else ["192.0.2.1/32"], self.now):
+                director.observe(self.tables[number])
+                for effect in director.expire([] if number in self.without_routes else ["192.0.2.1/32"], self.now):
                     if isinstance(effect, SendHello) and number not in silent:
                         self._send(number, effect.hello)
             self.now += 0.5
-            self.differing = [director.differing(self.now) for director in self.directors]
+            self.differing = [director.mismatch(self.now) for director in self.directors]
 
     def _send(self, source, hello):
         for number, director in enumerate(self.directors):
             if number != source:
-                effects = director.hear(f"10.0.0.{source + 1}", hello, self.now)
+                effects = director.receive(f"10.0.0.{source + 1}", hello, self.now)
                 self.log += [effect.text for effect in effects if isinstance(effect, Log)]
 
 
 def test_nodes_with_the_same_configuration_do_not_differ():
     group = Group((1, 2), (1, 2), (2, 1))
-    group.talk(60)
+    group.exchange_hellos(60)
     assert group.differing == ["", "", ""]
 
 
@@ -70,31 +70,31 @@ def test_discovered_servers_are_excluded_from_the_configuration_digest():
     group = Group((1, 2), (1, 2), (1, 2))
     found = msgspec.structs.replace(server(3), source="dns web.example.com")
     group.directors[0].configure(Configuration(virtual_servers=(service(server(1), server(2), found),), bgp=BGP), group.now)
-    group.talk(FILE_PATIENCE_S + 3)
+    group.exchange_hellos(CONFIG_GRACE_S + 3)
     assert group.differing == ["", "", ""]
 
 
 def test_different_configuration_is_reported_after_the_grace_period():
     group = Group((1, 2), (1, 2), (1, 3))
-    group.talk(FILE_PATIENCE_S - 1)
+    group.exchange_hellos(CONFIG_GRACE_S - 1)
     assert group.differing == ["", "", ""]
-    group.talk(3)
+    group.exchange_hellos(3)
     assert group.differing == ["", "", "2 of 3 nodes have different virtual servers in their configuration"]
 
 
 @pytest.mark.parametrize("files", [((1,), (2,)), ((1,), (1,), (2,), (2,)), ((1,), (2,), (3,)), ((1,), (1,), (2,), (3,))])
 def test_no_node_withdraws_without_a_majority(files):
     group = Group(*files)
-    group.talk(60)
+    group.exchange_hellos(60)
     assert set(group.differing) == {""}
 
 
 def test_rolling_reload_always_leaves_a_majority():
     group = Group(*[(1, 2)] * 5)
-    group.talk(5)
+    group.exchange_hellos(5)
     for number in range(5):
         group.load(number, (1, 2, 3))
-        group.talk(60)
+        group.exchange_hellos(60)
         assert sum(not reason for reason in group.differing) >= 3
     assert set(group.differing) == {""}
     assert "Peer d0 (10.0.0.1) changed its configuration: its virtual servers differ from this node's" in group.log
@@ -102,54 +102,54 @@ def test_rolling_reload_always_leaves_a_majority():
 
 def test_evaluating_a_copy_does_not_shorten_the_grace_period():
     group = Group((1, 2), (1, 2), (1, 2))
-    group.talk(3)
+    group.exchange_hellos(3)
     group.load(2, (1, 3))
-    group.directors[2].copy().differing(group.now - 2 * FILE_PATIENCE_S)
-    assert group.directors[2].differing(group.now) == ""
+    group.directors[2].copy().mismatch(group.now - 2 * CONFIG_GRACE_S)
+    assert group.directors[2].mismatch(group.now) == ""
 
 
 def test_different_table_is_reported_after_a_longer_grace_period():
     group = Group((1, 2), (1, 2), (1, 2))
-    group.seen[0] = table(1)
-    group.talk(TABLE_PATIENCE_S - 1)
+    group.tables[0] = table(1)
+    group.exchange_hellos(TABLE_GRACE_S - 1)
     assert group.differing == ["", "", ""]
-    group.talk(3)
+    group.exchange_hellos(3)
     assert group.differing == ["2 of 3 nodes have different real servers in their table", "", ""]
-    group.seen[0] = table(2, 1, weight=7)  # the order and the exact weight are ignored
-    group.talk(2)
+    group.tables[0] = table(2, 1, weight=7)  # the order and the exact weight are ignored
+    group.exchange_hellos(2)
     assert group.differing == ["", "", ""]
 
 
 def test_server_with_weight_0_is_excluded_from_the_table_digest():
     group = Group((1, 2), (1, 2), (1, 2))
-    [state], [resting] = table(1, 2), table(3, weight=0)
-    group.seen[0] = [msgspec.structs.replace(state, servers=state.servers + resting.servers)]
-    group.talk(TABLE_PATIENCE_S + 3)
+    [state], [drained] = table(1, 2), table(3, weight=0)
+    group.tables[0] = [msgspec.structs.replace(state, servers=state.servers + drained.servers)]
+    group.exchange_hellos(TABLE_GRACE_S + 3)
     assert group.differing == ["", "", ""]
 
 
 def test_announce_differing_ignores_a_mismatch():
     group = Group((1, 2), (1, 2), (1, 3))
-    stubborn = msgspec.structs.replace(BGP, announce_differing=True)
-    group.directors[2].configure(Configuration(virtual_servers=(service(server(9)),), bgp=stubborn), group.now)
-    group.talk(60)
+    always_announce = msgspec.structs.replace(BGP, announce_differing=True)
+    group.directors[2].configure(Configuration(virtual_servers=(service(server(9)),), bgp=always_announce), group.now)
+    group.exchange_hellos(60)
     assert group.differing[2] == ""
 
 
 def test_lost_peer_has_no_vote():
     group = Group((1, 2), (1, 2), (1, 3))
-    group.talk(2)
-    group.talk(LOST_S + 3, silent=(0,))
+    group.exchange_hellos(2)
+    group.exchange_hellos(LOST_S + 3, silent=(0,))
     assert group.differing == ["", "", ""]
-    assert "10.0.0.1" not in group.directors[1].roster.peers
+    assert "10.0.0.1" not in group.directors[1].peer_table.peers
 
 
 def test_peer_without_routes_has_no_vote():
     """Two racks without servers must not make the only rack that has servers withdraw."""
     group = Group((1, 2), (1, 2), (1, 2))
-    group.seen[0] = group.seen[1] = table()
-    group.silenced = {0, 1}
-    group.talk(TABLE_PATIENCE_S + 10)
+    group.tables[0] = group.tables[1] = table()
+    group.without_routes = {0, 1}
+    group.exchange_hellos(TABLE_GRACE_S + 10)
     assert group.differing[2] == ""
 
 
@@ -160,49 +160,49 @@ def test_slow_checks_extend_the_grace_period():
     for director in group.directors:
         servers = (server(1), msgspec.structs.replace(server(2), checks=(slow,)))
         director.configure(Configuration(virtual_servers=(service(*servers),), bgp=BGP), group.now)
-    group.seen[0] = table(1)
-    group.talk(60 + 5 + 1 + 5)
+    group.tables[0] = table(1)
+    group.exchange_hellos(60 + 5 + 1 + 5)
     assert group.differing == ["", "", ""]
-    group.talk(10)
+    group.exchange_hellos(10)
     assert group.differing[0]
 
 
 def test_replayed_hello_does_not_revive_a_lost_peer():
     group = Group((1,), (1,))
-    group.talk(5)
-    heard = group.directors[0].roster.peers["10.0.0.2"].hello
-    group.talk(LOST_S + 3, silent=(1,))
-    assert group.directors[0].hear("10.0.0.2", heard, group.now) == []
-    assert not group.directors[0].roster.peers
-    assert group.directors[0].hear("10.0.0.2", msgspec.structs.replace(heard, number=1000), group.now)
-    assert list(group.directors[0].roster.peers) == ["10.0.0.2"]
+    group.exchange_hellos(5)
+    heard = group.directors[0].peer_table.peers["10.0.0.2"].hello
+    group.exchange_hellos(LOST_S + 3, silent=(1,))
+    assert group.directors[0].receive("10.0.0.2", heard, group.now) == []
+    assert not group.directors[0].peer_table.peers
+    assert group.directors[0].receive("10.0.0.2", msgspec.structs.replace(heard, number=1000), group.now)
+    assert list(group.directors[0].peer_table.peers) == ["10.0.0.2"]
 
 
 def test_old_hellos_are_rejected():
     group = Group((1,), (1,))
-    group.talk(5)
-    heard = group.directors[0].roster.peers["10.0.0.2"].hello
+    group.exchange_hellos(5)
+    heard = group.directors[0].peer_table.peers["10.0.0.2"].hello
     old = msgspec.structs.replace(heard, number=1, services="other")
-    assert group.directors[0].hear("10.0.0.2", old, group.now) == []
-    assert group.directors[0].roster.peers["10.0.0.2"].hello == heard
-    assert group.directors[0].roster.refused == {"old": 1}
+    assert group.directors[0].receive("10.0.0.2", old, group.now) == []
+    assert group.directors[0].peer_table.peers["10.0.0.2"].hello == heard
+    assert group.directors[0].peer_table.refused == {"old": 1}
 
 
 def test_messages_are_signed():
     hello = Hello("d1", 1.5, 2, "a", "b", 30, tuple(f"2001:db8:ffff:ffff:ffff:ffff:ffff:{n:x}/128" for n in range(16)), 7)
-    way = "10.0.0.1", "10.0.0.2"
-    sent = encode(hello, KEY, *way)
-    assert decode(sent, KEY, *way) == hello
+    endpoints = "10.0.0.1", "10.0.0.2"
+    sent = encode(hello, KEY, *endpoints)
+    assert decode(sent, KEY, *endpoints) == hello
     assert len(sent) < MAX_HELLO
-    assert decode(sent, b"another one", *way) == decode(encode(hello, b"", *way), KEY, *way) == "another key"
+    assert decode(sent, b"another one", *endpoints) == decode(encode(hello, b"", *endpoints), KEY, *endpoints) == "another key"
     assert decode(sent, KEY, "10.0.0.3", "10.0.0.2") == "another key", "the signature covers the sender's address"
-    for nonsense in (encode(hello, b"", *way)[32:-1], b"\xc1", b"\x91" * 1300):
-        assert decode(bytes(32) + nonsense, b"", *way) == "not readable"
-    assert decode(bytes(5000), b"", *way) == "too long"
+    for garbage in (encode(hello, b"", *endpoints)[32:-1], b"\xc1", b"\x91" * 1300):
+        assert decode(bytes(32) + garbage, b"", *endpoints) == "not readable"
+    assert decode(bytes(5000), b"", *endpoints) == "too long"
 
 
 def test_hello_uses_the_current_router_id():
-    cluster, names = Cluster("host", 50.0), []
+    cluster, names = HelloExchange("host", 50.0), []
     for second, router_id in enumerate(("lb1", "paris", "")):
         cluster.configure(Configuration(global_defs=GlobalDefs(router_id=router_id), bgp=BGP), second)
         names += [effect.hello.name for effect in cluster.expire([], second) if isinstance(effect, SendHello)]
@@ -210,32 +210,32 @@ def test_hello_uses_the_current_router_id():
 
 
 def test_peer_removed_by_a_reload_is_not_reported_until_it_is_added_again():
-    cluster, told = Cluster("a", 50.0), []
+    cluster, reported = HelloExchange("a", 50.0), []
     three = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
     for now, addresses in ((100.0, three), (110.0, three[:1]), (120.0, three)):
         cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(addresses))), now)
-        cluster.roster.await_others(addresses[1:], now)
+        cluster.peer_table.expect_peers(addresses[1:], now)
         if now == 100.0:
-            cluster.hear("10.0.0.2", Hello("b", 50.0, 1, "", "", 0, (), 0), now + 5)
-        told.append([effect.address for effect in cluster.expire([], now + 5) if isinstance(effect, DirectorChanged)])
-    assert told == [["10.0.0.3"], [], ["10.0.0.2", "10.0.0.3"]]
+            cluster.receive("10.0.0.2", Hello("b", 50.0, 1, "", "", 0, (), 0), now + 5)
+        reported.append([effect.address for effect in cluster.expire([], now + 5) if isinstance(effect, PeerChanged)])
+    assert reported == [["10.0.0.3"], [], ["10.0.0.2", "10.0.0.3"]]
 
 
 def test_silent_peer_and_its_return_are_reported_once():
     """A peer that has never sent a hello is reported too: its daemon may be stopped, or a firewall may block it."""
-    cluster, now = Cluster("a", 50.0), 100.0
+    cluster, now = HelloExchange("a", 50.0), 100.0
     cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2", "10.0.0.3")))), now)
-    cluster.roster.await_others(("10.0.0.2", "10.0.0.3"), now)
-    told = []
+    cluster.peer_table.expect_peers(("10.0.0.2", "10.0.0.3"), now)
+    reported = []
     for second in range(30):
         now += 1
-        told += [(second, each) for each in cluster.expire([], now) if isinstance(each, DirectorChanged)]
+        reported += [(second, each) for each in cluster.expire([], now) if isinstance(each, PeerChanged)]
         if not 10 <= second < 20:
             hello = Hello("b", 50.0, second + 1, "", "", 0, (), 0)
-            told += [(second, each) for each in cluster.hear("10.0.0.2", hello, now) if isinstance(each, DirectorChanged)]
-    assert told == [
-        (3, DirectorChanged("10.0.0.3", "", heard=False)),
-        (13, DirectorChanged("10.0.0.2", "b", heard=False)),
-        (20, DirectorChanged("10.0.0.2", "b", heard=True)),
+            reported += [(second, each) for each in cluster.receive("10.0.0.2", hello, now) if isinstance(each, PeerChanged)]
+    assert reported == [
+        (3, PeerChanged("10.0.0.3", "", heard=False)),
+        (13, PeerChanged("10.0.0.2", "b", heard=False)),
+        (20, PeerChanged("10.0.0.2", "b", heard=True)),
     ]
-    assert list(cluster.roster.silent) == ["10.0.0.3"]
+    assert list(cluster.peer_table.silent) == ["10.0.0.3"]

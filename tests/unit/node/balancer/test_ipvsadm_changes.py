@@ -29,39 +29,37 @@ def table(connections, size, key=KEY):
     ]
 
 
-def seen(states):
+def counters(states):
     return [(state.traffic.connections, state.servers[0].traffic.bytes_in) for state in states]
 
 
 def test_manual_services_are_tracked_until_they_are_deleted():
-    hand = ManualChanges()
-    hand.note(AddService(ServiceEntry(key=KEY)), "")
-    hand.note(AddService(ServiceEntry(key=OTHER)), "service already exists")
-    assert hand.services == {KEY}
-    hand.note(DeleteService(KEY), "")
-    assert hand.services == set()
+    manual = ManualChanges()
+    manual.record(AddService(ServiceEntry(key=KEY)), "")
+    manual.record(AddService(ServiceEntry(key=OTHER)), "service already exists")
+    assert manual.services == {KEY}
+    manual.record(DeleteService(KEY), "")
+    assert manual.services == set()
 
 
 def test_counters_restart_at_0_after_zeroing():
-    hand = ManualChanges()
-    hand.zero(table(5, 1000), KEY)
-    assert seen(hand.since_zero(table(7, 1500))) == [(2, 500)]
-    assert seen(hand.since_zero(table(7, 1500, OTHER))) == [(7, 1500)]
-    hand.zero(table(9, 2000, OTHER), None)
-    assert seen(hand.since_zero(table(9, 2001, OTHER))) == [(0, 1)]
+    manual = ManualChanges()
+    manual.zero(table(5, 1000), KEY)
+    assert counters(manual.since_zero(table(7, 1500))) == [(2, 500)]
+    assert counters(manual.since_zero(table(7, 1500, OTHER))) == [(7, 1500)]
+    manual.zero(table(9, 2000, OTHER), None)
+    assert counters(manual.since_zero(table(9, 2001, OTHER))) == [(0, 1)]
 
 
 def test_removed_server_counts_from_0_and_never_below():
-    hand = ManualChanges()
-    hand.zero(table(5, 1000), None)
-    assert seen(hand.since_zero(table(6, 10))) == [(1, 0)]
-    hand.forget(DeleteServer(KEY, AT))
-    assert seen(hand.since_zero(table(6, 10))) == [(1, 10)]
-    hand.forget(DeleteService(KEY))
-    assert seen(hand.since_zero(table(6, 10))) == [(6, 10)]
+    manual = ManualChanges()
+    manual.zero(table(5, 1000), None)
+    assert counters(manual.since_zero(table(6, 10))) == [(1, 0)]
+    manual.forget(DeleteServer(KEY, AT))
+    assert counters(manual.since_zero(table(6, 10))) == [(1, 10)]
+    manual.forget(DeleteService(KEY))
+    assert counters(manual.since_zero(table(6, 10))) == [(6, 10)]
 
 
 def test_removed_timeouts_revert_to_the_ipvs_defaults():
-    assert PlaneTimeouts(0, 60, 0).in_place_of(PlaneTimeouts(7200, 0, 0), PlaneTimeouts(900, 120, 300)) == PlaneTimeouts(
-        900, 60, 0
-    )
+    assert PlaneTimeouts(0, 60, 0).replacing(PlaneTimeouts(7200, 0, 0), PlaneTimeouts(900, 120, 300)) == PlaneTimeouts(900, 60, 0)

@@ -18,7 +18,7 @@ from relevo.model.service_table import (
 )
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.planes.table import ServiceTable
-from tests.unit.planes.tables import KEY, OTHER, at, entry, named, server
+from tests.unit.planes.tables import KEY, OTHER, at, entry, name_of, server
 
 
 def observed(*servers, key=KEY, **changes):
@@ -112,8 +112,8 @@ def test_new_table_lists_servers_newest_first(desired):
     table = ServiceTable()
     table.apply(reconcile(desired, []))
     for item in desired:
-        held = [named(s.entry.endpoint) for s in table.services[item.service.key].servers]
-        assert held[::-1] == [named(s.endpoint) for s in item.servers]
+        held = [name_of(s.entry.endpoint) for s in table.services[item.service.key].servers]
+        assert held[::-1] == [name_of(s.endpoint) for s in item.servers]
 
 
 @given(SERVICES, SERVICES)

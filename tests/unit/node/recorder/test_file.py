@@ -10,22 +10,22 @@ import pytest
 
 from relevo.errors import RecordingError
 from relevo.model import Configuration
-from relevo.node.recorder.file import read, written
+from relevo.node.recorder.file import encode_recording, read
 from relevo.node.recorder.replay import replay
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
-from relevo.node.vrrp.inputs import World
+from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
+from relevo.node.vrrp.inputs import NetworkState
 
 
 def recording() -> bytes:
     memory = bytearray(SIZE)
-    node = DirectorRecorder(DirectorStart(configuration=Configuration(), world=World()), memory, utc=lambda: 1_760_000_000.0)
+    node = VrrpRecorder(VrrpStart(configuration=Configuration(), world=NetworkState()), memory, utc=lambda: 1_760_000_000.0)
     node.start(0.0)
     node.expire(5.0)
-    return written({"director": memory}, "1.0", "lb1", 1_760_000_005.0)
+    return encode_recording({"director": memory}, "1.0", "lb1", 1_760_000_005.0)
 
 
-def closed(*lines: bytes) -> bytes:
+def with_end_record(*lines: bytes) -> bytes:
     """Return these lines with a valid end record, as in a deliberately crafted file."""
     content = b"".join(line + b"\n" for line in lines)
     end = {"note": "end", "notes": len(lines), "sha256": hashlib.sha256(content).hexdigest()}
@@ -52,23 +52,27 @@ CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
     "missing line": (lambda c: c.replace(SEGMENT + b"\n", b""), "the file was modified", "unedited original file"),
     "other format": (lambda c: c.replace(b'"format":1', b'"format":2'), "unsupported recording format", "1.0"),
     "unknown input type": (
-        lambda _: closed(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"Popen"}'),
+        lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"Popen"}'),
         "cannot decode segment 1 of process 'director'",
         "",
     ),
     "wrong field type": (
-        lambda _: closed(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"PlaneReady","fields":{"ready":"ls"}}'),
+        lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"PlaneReady","fields":{"ready":"ls"}}'),
         "cannot decode segment 1 of process 'director'",
         "",
     ),
     "dangling reference": (
-        lambda _: closed(HEAD, SEGMENT, b'{"note":"called","at":1.0,"inputs":[7]}'),
+        lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"called","at":1.0,"inputs":[7]}'),
         "cannot decode segment",
         "",
     ),
-    "record before any segment": (lambda _: closed(HEAD, b'{"note":"called","at":1.0}'), "line 2 is not a valid record", ""),
+    "record before any segment": (
+        lambda _: with_end_record(HEAD, b'{"note":"called","at":1.0}'),
+        "line 2 is not a valid record",
+        "",
+    ),
     "unknown record type": (
-        lambda _: closed(HEAD, SEGMENT, b'{"note":"run","command":"ls"}'),
+        lambda _: with_end_record(HEAD, SEGMENT, b'{"note":"run","command":"ls"}'),
         "line 3 is not a valid record",
         "",
     ),
@@ -78,10 +82,10 @@ CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
 @pytest.mark.parametrize("case", CASES)
 def test_invalid_recording_gives_an_error_and_a_hint(case: str) -> None:
     damage, reason, hint = CASES[case]
-    with pytest.raises(RecordingError) as refused:
+    with pytest.raises(RecordingError) as raised:
         read(damage(recording()))
-    assert reason in str(refused.value)
-    assert hint in refused.value.hint
+    assert reason in str(raised.value)
+    assert hint in raised.value.hint
 
 
 def test_recording_round_trips() -> None:

@@ -15,28 +15,35 @@ from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
 from relevo.model.link import Link
 from relevo.model.service_table import EditServer
-from relevo.node.balancer.bgp import RouteChanged, Withheld
-from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, PlaneFailed, TableMatched, UseConfiguration
-from relevo.node.plan.vrrp import rehearse_director
+from relevo.node.balancer.bgp import RouteChanged, WithholdReason
+from relevo.node.balancer.inputs import (
+    DrainRoutes,
+    HelloReceived,
+    PeersConfigured,
+    PlaneFailed,
+    TableReconciled,
+    UseConfiguration,
+)
+from relevo.node.plan.vrrp import dry_run_vrrp
 from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
 from relevo.node.recorder.decode_calls import Segment
 from relevo.node.recorder.recorder import PAUSE_S
 from relevo.node.recorder.records import Gap
-from relevo.node.recorder.replay import Ended, replay
+from relevo.node.recorder.replay import Crashed, replay
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.recorder.vrrp import DirectorRecorder, DirectorStart
-from relevo.node.vrrp.effects import DirectorChanged, InstanceChanged, OpenPort, SessionChanged
-from relevo.node.vrrp.engine import Director
+from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
+from relevo.node.vrrp.effects import InstanceChanged, OpenSocket, PeerChanged, SessionChanged
+from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import (
     BfdReceived,
     Configure,
     Confirmed,
+    InterfaceAddress,
+    NetworkState,
     Observation,
     ObservedAddress,
     PacketReceived,
-    PortOpened,
-    SetAddress,
-    World,
+    SocketOpened,
 )
 from relevo.sim.services import ServiceHost
 from relevo.wire.bfd import ControlPacket, SessionState, encode
@@ -45,7 +52,7 @@ from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings
 
-WORLD = World({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(SetAddress(1, "10.0.0.1", 24)),))
+NETWORK = NetworkState({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(InterfaceAddress(1, "10.0.0.1", 24)),))
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))
 
 
@@ -54,11 +61,11 @@ class Recorded:
 
     def __init__(self, configuration: Configuration) -> None:
         self.memory = bytearray(SIZE)
-        start = DirectorStart(configuration=configuration, world=WORLD)
+        start = VrrpStart(configuration=configuration, world=NETWORK)
         numbers = count(1)
-        self.node = DirectorRecorder(start, self.memory, draw=lambda: next(numbers) % 97 / 97, utc=lambda: 1000.0)
+        self.node = VrrpRecorder(start, self.memory, draw=lambda: next(numbers) % 97 / 97, utc=lambda: 1000.0)
         effects = self.node.start(0.0)
-        self.node.receive_all([PortOpened(each.router) for each in effects if isinstance(each, OpenPort)], 0.0)
+        self.node.receive_all([SocketOpened(each.router) for each in effects if isinstance(each, OpenSocket)], 0.0)
 
     def segments(self) -> list[Segment]:
         return recordings.segments(director=self.memory)
@@ -90,20 +97,20 @@ def test_flood_is_recorded_as_a_gap_with_a_count() -> None:
 
 
 def test_crashing_input_is_recorded_and_crashes_the_replay(monkeypatch: pytest.MonkeyPatch) -> None:
-    present = Director.receive_all
+    present = VrrpEngine.receive_all
 
-    def receive_all(self: Director, inputs: object, now: float) -> object:
+    def receive_all(self: VrrpEngine, inputs: object, now: float) -> object:
         found = list(inputs)  # type: ignore[call-overload]
         if packet(13) in found:
             raise ZeroDivisionError("a fault")
         return present(self, found, now)
 
-    monkeypatch.setattr(Director, "receive_all", receive_all)
+    monkeypatch.setattr(VrrpEngine, "receive_all", receive_all)
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     with pytest.raises(ZeroDivisionError):
         recorded.node.receive(packet(13), 5.0)
     outcome = replay(recorded.segments())
-    assert outcome.moments[-1].what == Ended("ZeroDivisionError: a fault")
+    assert outcome.moments[-1].what == Crashed("ZeroDivisionError: a fault")
     assert outcome.difference is None
 
 
@@ -111,10 +118,10 @@ def test_dry_run_is_not_recorded_and_consumes_no_random_numbers() -> None:
     """A BFD session draws a random discriminator: a replay with a different one would reject the recorded packets."""
     session = BfdSession(name="B", neighbour="10.0.0.2")
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
-    with_session = Configure(Configuration(vrrp_instances=(INSTANCE,), bfd_sessions=(session,)), WORLD)
-    rehearse_director(recorded.node.director, with_session, 1.0)
+    with_session = Configure(Configuration(vrrp_instances=(INSTANCE,), bfd_sessions=(session,)), NETWORK)
+    dry_run_vrrp(recorded.node.engine, with_session, 1.0)
     recorded.node.receive(with_session, 2.0)
-    (machine,) = recorded.node.director.sessions.machines.values()
+    (machine,) = recorded.node.engine.sessions.machines.values()
     for state in (SessionState.DOWN, SessionState.UP):
         answer = ControlPacket(state, 3, 7, machine.discriminator, 0.1, 0.1)
         recorded.node.receive(BfdReceived("10.0.0.2", 255, encode(answer)), 2.5)
@@ -126,17 +133,17 @@ def test_dry_run_is_not_recorded_and_consumes_no_random_numbers() -> None:
 def test_bfd_session_stays_up_when_a_replay_starts_later() -> None:
     session = BfdSession(name="B", neighbour="10.0.0.2")
     recorded = Recorded(Configuration(bfd_sessions=(session,)))
-    (machine,) = recorded.node.director.sessions.machines.values()
+    (machine,) = recorded.node.engine.sessions.machines.values()
 
-    def hear(state: SessionState, now: float) -> None:
+    def receive_bfd(state: SessionState, now: float) -> None:
         answer = ControlPacket(state, 3, 7, machine.discriminator, 0.1, 0.1)
         recorded.node.receive(BfdReceived("10.0.0.2", 255, encode(answer)), now)
 
-    hear(SessionState.DOWN, 1.0)
-    hear(SessionState.UP, 1.0)
+    receive_bfd(SessionState.DOWN, 1.0)
+    receive_bfd(SessionState.UP, 1.0)
     recorded.node.begin(1.1)
     for tenth in range(11, 1000):
-        hear(SessionState.UP, tenth / 10)
+        receive_bfd(SessionState.UP, tenth / 10)
         recorded.node.expire(tenth / 10)
     recorded.node.expire(110.0)
     outcome = replay([each for each in recorded.segments() if each.number > 1])
@@ -160,7 +167,7 @@ def test_recorder_error_does_not_crash_the_master(monkeypatch: pytest.MonkeyPatc
     recorded.node.begin(2.0)
     recorded.node.expire(5.0)
     recorded.node.receive(Confirmed(), 5.0)
-    assert str(recorded.node.director.routers["V"].machine.state) == "MASTER"
+    assert str(recorded.node.engine.routers["V"].machine.state) == "MASTER"
     happened = [moment.what for moment in replay(recorded.segments()).moments]
     assert {gap.reason.partition("(")[0] for gap in happened if isinstance(gap, Gap)} == {
         "UnicodeEncodeError",
@@ -174,14 +181,14 @@ def test_silent_peer_is_reproduced_by_a_replay() -> None:
     memory = bytearray(SIZE)
     node = BalancerRecorder(BalancerStart(name="lb1", started_at=1.0), memory, draw=lambda: 0.5, utc=lambda: 1000.0)
     node.receive(UseConfiguration(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2"))))), 0.0)
-    node.receive(OthersKnown(("10.0.0.2",)), 0.0)
+    node.receive(PeersConfigured(("10.0.0.2",)), 0.0)
     for second in range(1, 20):
-        node.receive(HelloHeard("10.0.0.2", Hello("lb2", 1.0, second, connections=17 * second)), float(second))
+        node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, second, connections=17 * second)), float(second))
         node.expire(float(second))
     for second in range(20, 30):
         node.expire(float(second))
-    node.receive(HelloHeard("10.0.0.2", Hello("lb2", 1.0, 77)), 30.0)
-    changes = recordings.decisions(recordings.segments(balancer=memory), DirectorChanged)
+    node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, 77)), 30.0)
+    changes = recordings.decisions(recordings.segments(balancer=memory), PeerChanged)
     assert [change.heard for change in changes] == [False, True]
 
 
@@ -204,13 +211,13 @@ def test_frequent_reconfigurations_do_not_evict_the_start_of_a_segment() -> None
 
 def test_decisions_in_a_gap_keep_their_own_times() -> None:
     noise = random.Random(1).randbytes(SIZE).hex()
-    start = DirectorStart(
-        configuration=Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)), world=WORLD
+    start = VrrpStart(
+        configuration=Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)), world=NETWORK
     )
     memory, now = bytearray(SIZE), 0.0
-    node = DirectorRecorder(start, memory, utc=lambda: 1000.0 + now)
+    node = VrrpRecorder(start, memory, utc=lambda: 1000.0 + now)
     node.start(now)
-    for now, observed in ((1.0, PortOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
+    for now, observed in ((1.0, SocketOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
         node.expire(now) if observed is None else node.receive(observed, now)
     moments = replay(recordings.segments(director=memory)).moments
     times = [(moment.clock, getattr(moment.what, "state", "gap")) for moment in moments]
@@ -226,13 +233,13 @@ def test_empty_input_batch_is_not_recorded_as_a_timer_call() -> None:
 
 def test_routes_stay_withdrawn_when_a_replay_starts_after_a_drain() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
-    node.receive(Leave(), 1.0)
+    node.receive(DrainRoutes(), 1.0)
     for second in range(2, 30):
-        node.receive(TableMatched(()), float(second))
+        node.receive(TableReconciled(()), float(second))
     node.begin(30.0)
-    node.receive(TableMatched(()), 31.0)
-    node.receive(Leave(back=True), 200.0)
-    node.receive(TableMatched(()), 200.0)
+    node.receive(TableReconciled(()), 31.0)
+    node.receive(DrainRoutes(back=True), 200.0)
+    node.receive(TableReconciled(()), 200.0)
     (change,) = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
     assert change.route is not None
 
@@ -241,16 +248,16 @@ def test_flap_damping_is_restored_from_the_snapshot() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
 
     def flap(at: float) -> None:
-        node.receive(TableMatched(()), at)
+        node.receive(TableReconciled(()), at)
         node.receive(PlaneFailed("no answer"), at + 1.0)
         node.receive(PlaneFailed("no answer"), at + 2.0)
-        node.receive(TableMatched(()), at + 3.0)
+        node.receive(TableReconciled(()), at + 3.0)
 
     flap(10.0)
     node.begin(30.0)
     flap(200.0)
     *_, last = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
-    assert last.why == Withheld.FLAPPING
+    assert last.why == WithholdReason.FLAPPING
 
 
 def test_slow_start_in_the_snapshot_causes_no_replay_difference() -> None:

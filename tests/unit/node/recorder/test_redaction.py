@@ -21,12 +21,12 @@ from relevo.model import (
 from relevo.model.configuration import Mail
 from relevo.model.tls import TlsClient
 from relevo.node.recorder.decode_calls import calls
-from relevo.node.recorder.file import read, written
-from relevo.node.recorder.records import unpacked
+from relevo.node.recorder.file import encode_recording, read
+from relevo.node.recorder.records import unpack
 from relevo.node.recorder.replay import replay
 from relevo.node.recorder.ring_buffer import segments
 from relevo.node.vrrp.effects import InstanceChanged
-from relevo.node.vrrp.inputs import Configure, PacketReceived, SetAddress
+from relevo.node.vrrp.inputs import Configure, InterfaceAddress, PacketReceived
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 
@@ -40,7 +40,7 @@ def plain(password: str) -> dict[str, object]:
     return {"version": 2, "authentication": Authentication(AuthenticationType.PASS, password)}
 
 
-def sealed(password: str) -> dict[str, object]:
+def with_ah(password: str) -> dict[str, object]:
     return {"version": 2, "authentication": Authentication(AuthenticationType.AH, password)}
 
 
@@ -65,7 +65,7 @@ def pair(ours: dict[str, object], theirs: dict[str, object], subnet: str = "10.0
     for number, (priority, changes) in enumerate(((100, ours), (150, theirs)), 1):
         host = Host(f"lb{number}", simulation)
         index = host.kernel.add_link("eth0").index
-        host.kernel.add(SetAddress(index, f"{subnet}{number}", 64 if ":" in subnet else 24))
+        host.kernel.add(InterfaceAddress(index, f"{subnet}{number}", 64 if ":" in subnet else 24))
         host.attach("eth0", "lan")
         host.start(configuration(priority, changes, subnet))
         hosts.append(host)
@@ -78,11 +78,11 @@ def pair(ours: dict[str, object], theirs: dict[str, object], subnet: str = "10.0
 def packets(host: Host) -> list[PacketReceived]:
     """Return the received packets, with their secrets, as stored in the worker's memory."""
     (segment,) = segments(host.recording)
-    heard = [given for call in calls(unpacked(segment.notes)) for given in call.inputs]
-    return [given for given in heard if isinstance(given, PacketReceived)]
+    inputs = [given for call in calls(unpack(segment.records)) for given in call.inputs]
+    return [given for given in inputs if isinstance(given, PacketReceived)]
 
 
-def spellings(secret: bytes) -> Iterator[bytes]:
+def encodings(secret: bytes) -> Iterator[bytes]:
     """Yield the possible encodings of a secret: raw, hexadecimal, and base64 at each of its three alignments."""
     yield secret
     yield secret.hex().encode()
@@ -94,7 +94,7 @@ def spellings(secret: bytes) -> Iterator[bytes]:
 
 CASES = {
     "password": (plain, PASSWORD, OTHER, "10.0.0."),
-    "authentication header": (sealed, PASSWORD, OTHER, "10.0.0."),
+    "authentication header": (with_ah, PASSWORD, OTHER, "10.0.0."),
     "signature": (signed, KEY, OTHER_KEY, "10.0.0."),
     "signature, version 2": (lambda key: signed(key, version=2), KEY, OTHER_KEY, "10.0.0."),
     "signature, IPv6": (lambda key: signed(key, multicast_group="ff02::12"), KEY, OTHER_KEY, "fe80::"),
@@ -108,14 +108,14 @@ def test_redacted_replay_accepts_and_rejects_the_same_adverts(case: str, agrees:
     host = pair(made(secret), made(secret if agrees else other), subnet)
     masters = [str(event.reason) for event in host.events if isinstance(event, InstanceChanged) and event.state == "MASTER"]
     assert masters[0].startswith("master " if agrees else "elected after ")
-    content = written({"director": host.recording}, "0.2", "lb1", 10.0)
+    content = encode_recording({"director": host.recording}, "0.2", "lb1", 10.0)
     outcome = replay(read(content))
     assert outcome.difference is None
     assert [moment.what for moment in outcome.moments] == [event for event in host.events if isinstance(event, InstanceChanged)]
     secrets = [known if isinstance(known, bytes) else known.encode() for known in (secret, other, WEBHOOK, TLS)]
     if made is not plain:  # a signature would allow a short password to be found by brute force
         secrets += [(packet.envelope.headers or packet.payload)[-SIGNATURE:] for packet in packets(host) if packet.envelope]
-    assert not [spelling for known in secrets for spelling in spellings(known) if spelling in content]
+    assert not [encoding for known in secrets for encoding in encodings(known) if encoding in content]
 
 
 def test_secrets_in_reloads_and_malformed_packets_are_redacted() -> None:
@@ -129,9 +129,9 @@ def test_secrets_in_reloads_and_malformed_packets_are_redacted() -> None:
         b"",
         b"\x21",
     ):
-        host._give(replace(packet, payload=payload))
-        host._give(replace(packet, payload=payload, envelope=None))
-    host._give(Configure(configuration(100, plain(OTHER), "10.0.0."), host.look(host.director.configuration)))
-    content = written({"director": host.recording}, "0.2", "lb1", 10.0)
+        host._send_input(replace(packet, payload=payload))
+        host._send_input(replace(packet, payload=payload, envelope=None))
+    host._send_input(Configure(configuration(100, plain(OTHER), "10.0.0."), host.network_state(host.director.configuration)))
+    content = encode_recording({"director": host.recording}, "0.2", "lb1", 10.0)
     assert replay(read(content)).difference is None
-    assert not [each for secret in (PASSWORD, OTHER) for each in spellings(secret.encode()) if each in content]
+    assert not [each for secret in (PASSWORD, OTHER) for each in encodings(secret.encode()) if each in content]

@@ -4,7 +4,7 @@ import pytest
 
 from relevo.model import VirtualAddress
 from relevo.model.problems import Kind
-from relevo.node.vrrp.inputs import SetAddress
+from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from tests.sim.test_segment import VIP, Cluster
 
@@ -20,10 +20,10 @@ def kinds(cluster):
     return [[condition.kind for condition in host.conditions()] for host in cluster.hosts[:2]]
 
 
-def stranger(cluster, address):
+def foreign_host(cluster, address):
     """Return a host that does not run Relevo, has this address, and announces it once."""
     host = Host("printer", cluster.simulation)
-    host.kernel.add(SetAddress(host.kernel.add_link("eth0").index, address, 24))
+    host.kernel.add(InterfaceAddress(host.kernel.add_link("eth0").index, address, 24))
     host.attach("eth0", "lan")
     cluster.simulation.announce(host, "lan", address)
     return host
@@ -34,11 +34,11 @@ def stranger(cluster, address):
 )
 def test_split_brain_without_adverts_is_reported_by_both_nodes_until_it_ends(changes):
     cluster = pair(**changes)
-    cluster.lan.deaf.add("n1")
+    cluster.lan.vrrp_blocked.add("n1")
     for time in (18.0, 700.0, 1300.0):  # by then one announces once in ten minutes, and the other never
         assert kinds(cluster.run(time)) == [[Kind.TWO_MASTERS]] * 2
     assert [len([line for line in host.log if "may have two masters" in line.text]) for host in cluster.hosts] == [1, 1]
-    cluster.lan.deaf.clear()
+    cluster.lan.vrrp_blocked.clear()
     assert kinds(cluster.run(1308.0)) == [[], []]
 
 
@@ -53,7 +53,7 @@ def test_takeover_is_not_reported_as_split_brain(end):
 
 def test_host_using_the_vip_is_reported_while_it_has_it():
     cluster = pair()
-    printer = stranger(cluster, VIP.address)
+    printer = foreign_host(cluster, VIP.address)
     (condition,) = cluster.run(100.0).hosts[0].conditions()
     assert str(condition) == f"VI_1 may have two masters (split brain): 70:72:69:6e:74:65 is also using {VIP.address}"
     printer.kernel.addresses.clear()
@@ -62,11 +62,11 @@ def test_host_using_the_vip_is_reported_while_it_has_it():
 
 def test_clone_with_the_node_address_is_reported():
     cluster = pair()
-    stranger(cluster, "10.0.0.2")
-    assert kinds(cluster.run(60.0)) == [[], [Kind.ADDRESS_TAKEN]]
+    foreign_host(cluster, "10.0.0.2")
+    assert kinds(cluster.run(60.0)) == [[], [Kind.ADDRESS_CONFLICT]]
 
 
 def test_single_use_of_the_vip_is_not_a_conflict():
     cluster = pair()
-    stranger(cluster, VIP.address).kernel.addresses.clear()
+    foreign_host(cluster, VIP.address).kernel.addresses.clear()
     assert kinds(cluster.run(13.0)) == [[], []]

@@ -39,24 +39,24 @@ from relevo.model.configuration import StaticNetwork
 from relevo.model.link import Link
 from relevo.model.routes import NextHop, Route, Rule
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceNoticed, RemoveAddress, RemoveRoute
-from relevo.node.vrrp.engine import Director, startup_hold_s
+from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
 from relevo.node.vrrp.inputs import (
     AddressClaimed,
+    AddressOperationFailed,
     AnnouncementFailed,
     BfdReceived,
     Configure,
-    HandOverRequested,
+    FailoverRequested,
+    InterfaceAddress,
+    NetworkState,
     Observation,
     ObservedAddress,
-    OperationFailed,
     PacketReceived,
     PlaneReady,
-    PortFailed,
     SendFailed,
-    SetAddress,
+    SocketFailed,
     StopRequested,
     Synced,
-    World,
 )
 from relevo.node.vrrp.interfaces import LinkDelays
 from relevo.sim.host import Host
@@ -76,23 +76,23 @@ def instance(name="V", **changes):
     return VrrpInstance(**values | changes)
 
 
-def file(*instances, groups=()):
+def configuration_of(*instances, groups=()):
     return Configuration(vrrp_instances=instances, sync_groups=groups)
 
 
-def made(*links):
+def make_host(*links):
     simulation = Simulation()
     host = Host("a", simulation)
     for number, name in enumerate(links or ("eth0", "eth1")):
         link = host.kernel.add_link(name)
         host.attach(name, name)
-        host.kernel.add(SetAddress(link.index, f"10.0.{number}.1", 24))
+        host.kernel.add(InterfaceAddress(link.index, f"10.0.{number}.1", 24))
     return host
 
 
-def started(*instances, groups=(), settle=5.0, **how):
-    host = made()
-    host.start(file(*(instances or (instance(),)), groups=groups), **how)
+def started(*instances, groups=(), settle=5.0, **options):
+    host = make_host()
+    host.start(configuration_of(*(instances or (instance(),)), groups=groups), **options)
     host.simulation.run(settle)
     return host
 
@@ -131,7 +131,7 @@ def test_master_enters_fault_without_its_own_address_and_recovers():
     assert machine(host).state is State.FAULT
     assert str(machine(host).reason) == "interface eth0 has no IPv4 address of its own"
     assert addresses(host) == {("eth1", "10.0.1.1")}
-    host.kernel.add(SetAddress(1, "10.0.0.1", 24))
+    host.kernel.add(InterfaceAddress(1, "10.0.0.1", 24))
     host.observe()
     wait(host, 4.0)
     assert machine(host).state is State.MASTER
@@ -142,21 +142,21 @@ def test_master_enters_fault_without_its_own_address_and_recovers():
 
 def test_link_scope_address_is_the_last_choice_of_source():
     """Programs such as avahi add and remove them, and the kernel may list them first."""
-    host = made()
+    host = make_host()
     host.kernel.flush("eth0")
-    host.kernel.add(SetAddress(1, "169.254.7.7", 16, scope=253))
-    host.kernel.add(SetAddress(1, "10.0.0.1", 24))
-    host.start(file(instance()))
+    host.kernel.add(InterfaceAddress(1, "169.254.7.7", 16, scope=253))
+    host.kernel.add(InterfaceAddress(1, "10.0.0.1", 24))
+    host.start(configuration_of(instance()))
     assert machine(host).own_address == "10.0.0.1"
 
 
 def test_leftover_primary_vip_is_removed_without_the_own_address():
-    host = made()
+    host = make_host()
     host.kernel.flush("eth0")
-    host.kernel.add(SetAddress(1, "10.0.0.9", 24))
-    host.kernel.add(SetAddress(1, "10.0.0.1", 24))
+    host.kernel.add(InterfaceAddress(1, "10.0.0.9", 24))
+    host.kernel.add(InterfaceAddress(1, "10.0.0.1", 24))
     assert host.kernel.addresses[-1].secondary
-    host.start(file(instance()))
+    host.start(configuration_of(instance()))
     assert addresses(host) == OWN
     assert machine(host).state is State.BACKUP
 
@@ -164,7 +164,7 @@ def test_leftover_primary_vip_is_removed_without_the_own_address():
 @pytest.mark.parametrize("transport", [VrrpTransport(), VrrpTransport(udp_port=1985)])
 def test_a_backup_whose_source_address_goes_away_does_not_become_a_second_master(transport):
     host = started(instance(source_address="10.0.0.1", unicast_peers=(PEER,), transport=transport), settle=1.0)
-    host.kernel.remove(SetAddress(1, "10.0.0.1", 24))
+    host.kernel.remove(InterfaceAddress(1, "10.0.0.1", 24))
     host.observe()
     wait(host, 10.0)
     assert str(machine(host).reason) == "the source address 10.0.0.1 is not on this host"
@@ -175,15 +175,15 @@ def test_an_owner_removes_the_address_that_a_killed_daemon_has_set():
     host = started(instance(priority=255, starts_as_master=True))
     host.crash()
     assert ("eth0", "10.0.0.9") in addresses(host)
-    host.start(file(instance(priority=255)))
+    host.start(configuration_of(instance(priority=255)))
     assert (machine(host).state, addresses(host)) == (State.BACKUP, OWN)
 
 
 @pytest.mark.parametrize(("length", "broadcast"), [(24, ""), (24, "+"), (32, "")])
 def test_an_owner_s_own_address_is_never_removed(length, broadcast):
-    host = made()
+    host = make_host()
     own = VirtualAddress(address="10.0.0.1", prefix_length=length, broadcast=broadcast)
-    host.start(file(instance(priority=255, starts_as_master=True, addresses=(own,))))
+    host.start(configuration_of(instance(priority=255, starts_as_master=True, addresses=(own,))))
     assert machine(host).state is State.MASTER
     host.kernel.set_up("eth0", False)
     host.observe()
@@ -193,7 +193,7 @@ def test_an_owner_s_own_address_is_never_removed(length, broadcast):
 
 def test_ipv6_address_conflict_is_logged():
     host = started(instance(addresses=(VIP, VirtualAddress(address="fd00::9", prefix_length=64))))
-    host.hear("eth0", "b", "fd00::9")
+    host.receive_arp("eth0", "b", "fd00::9")
     assert "(V) host 62:00:00:00:00:00 also uses VIP fd00::9" in texts(host)
 
 
@@ -208,7 +208,7 @@ def test_an_address_is_set_with_its_options():
 def test_address_conflict_needs_another_host_on_the_vip_interface(interface, own, logged):
     host = started(settle=30.0)
     sender = host.kernel.links["eth0"].hardware_address if own else b"\2bcdef"
-    host._give(AddressClaimed("10.0.0.9", interface, sender))
+    host._send_input(AddressClaimed("10.0.0.9", interface, sender))
     assert any("also uses VIP 10.0.0.9" in line for line in texts(host)) is logged
 
 
@@ -226,11 +226,11 @@ SESSION = BfdSession(name="B", neighbour="10.0.0.3")
 def bfd_packet(host, state, *, source="10.0.0.3", ttl=255, yours=None):
     own = host.director.sessions.machines["B"].discriminator
     packet = ControlPacket(state, 5, 9, own if yours is None else yours, 0.01, 0.01)
-    host._give(BfdReceived(source, ttl, bfd.encode(packet)))
+    host._send_input(BfdReceived(source, ttl, bfd.encode(packet)))
 
 
 def with_session(**changes):
-    host = made()
+    host = make_host()
     tracked = (Tracked(TrackerKind.BFD, "B"),)
     host.start(Configuration(vrrp_instances=(instance(tracked=tracked, **changes),), bfd_sessions=(SESSION,)))
     return host
@@ -262,7 +262,7 @@ def test_invalid_bfd_packets_are_ignored_and_counted():
     bfd_packet(host, SessionState.DOWN, source="10.0.0.4")
     bfd_packet(host, SessionState.DOWN, ttl=254)
     bfd_packet(host, SessionState.UP, yours=77)
-    host._give(BfdReceived("10.0.0.3", 255, b"short"))
+    host._send_input(BfdReceived("10.0.0.3", 255, b"short"))
     refused = {"unknown_session": 1, "hops": 1, "discriminator": 1, "truncated": 1}
     assert host.director.sessions.refused == refused
     assert host.director.sessions.machines["B"].state is SessionState.DOWN
@@ -326,7 +326,7 @@ def test_rejected_route_is_logged_once_and_retried():
 
 def test_a_changed_route_is_replaced_and_static_ones_stay_until_the_stop():
     static = StaticNetwork(addresses=(VirtualAddress(address="10.8.0.1", device="eth1"),), rules=(RULE,))
-    host = made()
+    host = make_host()
     host.start(Configuration(vrrp_instances=(instance(routes=(ROUTE,)),), static=static))
     assert ("eth1", "10.8.0.1") in addresses(host)
     wait(host, 5.0)
@@ -354,9 +354,9 @@ def test_old_unicast_checksum_works_between_two_nodes():
         host = Host(str(number), pair)
         link = host.kernel.add_link("eth0")
         host.attach("eth0", "lan")
-        host.kernel.add(SetAddress(link.index, f"10.0.0.{number}", 24))
+        host.kernel.add(InterfaceAddress(link.index, f"10.0.0.{number}", 24))
         peers = (f"10.0.0.{3 - number}",)
-        host.start(file(instance(priority=priority, version=3, unicast_peers=peers, old_unicast_checksum=True)))
+        host.start(configuration_of(instance(priority=priority, version=3, unicast_peers=peers, old_unicast_checksum=True)))
         hosts.append(host)
     pair.run(6.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
@@ -364,9 +364,9 @@ def test_old_unicast_checksum_works_between_two_nodes():
 
 
 def test_link_flap_within_the_delay_is_ignored():
-    host = made()
+    host = make_host()
     delays = (LinkDelay("eth0", 1.0, 0.5),)
-    host.start(msgspec.structs.replace(file(instance(priority=255, starts_as_master=True)), link_delays=delays))
+    host.start(msgspec.structs.replace(configuration_of(instance(priority=255, starts_as_master=True)), link_delays=delays))
     wait(host, 5.0)
     for seconds, state in ((0.8, State.MASTER), (1.2, State.FAULT)):
         host.kernel.set_up("eth0", False)
@@ -389,9 +389,9 @@ def test_link_flap_within_the_delay_is_ignored():
 def test_link_delay_starts_at_the_first_observation():
     delays = LinkDelays()
     delays.configure([LinkDelay("eth0", 1.0, 0.5)])
-    before, after = (World({"eth0": Link("eth0", 1, up=up, raised=up)}) for up in (True, False))
+    before, after = (NetworkState({"eth0": Link("eth0", 1, up=up, raised=up)}) for up in (True, False))
     for now in (0.0, 0.9):
-        assert delays.seen(before, after, now) == before
+        assert delays.debounce(before, after, now) == before
         assert delays.deadline == 1.0
     assert delays.expire(before, 1.0) == after
     assert delays.deadline is None
@@ -400,10 +400,10 @@ def test_link_delay_starts_at_the_first_observation():
 def test_removing_link_delays_applies_pending_changes_immediately():
     delays = LinkDelays()
     delays.configure([LinkDelay("eth0", 1.0, 0.5)])
-    before, after = (World({"eth0": Link("eth0", 1, up=up)}) for up in (True, False))
-    assert delays.seen(before, after, 0.0) == before
+    before, after = (NetworkState({"eth0": Link("eth0", 1, up=up)}) for up in (True, False))
+    assert delays.debounce(before, after, 0.0) == before
     delays.configure(())
-    assert delays.seen(before, after, 0.1) == after
+    assert delays.debounce(before, after, 0.1) == after
     assert delays.deadline is None
 
 
@@ -413,8 +413,8 @@ def test_a_macvlan_has_the_delays_of_its_interface_unless_this_node_sets_it_down
     delays.configure([LinkDelay("eth0", 1.0, 0.5)])
     before = Link("vrrp.51", 2, up=True, kind="macvlan", base=1)
     base = {"eth0": Link("eth0", 1, up=True)}
-    seen = delays.seen(
-        World(base | {"vrrp.51": before}), World(base | {"vrrp.51": replace(before, up=False, raised=raised)}), 0.0
+    seen = delays.debounce(
+        NetworkState(base | {"vrrp.51": before}), NetworkState(base | {"vrrp.51": replace(before, up=False, raised=raised)}), 0.0
     )
     assert seen.is_up("vrrp.51") is raised
 
@@ -435,11 +435,11 @@ def test_reload_removes_a_macvlan_that_is_no_longer_configured():
     host = started(instance(**ON_MACVLAN, priority=255))
     renamed = {**ON_MACVLAN, "virtual_links": (msgspec.structs.replace(MACVLAN, name="vmac"),), "advert_link": "vmac"}
     renamed["addresses"] = (VirtualAddress(address="10.0.0.9", device="vmac"),)
-    host.reload(file(instance(**renamed, priority=255)))
+    host.reload(configuration_of(instance(**renamed, priority=255)))
     wait(host, 5.0)
     assert macvlan(host) is None
     assert ("vmac", "10.0.0.9") in addresses(host)
-    host.reload(file())
+    host.reload(configuration_of())
     wait(host, 5.0)
     assert set(host.kernel.links) == {"eth0", "eth1"}
 
@@ -447,8 +447,8 @@ def test_reload_removes_a_macvlan_that_is_no_longer_configured():
 def test_a_macvlan_that_cannot_be_set_up_keeps_its_instance_in_fault_until_it_can():
     host = started(instance(**ON_MACVLAN, priority=150), settle=0.5)
     taken = msgspec.structs.replace(MACVLAN, name="others")  # another program uses the MAC address
-    host.kernel.make(taken, host.kernel.links["eth0"].index)
-    host.kernel.raise_link("others", up=True)
+    host.kernel.add_virtual_link(taken, host.kernel.links["eth0"].index)
+    host.kernel.set_admin_state("others", up=True)
     wait(host, 60.0)
     assert machine(host).state is State.FAULT
     states = [event.state for event in host.events if isinstance(event, InstanceChanged)]
@@ -464,7 +464,7 @@ def test_an_address_that_a_reload_adds_is_announced_long_after_the_takeover():
     host = started(instance(priority=255, garp=garp), settle=60.0)
     host.announced.clear()
     more = VirtualAddress(address="10.0.0.8", prefix_length=24)
-    host.reload(file(instance(priority=255, garp=garp, addresses=(VIP, more))))
+    host.reload(configuration_of(instance(priority=255, garp=garp, addresses=(VIP, more))))
     wait(host, 1.0)
     assert {address for _, _, address in host.announced} == {"10.0.0.8"}
 
@@ -495,18 +495,18 @@ def test_macvlan_is_down_before_its_addresses_are_removed():
 def test_macvlan_creation_failure_is_a_fault_until_it_succeeds():
     host = started(instance(**ON_MACVLAN), settle=1.0)
     host.kernel.remove_link("vrrp.51")
-    host.kernel.make = lambda link, base: "Operation not supported"
+    host.kernel.add_virtual_link = lambda link, base: "Operation not supported"
     host.observe()
     assert str(machine(host).reason) == "Operation not supported"
     assert sum("Operation not supported" in text for text in texts(host)) == 2, "one line for the kernel error, one for the fault"
-    del host.kernel.make
+    del host.kernel.add_virtual_link
     wait(host, 10.0)
     assert machine(host).state is State.MASTER
 
 
 def test_an_interface_that_has_the_name_of_a_macvlan_is_left_alone():
-    host = made("eth0", "vrrp.51")
-    host.start(file(instance(**ON_MACVLAN)))
+    host = make_host("eth0", "vrrp.51")
+    host.start(configuration_of(instance(**ON_MACVLAN)))
     assert str(machine(host).reason) == "interface vrrp.51 already exists and is not a macvlan created by Relevo"
     assert macvlan(host).kind == ""
 
@@ -581,7 +581,7 @@ def test_recreated_interface_is_announced_with_its_new_mac_address():
 def test_mac_address_change_is_announced():
     host = started()
     host.announced.clear()
-    host.kernel.set_hardware_address("eth0", b"\x02\x00\x00\x00\x00\xaa")
+    host.kernel.set_mac_address("eth0", b"\x02\x00\x00\x00\x00\xaa")
     host.observe()
     wait(host, 0.1)
     assert len(host.announced) == 5
@@ -630,7 +630,7 @@ def test_the_pace_of_announcements_stays_when_another_router_is_removed():
         for number, gap in enumerate(gaps, 1)
     ]
     host = started(*routers, settle=1.9)
-    host.reload(file(*routers[1:]))
+    host.reload(configuration_of(*routers[1:]))
     wait(host, 8.0)
     for router, gap in zip(routers[1:], gaps[1:], strict=True):
         times = [at for at, _, address in host.announced if address == router.addresses[0].address]
@@ -641,7 +641,7 @@ def test_an_address_that_a_reload_adds_is_announced_in_two_bursts():
     host = started()
     host.announced.clear()
     more = (VIP, VirtualAddress(address="10.0.0.10", prefix_length=24))
-    host.reload(file(instance(addresses=more, garp=GarpPolicy(delay_s=5.0))))
+    host.reload(configuration_of(instance(addresses=more, garp=GarpPolicy(delay_s=5.0))))
     wait(host, 1.0)
     assert [address for _, _, address in host.announced] == ["10.0.0.10"] * 5
     wait(host, 5.0)
@@ -651,7 +651,7 @@ def test_an_address_that_a_reload_adds_is_announced_in_two_bursts():
 def test_an_announcement_that_fails_is_logged_once():
     host = started()
     for _ in range(3):
-        host._give(AnnouncementFailed("10.0.0.9", "eth0", "No buffer space available"))
+        host._send_input(AnnouncementFailed("10.0.0.9", "eth0", "No buffer space available"))
     assert texts(host).count("cannot announce 10.0.0.9 on eth0: No buffer space available") == 1
 
 
@@ -674,13 +674,13 @@ def test_address_attributes_follow_the_configuration_without_a_state_change(chan
     host = started()
     before = len(host.events)
     plain = {"address": "10.0.0.9", "prefix_length": 24}
-    host.reload(file(instance(addresses=(VirtualAddress(**plain | change),))))
+    host.reload(configuration_of(instance(addresses=(VirtualAddress(**plain | change),))))
     [found] = [each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9"]
     index = 2 if "device" in change else 1
     broadcast = {"10.0.0.255": "10.0.0.255", "+": "10.0.0.255"}.get(change.get("broadcast", ""), "")
     scope = {"link": 253, "99": 99}.get(change.get("scope", ""), 0)
     prefix_length = change.get("prefix_length", 24)
-    assert found == SetAddress(index, "10.0.0.9", prefix_length, change.get("label", ""), broadcast, scope)
+    assert found == InterfaceAddress(index, "10.0.0.9", prefix_length, change.get("label", ""), broadcast, scope)
     assert (len(host.events), machine(host).state) == (before, State.MASTER)
     host.stop()
     wait(host, 2.0)
@@ -690,13 +690,13 @@ def test_address_attributes_follow_the_configuration_without_a_state_change(chan
 def test_a_reload_of_the_same_file_does_nothing_at_all():
     host = started()
     host.log.clear()
-    host.reload(file(instance()))
+    host.reload(configuration_of(instance()))
     assert host.log == []
 
 
 def test_a_removed_instance_reports_deleted_and_leaves_no_address():
     host = started(instance(), instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.10"),)))
-    host.reload(file(instance()))
+    host.reload(configuration_of(instance()))
     assert host.events[-1] == InstanceChanged("W", "DELETED", 100, because("stopped"))
     assert addresses(host) == OWN | {("eth0", "10.0.0.9")}
 
@@ -704,7 +704,7 @@ def test_a_removed_instance_reports_deleted_and_leaves_no_address():
 @pytest.mark.parametrize("change", [{"virtual_router_id": 60}, {"interface": "eth1"}, {"version": 3}])
 def test_identity_change_restarts_as_backup(change):
     host = started()
-    host.reload(file(instance(**change)))
+    host.reload(configuration_of(instance(**change)))
     assert [event.state for event in host.events[-2:]] == ["MASTER", "BACKUP"]
     wait(host, 5.0)
     assert machine(host).state is State.MASTER
@@ -714,7 +714,7 @@ def test_a_broken_link_is_still_broken_after_a_reload():
     host = started()
     host.kernel.set_up("eth0", False)
     host.observe()
-    host.reload(file(instance(priority=120)))
+    host.reload(configuration_of(instance(priority=120)))
     assert machine(host).state is State.FAULT
     assert [event.state for event in host.events] == ["BACKUP", "MASTER", "FAULT"]
 
@@ -722,7 +722,7 @@ def test_a_broken_link_is_still_broken_after_a_reload():
 def test_an_address_removed_by_another_program_is_added_announced_and_logged():
     host = started()
     host.announced.clear()
-    host.kernel.remove(SetAddress(1, "10.0.0.9", 24))
+    host.kernel.remove(InterfaceAddress(1, "10.0.0.9", 24))
     host.observe()
     wait(host, 0.1)
     assert ("eth0", "10.0.0.9") in addresses(host)
@@ -753,9 +753,9 @@ def test_a_group_reports_its_start_its_states_and_its_stop():
 
 
 def test_a_group_that_starts_with_a_fault_is_not_backup_first():
-    host = made()
+    host = make_host()
     host.kernel.set_up("eth1", False)
-    host.start(file(*pair(), groups=GROUP))
+    host.start(configuration_of(*pair(), groups=GROUP))
     assert [e.state for e in host.events if isinstance(e, GroupChanged)] == ["FAULT"]
 
 
@@ -765,7 +765,7 @@ def test_member_fault_affects_the_group_until_the_member_is_removed():
     host.observe()
     assert str(machine(host).reason) == "another member of the sync group is in FAULT state"
     assert addresses(host) == OWN
-    host.reload(file(*pair(), groups=(SyncGroup(name="G", members=("V",)),)))
+    host.reload(configuration_of(*pair(), groups=(SyncGroup(name="G", members=("V",)),)))
     wait(host, 4.0)
     assert (machine(host).state, machine(host, "W").state) == (State.MASTER, State.FAULT)
 
@@ -773,29 +773,29 @@ def test_member_fault_affects_the_group_until_the_member_is_removed():
 def test_removed_group_reports_stop_and_its_members_continue():
     host = started(*pair(), groups=GROUP)
     before = len(host.events)
-    host.reload(file(*pair()))
+    host.reload(configuration_of(*pair()))
     assert host.events[before:] == [GroupChanged("G", "STOP")]
 
 
 def test_group_members_fail_over_together():
     host = started(*pair(), groups=GROUP)
-    host._give(HandOverRequested("W"))
+    host._send_input(FailoverRequested("W"))
     assert machine(host).state is machine(host, "W").state is State.HANDING_OVER
     wait(host, 2.0)
     assert machine(host).state is State.MASTER, "no other router takes over"
-    host._give(HandOverRequested("V", back=True))
-    host._give(HandOverRequested("nothing of that name"))
+    host._send_input(FailoverRequested("V", back=True))
+    host._send_input(FailoverRequested("nothing of that name"))
     assert machine(host).state is State.MASTER
 
 
 def test_restarted_engine_does_not_preempt_after_a_planned_failover():
-    host = made()
-    host.start(file(instance(priority=150)), handed_over=frozenset({"V"}))
+    host = make_host()
+    host.start(configuration_of(instance(priority=150)), handed_over=frozenset({"V"}))
     for _ in range(6):
         receive_advert(host, 100)
         wait(host, 1.0)
     assert machine(host).state is State.BACKUP
-    host._give(HandOverRequested("V", back=True))
+    host._send_input(FailoverRequested("V", back=True))
     for _ in range(6):
         receive_advert(host, 100)
         wait(host, 1.0)
@@ -805,14 +805,14 @@ def test_restarted_engine_does_not_preempt_after_a_planned_failover():
 def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
     """``relevo failover --back`` must not be lost while the interface is down, or the node would stay backup for ever."""
     host = started(instance(priority=150))
-    host._give(HandOverRequested("V"))
+    host._send_input(FailoverRequested("V"))
     wait(host, 0.5)
     receive_advert(host, 100)
     assert machine(host).state is State.BACKUP
     host.kernel.set_up("eth0", False)
     host.observe()
     assert machine(host).state is State.FAULT
-    host._give(HandOverRequested("V", back=True))
+    host._send_input(FailoverRequested("V", back=True))
     host.kernel.set_up("eth0", True)
     host.observe()
     for _ in range(6):
@@ -840,7 +840,7 @@ def test_higher_priority_backup_waits_for_its_data_plane_and_logs_it():
 def test_sync_state_applies_to_routers_added_later():
     host = started(instance(preempt_when_synced_s=60.0), settle=0.5)
     host.observe_source(Synced(True))
-    host.reload(file(instance(preempt_when_synced_s=60.0), pair()[1]))
+    host.reload(configuration_of(instance(preempt_when_synced_s=60.0), pair()[1]))
     assert all(router.machine.preemption.synced for router in host.director.routers.values())
 
 
@@ -867,7 +867,7 @@ def test_send_failures_cause_a_fault_and_are_retried_with_backoff():
 def test_one_unreachable_destination_of_several_is_tolerated():
     host = started(instance(unicast_peers=(PEER, "10.0.0.3")))
     for _ in range(9):
-        host._give(SendFailed("V", "10.0.0.3", "No route to host"))
+        host._send_input(SendFailed("V", "10.0.0.3", "No route to host"))
         wait(host, 1.0)
     assert machine(host).state is State.MASTER
     assert texts(host).count("V cannot reach its peers: cannot send adverts to 10.0.0.3: No route to host") == 1
@@ -890,15 +890,15 @@ def test_dont_track_primary_tolerates_adverts_that_fail():
 
 
 def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
-    host = made()
+    host = make_host()
     refused = True
-    open_port = host._open
-    host._open = lambda router, spec: (
-        PortFailed(router, "cannot open a raw socket for VRRP: not permitted", "run as root")
+    open_port = host._cleanups
+    host._cleanups = lambda router, spec: (
+        SocketFailed(router, "cannot open a raw socket for VRRP: not permitted", "run as root")
         if refused
         else open_port(router, spec)
     )
-    host.start(file(instance()))
+    host.start(configuration_of(instance()))
     wait(host, 8.0)
     assert machine(host).state is State.FAULT
     assert str(machine(host).reason) == "cannot open a raw socket for VRRP: not permitted (run as root)"
@@ -932,23 +932,23 @@ def on_one_segment(count):
         for network, name in enumerate(("eth0", "eth1")):
             link = host.kernel.add_link(name)
             host.attach(name, name)
-            host.kernel.add(SetAddress(link.index, f"10.0.{network}.{number}", 24))
+            host.kernel.add(InterfaceAddress(link.index, f"10.0.{network}.{number}", 24))
         hosts.append(host)
     return hosts
 
 
-def refusing(host, address="10.0.0.9"):
+def reject_address(host, address="10.0.0.9"):
     """Make the kernel of a host reject an address."""
     add = host.kernel.add
-    host.kernel.add = lambda wanted, **how: "Permission denied" if wanted.address == address else add(wanted, **how)
+    host.kernel.add = lambda wanted, **options: "Permission denied" if wanted.address == address else add(wanted, **options)
     return add
 
 
 def test_node_with_a_rejected_address_lets_the_other_become_master():
     hosts = on_one_segment(2)
-    add = refusing(hosts[0])
+    add = reject_address(hosts[0])
     for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(file(instance(priority=priority)))
+        host.start(configuration_of(instance(priority=priority)))
     wait(hosts[0], 20.0)
     assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
     assert "Permission denied" in str(machine(hosts[0]).reason)
@@ -960,27 +960,27 @@ def test_node_with_a_rejected_address_lets_the_other_become_master():
 
 def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
     hosts = on_one_segment(2)
-    refusing(hosts[0], "10.0.0.8")
+    reject_address(hosts[0], "10.0.0.8")
     extra = {"excluded_addresses": (VirtualAddress(address="10.0.0.8"),)}
     for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(file(instance(priority=priority, **extra)))
+        host.start(configuration_of(instance(priority=priority, **extra)))
     wait(hosts[0], 20.0)
-    told = len(hosts[0].events)
-    hosts[0].kernel.add(SetAddress(hosts[0].kernel.links["eth0"].index, "10.0.0.77", 24))
+    event_count = len(hosts[0].events)
+    hosts[0].kernel.add(InterfaceAddress(hosts[0].kernel.links["eth0"].index, "10.0.0.77", 24))
     hosts[0].observe()
     wait(hosts[0], 30.0)
-    assert (machine(hosts[0]).state, len(hosts[0].events)) == (State.FAULT, told), "a retry does not change the state"
-    hosts[0].reload(file(instance(priority=150)))
+    assert (machine(hosts[0]).state, len(hosts[0].events)) == (State.FAULT, event_count), "a retry does not change the state"
+    hosts[0].reload(configuration_of(instance(priority=150)))
     wait(hosts[0], 10.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
 
 
 def test_rejected_address_is_forgotten_with_its_interface():
     hosts = on_one_segment(2)
-    add = refusing(hosts[0], "10.0.1.8")
+    add = reject_address(hosts[0], "10.0.1.8")
     elsewhere = VirtualAddress(address="10.0.1.8", device="eth1")
     for host, priority in zip(hosts, (150, 100), strict=True):
-        host.start(file(instance(priority=priority, excluded_addresses=(elsewhere,))))
+        host.start(configuration_of(instance(priority=priority, excluded_addresses=(elsewhere,))))
     wait(hosts[0], 20.0)
     assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
     hosts[0].kernel.remove_link("eth1")
@@ -995,8 +995,8 @@ def test_rejected_address_is_forgotten_with_its_interface():
 def test_one_node_becomes_master_if_all_reject_an_address():
     hosts = on_one_segment(2)
     for host, priority in zip(hosts, (150, 100), strict=True):
-        refusing(host, "10.0.0.8")
-        host.start(file(instance(priority=priority, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))))
+        reject_address(host, "10.0.0.8")
+        host.start(configuration_of(instance(priority=priority, excluded_addresses=(VirtualAddress(address="10.0.0.8"),))))
     wait(hosts[0], 40.0)
     assert [machine(host).state for host in hosts].count(State.MASTER) == 1
     (master,) = (host for host in hosts if machine(host).state is State.MASTER)
@@ -1009,10 +1009,10 @@ def test_one_node_becomes_master_if_all_reject_an_address():
 
 
 def test_address_accepted_on_retry_is_announced():
-    host = made()
+    host = make_host()
     add = host.kernel.add
     host.kernel.add = lambda wanted, **_: "Invalid argument"
-    host.start(file(instance(garp=GarpPolicy(delay_s=0.0, refresh_s=1.7))))
+    host.start(configuration_of(instance(garp=GarpPolicy(delay_s=0.0, refresh_s=1.7))))
     wait(host, 20.0)
     host.kernel.add = add
     while ("eth0", "10.0.0.9") not in addresses(host):
@@ -1025,15 +1025,15 @@ def test_address_accepted_on_retry_is_announced():
 def test_address_that_cannot_be_removed_stays_owned():
     host = started()
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
-    host._give(OperationFailed(address, False, "Operation not permitted"))
-    assert address.key in host.director.situation.addresses.placed
+    host._send_input(AddressOperationFailed(address, False, "Operation not permitted"))
+    assert address.key in host.director.context.addresses.placed
     assert [*map(str, host.conditions())] == ["address 10.0.0.9 was rejected by the kernel: Operation not permitted"]
 
 
 def test_results_for_a_removed_router_are_ignored():
     host = started()
-    host._give(PortFailed("W", "late"))
-    host._give(SendFailed("W", PEER, "late"))
+    host._send_input(SocketFailed("W", "late"))
+    host._send_input(SendFailed("W", PEER, "late"))
     assert machine(host).state is State.MASTER
 
 
@@ -1044,8 +1044,8 @@ def test_rejected_adverts_are_counted_and_logged_once():
     host = started()
     for _ in range(3):
         receive_advert(host, 200, source="10.0.0.1")
-        host._give(PacketReceived(frozenset(("V",)), b"\x21\x33", None))
-        host._give(PacketReceived(frozenset(("V",)), b"", None))
+        host._send_input(PacketReceived(frozenset(("V",)), b"\x21\x33", None))
+        host._send_input(PacketReceived(frozenset(("V",)), b"", None))
         host.deliver("eth0", PEER, "224.0.0.18", b"\x21\x33\x64\x01\x00\x01\x00\x00")
     counted = machine(host).counters.refused
     assert counted == {"own": 3, "truncated": 6, "length": 3}
@@ -1056,20 +1056,20 @@ def test_rejected_adverts_are_counted_and_logged_once():
 def test_adverts_with_a_vrid_of_no_local_router_are_counted():
     host = started()
     receive_advert(host, 200, vrid=99)
-    assert host.director.hearing.unknown["unknown_virtual_router"] == 1
+    assert host.director.receiver.unknown["unknown_virtual_router"] == 1
     assert machine(host).state is State.MASTER
 
 
 def test_ttl_is_checked_for_multicast_only():
     host = started()
     payload = wire.encode(Advert(2, 51, 200, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
-    host._give(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 64)))
+    host._send_input(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 64)))
     assert machine(host).counters.refused == {"ttl": 1}
 
 
 # -- IPv6 and AH ------------------------------------------------------------------------------------------------------
 
-SIX = {
+IPV6_SETTINGS = {
     "version": 3,
     "multicast_group": "ff02::12",
     "addresses": (VirtualAddress(address="fe80::9", prefix_length=64),),
@@ -1082,20 +1082,20 @@ def own_source(host):
 
 
 def test_ipv6_adverts_use_a_link_local_source_that_is_not_a_vip():
-    host = made()
+    host = make_host()
     for address in ("2001:db8::1", "fe80::9", "fe80::1"):
-        host.kernel.add(SetAddress(1, address, 64))
-    host.start(file(instance(**SIX)))
+        host.kernel.add(InterfaceAddress(1, address, 64))
+    host.start(configuration_of(instance(**IPV6_SETTINGS)))
     assert own_source(host) == "fe80::1"
 
 
 def test_conflict_on_the_ipv6_source_address_is_reported():
-    host = made()
-    host.kernel.add(SetAddress(1, "fe80::1", 64))
-    host.start(file(instance(**SIX)))
+    host = make_host()
+    host.kernel.add(InterfaceAddress(1, "fe80::1", 64))
+    host.start(configuration_of(instance(**IPV6_SETTINGS)))
     wait(host, 5.0)
     for _ in range(3):
-        host.hear("eth0", "b", "fe80::1")
+        host.receive_arp("eth0", "b", "fe80::1")
         wait(host, 1.0)
     assert (
         texts(host)[-1]
@@ -1105,19 +1105,19 @@ def test_conflict_on_the_ipv6_source_address_is_reported():
 
 def test_ipv6_unicast_source_matches_the_scope_of_the_peers():
     for peers, expected in ((("2001:db8::2",), "2001:db8::1"), (("fe80::2",), "fe80::1")):
-        host = made()
+        host = make_host()
         for address in ("fe80::1", "2001:db8::1"):
-            host.kernel.add(SetAddress(1, address, 64))
-        host.start(file(instance(**SIX, unicast_peers=peers)))
+            host.kernel.add(InterfaceAddress(1, address, 64))
+        host.start(configuration_of(instance(**IPV6_SETTINGS, unicast_peers=peers)))
         assert own_source(host) == expected
 
 
 def test_tentative_address_is_not_used_as_source():
-    host = made()
-    host.kernel.addresses.append(ObservedAddress(SetAddress(1, "fe80::1", 64), tentative=True))
-    host.start(file(instance(**SIX)))
+    host = make_host()
+    host.kernel.addresses.append(ObservedAddress(InterfaceAddress(1, "fe80::1", 64), tentative=True))
+    host.start(configuration_of(instance(**IPV6_SETTINGS)))
     assert str(machine(host).reason) == "interface eth0 has no IPv6 link-local address of its own"
-    host.kernel.addresses[-1] = ObservedAddress(SetAddress(1, "fe80::1", 64))
+    host.kernel.addresses[-1] = ObservedAddress(InterfaceAddress(1, "fe80::1", 64))
     host.observe()
     wait(host, 5.0)
     assert machine(host).state is State.MASTER
@@ -1199,8 +1199,8 @@ def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():
         host = Host(name, simulation)
         link = host.kernel.add_link("eth0")
         host.attach("eth0", "eth0")
-        host.kernel.add(SetAddress(link.index, own, 24))
-        host.start(file(instance(priority=priority)))
+        host.kernel.add(InterfaceAddress(link.index, own, 24))
+        host.start(configuration_of(instance(priority=priority)))
         hosts.append(host)
     simulation.run(10.0)
     steps = [
@@ -1209,7 +1209,7 @@ def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():
     steps.append(msgspec.structs.replace(SIGNING, active_key=2))
     for step in steps:
         for host in reversed(hosts):
-            host.reload(file(instance(priority=machine(host).priority, auth_hmac=step)))
+            host.reload(configuration_of(instance(priority=machine(host).priority, auth_hmac=step)))
             wait(host, 5.0)
     assert [[event.state for event in host.events] for host in hosts] == [["BACKUP", "MASTER"], ["BACKUP"]]
     assert not machine(hosts[1]).counters.refused
@@ -1222,10 +1222,10 @@ def test_signed_ipv6_adverts_use_the_configured_checksum():
         host = Host(name, simulation)
         link = host.kernel.add_link("eth0")
         host.attach("eth0", "eth0")
-        host.kernel.add(SetAddress(link.index, own, 64))
+        host.kernel.add(InterfaceAddress(link.index, own, 64))
         settings = {"version": 3, "multicast_group": "ff02::12", "unicast_peers": (peer,), "old_unicast_checksum": True}
         address = VirtualAddress(address="fe80::9", prefix_length=64)
-        host.start(file(instance(**settings, priority=priority, addresses=(address,), auth_hmac=SIGNING)))
+        host.start(configuration_of(instance(**settings, priority=priority, addresses=(address,), auth_hmac=SIGNING)))
         hosts.append(host)
     simulation.run(10.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
@@ -1237,7 +1237,7 @@ def test_unreadable_key_file_is_a_fault():
     assert machine(host).state is State.FAULT
     assert str(machine(host).reason) == "cannot read auth_hmac key 1 from its file"
     read = unread.with_files({"/etc/relevo/key": b"hex:" + SECRET.hex().encode()})
-    host.reload(file(instance(auth_hmac=read)))
+    host.reload(configuration_of(instance(auth_hmac=read)))
     wait(host, 5.0)
     assert machine(host).state is State.MASTER
 
@@ -1250,7 +1250,7 @@ def test_after_a_stop_nothing_is_configured_or_started_any_more():
     host.stop()
     wait(host, 2.0)
     assert host.director.finished
-    host.reload(file(instance("W", virtual_router_id=60)))
+    host.reload(configuration_of(instance("W", virtual_router_id=60)))
     assert list(host.director.routers) == ["V"]
     assert host.director.deadline() is None or host.director.finished
 
@@ -1270,11 +1270,11 @@ def test_restarted_worker_resumes_as_master():
     assert placed == {(1, "10.0.0.9", 24)}
     host.crash()
     host.operations.clear()
-    host.start(file(instance()), resume=frozenset({"V"}), placed=placed)
+    host.start(configuration_of(instance()), resume=frozenset({"V"}), placed=placed)
     assert machine(host).state is State.MASTER
     assert host.operations == [], "the address is never removed"
     host.crash()
-    host.start(file(), placed=placed)
+    host.start(configuration_of(), placed=placed)
     assert addresses(host) == OWN, "the addresses of the dead worker are cleaned up"
 
 
@@ -1285,11 +1285,11 @@ def test_master_that_does_not_resume_leaves_no_address(meanwhile):
     host.crash()
     if meanwhile == "fault":
         host.kernel.set_up("eth0", False)
-    director = Director(file(instance()), host.kernel.world(), resume=frozenset({"V"}), placed=placed)
+    director = VrrpEngine(configuration_of(instance()), host.kernel.network_state(), resume=frozenset({"V"}), placed=placed)
     effects = director.start(host.simulation.now)  # its socket is not open yet
     if meanwhile != "fault":
         assert removed(effects) == []
-        given = StopRequested() if meanwhile == "stop" else Configure(file(), host.kernel.world())
+        given = StopRequested() if meanwhile == "stop" else Configure(configuration_of(), host.kernel.network_state())
         effects = director.receive(given, host.simulation.now)
     assert removed(effects) == ["10.0.0.9"]
     assert director.finished is (meanwhile == "stop")
@@ -1299,10 +1299,10 @@ def test_instance_removed_before_resuming_does_not_resume_when_added_again():
     host = started()
     placed = host.local.placed
     host.crash()
-    director = Director(file(instance()), host.kernel.world(), resume=frozenset({"V"}), placed=placed)
+    director = VrrpEngine(configuration_of(instance()), host.kernel.network_state(), resume=frozenset({"V"}), placed=placed)
     director.start(host.simulation.now)
-    director.receive(Configure(file(), host.kernel.world()), host.simulation.now)
-    effects = director.receive(Configure(file(instance()), host.kernel.world()), host.simulation.now)
+    director.receive(Configure(configuration_of(), host.kernel.network_state()), host.simulation.now)
+    effects = director.receive(Configure(configuration_of(instance()), host.kernel.network_state()), host.simulation.now)
     assert removed(effects) == ["10.0.0.9"], "the address still exists in this network state"
 
 
@@ -1324,8 +1324,8 @@ def tracking(*tracked, **changes):
     return one, Configuration(vrrp_instances=(one,), trackers=Trackers(scripts=scripts, files=files))
 
 
-def begun(configuration, **sources):
-    host = made()
+def start_with_trackers(configuration, **sources):
+    host = make_host()
     host.sources = {(SCRIPT, name): value for name, value in sources.items()}
     host.start(configuration)
     host.simulation.run(5.0)
@@ -1338,7 +1338,7 @@ def observe(host, kind, name, value):
 
 def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = begun(configuration, chk=1)
+    host = start_with_trackers(configuration, chk=1)
     assert machine(host).state is State.MASTER
     observe(host, SCRIPT, "chk", 0)
     assert machine(host).state is State.FAULT
@@ -1350,7 +1350,7 @@ def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
 
 def test_tracker_weight_changes_the_priority_and_is_logged():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40), Tracked(FILE, "mode", 2))
-    host = begun(configuration, chk=1)
+    host = start_with_trackers(configuration, chk=1)
     observe(host, FILE, "mode", 10)
     assert machine(host).priority == 170
     observe(host, SCRIPT, "chk", 0)
@@ -1360,14 +1360,14 @@ def test_tracker_weight_changes_the_priority_and_is_logged():
 
 def test_notify_priority_changes_emits_events():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40), notify_priority_changes=True)
-    host = begun(configuration, chk=1)
+    host = start_with_trackers(configuration, chk=1)
     effects = host.director.receive(Observation(SCRIPT, 0, "chk"), host.simulation.now)
     assert InstanceNoticed("V", "MASTER_PRIORITY", 110) in effects
 
 
 def test_instance_waits_for_the_first_result_of_unweighted_trackers():
     _, configuration = tracking(Tracked(SCRIPT, "chk"), Tracked(SCRIPT, "other", -5))
-    host = begun(configuration)
+    host = start_with_trackers(configuration)
     assert machine(host).state is State.INIT
     assert str(machine(host).reason) == "waiting for the first result of vrrp_script chk"
     assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
@@ -1377,7 +1377,7 @@ def test_instance_waits_for_the_first_result_of_unweighted_trackers():
 
 def test_a_first_failure_is_a_fault_at_once():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = begun(configuration)
+    host = start_with_trackers(configuration)
     observe(host, SCRIPT, "chk", 0)
     assert [event.state for event in host.events] == ["FAULT"]
 
@@ -1386,7 +1386,7 @@ def test_the_members_of_a_group_wait_for_each_other():
     one, configuration = tracking(Tracked(SCRIPT, "chk"))
     other = instance("W", virtual_router_id=52, addresses=(VirtualAddress(address="10.0.0.8"),))
     group = SyncGroup(name="G", members=("V", "W"))
-    host = begun(Configuration(vrrp_instances=(one, other), sync_groups=(group,), trackers=configuration.trackers))
+    host = start_with_trackers(Configuration(vrrp_instances=(one, other), sync_groups=(group,), trackers=configuration.trackers))
     assert {machine(host, name).state for name in "VW"} == {State.INIT}
     observe(host, SCRIPT, "chk", 1)
     assert {machine(host, name).state for name in "VW"} == {State.BACKUP}
@@ -1395,14 +1395,14 @@ def test_the_members_of_a_group_wait_for_each_other():
 @pytest.mark.parametrize(("result", "state"), [(1, "BACKUP"), (0, "FAULT")])
 def test_group_is_reported_after_its_members_with_the_same_state(result, state):
     one, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = begun(Configuration(vrrp_instances=(one, pair()[1]), sync_groups=GROUP, trackers=configuration.trackers))
+    host = start_with_trackers(Configuration(vrrp_instances=(one, pair()[1]), sync_groups=GROUP, trackers=configuration.trackers))
     observe(host, SCRIPT, "chk", result)
     assert [(event.name, event.state) for event in host.events] == [("V", state), ("W", state), ("G", state)]
 
 
 def test_a_script_that_cannot_be_observed_is_not_tracked():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = begun(configuration)
+    host = start_with_trackers(configuration)
     observe(host, SCRIPT, "chk", None)
     wait(host, 5.0)
     assert machine(host).state is State.MASTER
@@ -1420,8 +1420,8 @@ def test_script_tracked_by_a_reload_keeps_the_state_until_its_first_result():
 
 def test_an_observation_of_a_removed_source_is_ignored():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
-    host = begun(configuration, chk=1)
-    host.reload(file(instance(priority=150)))
+    host = start_with_trackers(configuration, chk=1)
+    host.reload(configuration_of(instance(priority=150)))
     observe(host, SCRIPT, "chk", 0)  # it was in flight
     host.reload(configuration)
     wait(host, 3.0)
@@ -1430,7 +1430,7 @@ def test_an_observation_of_a_removed_source_is_ignored():
 
 def test_restarted_worker_keeps_the_tracker_values():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40))
-    host = begun(configuration, chk=0)
+    host = start_with_trackers(configuration, chk=0)
     host.crash()
     host.start(configuration, resume=frozenset({"V"}), placed=host.local.placed)
     host.simulation.run(host.simulation.now + 0.1)
@@ -1441,8 +1441,8 @@ def test_restarted_worker_keeps_the_tracker_values():
 
 
 def test_nothing_is_taken_over_during_the_startup_delay():
-    host = made()
-    host.start(file(instance(priority=150)), hold_s=10.0)
+    host = make_host()
+    host.start(configuration_of(instance(priority=150)), hold_s=10.0)
     host.simulation.run(13.3)
     assert machine(host).state is State.BACKUP
     host.simulation.run(13.7)
@@ -1484,11 +1484,11 @@ def test_an_advert_of_lower_priority_is_noticed_by_a_master():
 
 def test_log_unknown_vrids_logs_once_per_source():
     wanted = GlobalDefs(log_unknown_vrids=True)
-    host = made()
+    host = make_host()
     host.start(Configuration(global_defs=wanted, vrrp_instances=(instance(),)))
     payload = wire.encode(Advert(2, 77, 100, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
     for _ in range(3):
-        host._give(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 255)))
+        host._send_input(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 255)))
     assert texts(host).count(f"Received an advert for unknown virtual router ID 77 from {PEER}") == 1
 
 
@@ -1511,7 +1511,7 @@ def test_neighbour_advertisements_have_their_own_interval():
 def test_vip_added_externally_on_a_backup_is_removed_and_logged():
     host = started(instance(priority=100), settle=0.0)
     receive_advert(host, 200)
-    host.kernel.add(SetAddress(host.kernel.links["eth0"].index, "10.0.0.9", 32))
+    host.kernel.add(InterfaceAddress(host.kernel.links["eth0"].index, "10.0.0.9", 32))
     host.observe()
     assert ("eth0", "10.0.0.9") not in addresses(host)
     assert any("10.0.0.9: this node did not add it" in text for text in texts(host))

@@ -6,7 +6,7 @@ from relevo.fsm.vrrp import State
 from relevo.model import Authentication, AuthenticationType, VirtualAddress
 from relevo.model.problems import Kind
 from relevo.model.vrrp import PeerLimits
-from relevo.node.vrrp.inputs import StoodStill
+from relevo.node.vrrp.inputs import Stalled
 from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
 from relevo.wire.vrrp import Advert
@@ -14,7 +14,7 @@ from tests.unit.node.vrrp.test_address_conflicts import pair
 from tests.unit.node.vrrp.test_director import (
     PEER,
     bfd_packet,
-    file,
+    configuration_of,
     instance,
     machine,
     receive_advert,
@@ -27,9 +27,9 @@ from tests.unit.node.vrrp.test_director import (
 GROUP = "224.0.0.18"
 
 
-def hear(host, *addresses, source=PEER, destination=GROUP, version=2, **how):
+def deliver_advert(host, *addresses, source=PEER, destination=GROUP, version=2, **options):
     advert = Advert(version, 51, 200, 1.0, addresses or ("10.0.0.9",))
-    host.deliver("eth0", source, destination, wire.encode(advert, source, destination, **how))
+    host.deliver("eth0", source, destination, wire.encode(advert, source, destination, **options))
     return machine(host).state
 
 
@@ -49,16 +49,16 @@ def test_only_an_interim_master_watches_for_the_address_owner(settings, heard, l
     host = started(instance(**settings), settle=0.1)
     if heard:
         receive_advert(host, heard)
-    assert not host.director.hearing._heard.borrowed
+    assert not host.director.receiver._watched.borrowed
     wait(host, 10)
     assert machine(host).state is State.MASTER
-    assert host.director.hearing._heard.borrowed == ({"10.0.0.9"} if listens else set())
+    assert host.director.receiver._watched.borrowed == ({"10.0.0.9"} if listens else set())
 
 
 @pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
 def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
     host = started(instance(**changes))
-    assert hear(host, "10.0.0.8") is State.MASTER
+    assert deliver_advert(host, "10.0.0.8") is State.MASTER
     (condition,) = host.conditions()
     assert (condition.kind, PEER in str(condition)) == (Kind.ROUTER_ID_SHARED, True)
     assert host.director.routers["V"].dropped is None, "this would be reported as split brain"
@@ -66,16 +66,16 @@ def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
 
 def test_advert_with_a_shared_vip_and_later_ones_from_that_master_are_accepted():
     host = started()
-    assert hear(host, "10.0.0.8", "10.0.0.9") is State.BACKUP
+    assert deliver_advert(host, "10.0.0.8", "10.0.0.9") is State.BACKUP
     for _ in range(5):
         wait(host, 1.0)
-        assert hear(host, "10.0.0.8") is State.BACKUP
+        assert deliver_advert(host, "10.0.0.8") is State.BACKUP
 
 
 @pytest.mark.parametrize("ours", [False, True])
 def test_both_checksum_variants_are_accepted(ours):
     host = started(instance(version=3, checksum_with_pseudo_header=ours))
-    assert hear(host, version=3, pseudo_header=not ours) is State.BACKUP
+    assert deliver_advert(host, version=3, pseudo_header=not ours) is State.BACKUP
 
 
 @pytest.mark.parametrize(
@@ -89,12 +89,12 @@ def test_both_checksum_variants_are_accepted(ours):
 )
 def test_a_peer_may_send_from_another_address_unless_sources_are_checked(changes, address, state):
     host = started(instance(unicast_peers=("10.0.0.21",), **changes))
-    assert [hear(host, address, destination="10.0.0.1") for _ in range(2)] == [state] * 2
+    assert [deliver_advert(host, address, destination="10.0.0.1") for _ in range(2)] == [state] * 2
     assert sum("not a unicast_peer" in text for text in texts(host)) == (state is State.BACKUP)
 
 
 def test_listed_peer_is_accepted_with_any_addresses():
-    assert hear(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is State.BACKUP
+    assert deliver_advert(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is State.BACKUP
 
 
 def test_a_node_with_the_source_address_of_the_master_follows_it_and_takes_over():
@@ -106,7 +106,7 @@ def test_a_node_with_the_source_address_of_the_master_follows_it_and_takes_over(
     wait(host, 3.0)
     receive_advert(host, 100)
     assert (machine(host).state, machine(host).counters.refused) == (State.MASTER, {"own": 1})
-    assert hear(host) is State.BACKUP
+    assert deliver_advert(host) is State.BACKUP
 
 
 @pytest.mark.parametrize("changes", [{"track_src_ip": True}, {"unicast_peers": ("10.0.0.3",)}])
@@ -118,7 +118,7 @@ def test_promote_secondaries_follows_the_configuration():
     other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
     host = started(instance(promote_secondaries=True), other)
     assert host.director.promoting_links == {host.kernel.links["eth0"].index}
-    host.reload(file(instance(), other))
+    host.reload(configuration_of(instance(), other))
     assert host.director.promoting_links == set()
 
 
@@ -131,17 +131,17 @@ def following():
     return host
 
 
-def stand_still(host, seconds):
+def stall(host, seconds):
     """Let time pass without running the engine's timers; return the new time."""
     now = host.simulation.now + seconds
-    host.director.receive(StoodStill(seconds), now)
+    host.director.receive(Stalled(seconds), now)
     return now
 
 
 @pytest.mark.parametrize(("seconds", "listens_s"), [(5.0, 1.25), (3.5, 1.25), (0.2, 3.41)])
 def test_stalled_backup_waits_for_an_advert_before_it_takes_over(seconds, listens_s):
     host = following()
-    now = stand_still(host, seconds)
+    now = stall(host, seconds)
     host.director.expire(now + listens_s - 0.01)
     assert machine(host).state is State.BACKUP
     host.director.expire(now + listens_s + 0.01)
@@ -151,14 +151,14 @@ def test_stalled_backup_waits_for_an_advert_before_it_takes_over(seconds, listen
 def test_stall_does_not_delay_the_takeover_after_a_step_down():
     host = following()
     receive_advert(host, 0)
-    host.director.expire(stand_still(host, 0.7))
+    host.director.expire(stall(host, 0.7))
     assert machine(host).state is State.MASTER
 
 
 def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
     host = following()
     for second in range(1, 9):
-        host.director.expire(stand_still(host, second))
+        host.director.expire(stall(host, second))
     assert machine(host).state is State.MASTER
 
 
@@ -170,12 +170,12 @@ def test_split_brain_leaves_clients_with_the_first_master_until_it_dies(interval
     cluster = pair(version=3, advert_interval_s=interval_s).run(30.0)
     announced, announce = [], cluster.simulation.announce
 
-    def note(host, *rest):
+    def record(host, *rest):
         announced.extend([] if announced[-1:] == [host.name] else [host.name])
         announce(host, *rest)
 
-    monkeypatch.setattr(cluster.simulation, "announce", note)
-    cluster.lan.deaf.update(("n0", "n1"))
+    monkeypatch.setattr(cluster.simulation, "announce", record)
+    cluster.lan.vrrp_blocked.update(("n0", "n1"))
     cluster.run(300.0)
     assert announced == ["n1", "n0"]
     cluster.at(301.0, 0, "crash")

@@ -3,12 +3,12 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relevo.node.vrrp.virtual_routers import Schedule
+from relevo.node.vrrp.virtual_routers import TimerQueue
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcdef"), st.one_of(st.none(), st.integers(0, 50))), max_size=300))
 def test_last_deadline_set_for_a_name_applies(steps):
-    schedule, expected = Schedule(), {}
+    schedule, expected = TimerQueue(), {}
     for number, (name, at) in enumerate(steps):
         schedule.set(name, at)
         expected[name] = at
@@ -21,7 +21,7 @@ def test_last_deadline_set_for_a_name_applies(steps):
 
 
 def test_old_deadlines_do_not_pile_up():
-    schedule = Schedule()
+    schedule = TimerQueue()
     for at in range(10_000):
         schedule.set("a", at)
     assert len(schedule._heap) < 100

@@ -12,7 +12,7 @@ from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.syscall import Map
 
 SERVICES, SERVERS = 16, 64
-MOST_MAPPED = 1 << 20
+MAX_MAPPING = 1 << 20
 
 
 class Array(Map):
@@ -22,7 +22,7 @@ class Array(Map):
         self.value_size, self.max_entries = value_size, max_entries
         self._stride = (value_size + 7) // 8 * 8
         self.descriptor = os.memfd_create("map")
-        os.ftruncate(self.descriptor, self._stride * max_entries + MOST_MAPPED)
+        os.ftruncate(self.descriptor, self._stride * max_entries + MAX_MAPPING)
 
     def lookup(self, key: bytes) -> bytes:
         return os.pread(self.descriptor, self.value_size, int.from_bytes(key, "little") * self._stride)
@@ -61,14 +61,14 @@ class Hash(Map):
 
     def update_many(self, keys: bytes, values: bytes, count: int) -> None:
         size, length = len(keys) // count, len(values) // count
-        for place in range(count):
-            self.values[keys[place * size : (place + 1) * size]] = values[place * length : (place + 1) * length]
+        for index in range(count):
+            self.values[keys[index * size : (index + 1) * size]] = values[index * length : (index + 1) * length]
             assert len(self.values) <= self.max_entries
 
     def delete_many(self, keys: bytes, count: int) -> None:
         size = len(keys) // count
-        for place in range(count):
-            del self.values[keys[place * size : (place + 1) * size]]
+        for index in range(count):
+            del self.values[keys[index * size : (index + 1) * size]]
 
 
 class MemoryInstance(Instance):
@@ -98,6 +98,6 @@ def instance(*, server_lists: int = 1 << 16, snat_addresses: int = 256) -> Insta
     }
     maps: dict[str, Map] = {name: Array(ctypes.sizeof(kind), entries) for name, (kind, entries) in arrays.items()}
     maps |= {name: Hash() for name in ("service_index", "translations", "listings")}
-    made = MemoryInstance(Path("/nowhere"), maps, {}, adopted=False)
-    made.settings.hz = 250
-    return made
+    fake = MemoryInstance(Path("/nowhere"), maps, {}, adopted=False)
+    fake.settings.hz = 250
+    return fake

@@ -27,9 +27,10 @@ def test_invalid_file_keeps_previous_list_and_empty_file_clears_it() -> None:
     memory = instance()
     lists = AccessLists(memory)
     lists.read(AccessPart(access=Access.DENY, file="list", lines=b"192.0.2.7\n"))
-    told = lists.read(AccessPart(access=Access.DENY, file="list", lines=b"<html>\n"))
+    result = lists.read(AccessPart(access=Access.DENY, file="list", lines=b"<html>\n"))
     assert (
-        told.mistakes == "line 1 has no valid address or prefix; the file has no valid line, so the previous list stays in effect"
+        result.mistakes
+        == "line 1 has no valid address or prefix; the file has no valid line, so the previous list stays in effect"
     )
     assert [listed.prefix for listed in lists.listings(9).first] == ["192.0.2.7"]
     lists.read(AccessPart(access=Access.DENY, file="list", lines=b"# nobody\n"))
@@ -44,7 +45,7 @@ def read(lists: AccessLists, *parts: range, access: Access = Access.DENY) -> Non
         lists.read(AccessPart(access=access, file="list", lines=lines, first=part is parts[0], last=part is parts[-1]))
 
 
-def numbers(lists: AccessLists, access: Access = Access.DENY) -> list[int]:
+def last_octets(lists: AccessLists, access: Access = Access.DENY) -> list[int]:
     return sorted(int(listing.prefix.split(".")[3]) for listing in lists.listings(99).first if listing.access is access)
 
 
@@ -60,10 +61,10 @@ def test_full_list_can_be_replaced_and_oversized_list_changes_nothing() -> None:
             read(lists, *parts)
     with pytest.raises(PlaneError, match="limited to 10 prefixes"):
         lists.change(AccessChange(allow=("192.0.2.7", "192.0.2.50")))
-    assert (numbers(lists), lists.counts()) == ([*range(7, 16), 99], (10, 0))
+    assert (last_octets(lists), lists.counts()) == ([*range(7, 16), 99], (10, 0))
     lists.change(AccessChange(allow=("192.0.2.7",)))
     read(lists, range(1))
-    assert (numbers(lists), lists.counts()) == ([0, 99], (2, 1))
+    assert (last_octets(lists), lists.counts()) == ([0, 99], (2, 1))
     memory.close()
 
 
@@ -72,7 +73,7 @@ def test_incomplete_file_changes_nothing() -> None:
     lists = AccessLists(memory)
     read(lists, range(2))
     lists.read(AccessPart(access=Access.DENY, file="list", lines=b"192.0.2.7\n", last=False))
-    assert numbers(lists) == [0, 1]
+    assert last_octets(lists) == [0, 1]
     memory.close()
 
 
@@ -83,5 +84,5 @@ def test_prefix_in_both_files_stays_allowed_throughout_reload() -> None:
     read(lists, range(3))
     for access, part in ((Access.ALLOW, range(1)), (Access.DENY, range(3))):
         read(lists, part, access=access)
-        assert (numbers(lists, Access.ALLOW), numbers(lists), lists.counts()) == ([0], [1, 2], (2, 1))
+        assert (last_octets(lists, Access.ALLOW), last_octets(lists), lists.counts()) == ([0], [1, 2], (2, 1))
     memory.close()

@@ -20,7 +20,7 @@ def test_remove_filter_keeps_other_filters() -> None:
     for priority in (7, attach.PRIORITY):
         words = f"filter add dev eth0 ingress prio {priority} bpf bytecode".split()
         subprocess.run([program("tc"), *words, "1,6 0 0 0"], check=True)  # a classic BPF program: return 0
-    assert attach.filters(index) == {7, attach.PRIORITY}
+    assert attach.filter_priorities(index) == {7, attach.PRIORITY}
     for _ in range(2):  # removing a missing filter is not an error
         attach.remove_filter(index)
-        assert attach.filters(index) == {7}
+        assert attach.filter_priorities(index) == {7}

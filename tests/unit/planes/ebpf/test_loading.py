@@ -12,7 +12,7 @@ from relevo.planes.ebpf import loading, syscall
 from relevo.planes.ebpf.map_sizes import Sizes
 
 
-class Refused:
+class FakeObject:
     """A fake BPF object. The objects before ``xdp`` load and create maps, and ``xdp`` is rejected."""
 
     def __init__(self, file: Path) -> None:
@@ -37,7 +37,7 @@ class Refused:
 
 def test_rejected_program_leaks_no_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The balancer process retries the load, so a leak would exhaust its file descriptor limit."""
-    monkeypatch.setattr(loading, "Object", Refused)
+    monkeypatch.setattr(loading, "Object", FakeObject)
     monkeypatch.setattr(syscall, "pin", lambda descriptor, path: None)
     before = os.listdir("/proc/self/fd")
     with pytest.raises(PlaneError):

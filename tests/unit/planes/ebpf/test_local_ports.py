@@ -10,7 +10,7 @@ from relevo.planes.ebpf import local_ports
 
 
 @pytest.mark.parametrize(
-    ("kernels", "reserved", "ports", "meanwhile"),
+    ("ephemeral_range", "reserved", "ports", "reserved_while_running"),
     [
         ("32768 60999", "", (1024, 32_767), ""),
         ("1024 57343", "", (57_344, 65_535), ""),
@@ -20,17 +20,22 @@ from relevo.planes.ebpf import local_ports
     ],
 )
 def test_fullnat_ports_do_not_overlap_ephemeral_ports(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kernels: str, reserved: str, ports: tuple[int, int], meanwhile: str
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    ephemeral_range: str,
+    reserved: str,
+    ports: tuple[int, int],
+    reserved_while_running: str,
 ) -> None:
-    for name, text in (("RANGE", kernels), ("RESERVED", reserved)):
+    for name, text in (("RANGE", ephemeral_range), ("RESERVED", reserved)):
         monkeypatch.setattr(local_ports, name, tmp_path / name)
         (tmp_path / name).write_text(f"{text}\n")
-    ours = local_ports.LocalPorts()
-    claimed, event = ours.claim()
+    fullnat_ports = local_ports.LocalPorts()
+    claimed, event = fullnat_ports.claim()
     assert ((claimed[0], claimed[-1]), local_ports.RESERVED.read_text(), bool(event)) == (
         ports,
-        f"{meanwhile}\n",
-        bool(meanwhile),
+        f"{reserved_while_running}\n",
+        bool(reserved_while_running),
     )
-    ours.restore()
+    fullnat_ports.restore()
     assert local_ports.RESERVED.read_text() == f"{reserved}\n"

@@ -21,7 +21,7 @@ from relevo.model.service_table import (
 )
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import SchedulerNumber
-from relevo.planes.ebpf.map_entries import TABLED
+from relevo.planes.ebpf.map_entries import HASH_SCHEDULERS
 from relevo.planes.ebpf.table import Table
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Refused
@@ -34,9 +34,9 @@ SERVER = ServerEntry(endpoint=Endpoint("10.0.0.11", 8080))
 
 @pytest.fixture
 def memory() -> Iterator[Instance]:
-    made = instance()
-    yield made
-    made.close()
+    fake = instance()
+    yield fake
+    fake.close()
 
 
 def table_of(memory: Instance) -> Table:
@@ -48,17 +48,17 @@ def test_hash_scheduler_is_activated_only_after_its_table_is_written(
     memory: Instance, monkeypatch: pytest.MonkeyPatch, scheduler: str
 ) -> None:
     """Filling a hash table takes 0.1 s, during which every new client would otherwise be refused."""
-    table, fill, met = table_of(memory), maglev.fill, []
+    table, fill, observed = table_of(memory), maglev.fill, []
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="rr")), AddServer(KEY, SERVER)])
     value = table.services[KEY].value
 
-    def meet(*arguments: object) -> list[int]:
-        met.append(value.scheduler not in TABLED or value.table != 0)
+    def recording_fill(*arguments: object) -> list[int]:
+        observed.append(value.scheduler not in HASH_SCHEDULERS or value.table != 0)
         return fill(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(maglev, "fill", meet)
+    monkeypatch.setattr(maglev, "fill", recording_fill)
     table.apply([EditService(ServiceEntry(key=KEY, scheduler="mh"))])
-    assert met == [True]
+    assert observed == [True]
     assert (value.scheduler, value.table & 0xFFFFFFFF) == (SchedulerNumber.MH, 251)
     table.apply([EditService(ServiceEntry(key=KEY, scheduler=scheduler))])
     assert (value.scheduler, value.table == 0) == (SchedulerNumber[scheduler.upper()], scheduler == "rr")
@@ -82,7 +82,7 @@ def test_fullnat_server_is_refused_when_snat_array_is_full() -> None:
     pool = [f"10.9.0.{last}" for last in range(1, 129)]
     full, own = fullnat(12, *pool), fullnat(13)
     assert table.apply([AddService(ServiceEntry(key=KEY)), full, own]) == [
-        Refused(own, Refusal(Kind.MANY_LOCAL_ADDRESSES, limit=128))
+        Refused(own, Refusal(Kind.TOO_MANY_LOCAL_ADDRESSES, limit=128))
     ]
     memory.close()
 
@@ -92,13 +92,13 @@ def test_fullnat_server_never_uses_snat_address_of_another_pool(memory: Instance
     table = table_of(memory)
     pool = [f"10.9.0.{last}" for last in range(1, 256)]
     assert table.apply([AddService(ServiceEntry(key=KEY)), fullnat(12)]) == []
-    assert table._snat_addresses.place(pool) == 1
+    assert table._snat_addresses.find_or_add(pool) == 1
     monkeypatch.setattr(table, "_source_towards", lambda address: "10.0.0.2")
-    table.follow_addresses()
+    table.refresh_addresses()
     assert table.services[KEY].servers[0].value.snat_count == 0
 
 
-def served_by(table: Table, key: ServiceKey) -> int:
+def published_server_count(table: Table, key: ServiceKey) -> int:
     """Return the number of servers in a service's published list."""
     return int(table.services[key].value.server_list & 0xFFFFFFFF)
 
@@ -107,16 +107,16 @@ def test_hash_table_that_does_not_fit_does_not_affect_other_services() -> None:
     memory = instance(server_lists=600)
     table = table_of(memory)
     keys = [ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in range(1, 5)]
-    tabled, last = keys[:3], keys[3]  # only two of the three hash tables fit
+    hashed, last = keys[:3], keys[3]  # only two of the three hash tables fit
     services = [AddService(ServiceEntry(key=key, scheduler="rr" if key is last else "mh")) for key in keys]
     with pytest.raises(MemoryError, match="no space left for hash tables"):
         table.apply([*services, *(AddServer(key, SERVER) for key in keys)])
-    assert [served_by(table, key) for key in keys] == [1, 1, 0, 1]
+    assert [published_server_count(table, key) for key in keys] == [1, 1, 0, 1]
     with pytest.raises(MemoryError):
-        table.apply([DeleteServer(tabled[2], SERVER.endpoint), DeleteServer(last, SERVER.endpoint)])
-    assert served_by(table, last) == 0
-    assert table.apply([DeleteService(tabled[0]), AddServer(tabled[2], SERVER)]) == []
-    assert served_by(table, tabled[2]) == 1
+        table.apply([DeleteServer(hashed[2], SERVER.endpoint), DeleteServer(last, SERVER.endpoint)])
+    assert published_server_count(table, last) == 0
+    assert table.apply([DeleteService(hashed[0]), AddServer(hashed[2], SERVER)]) == []
+    assert published_server_count(table, hashed[2]) == 1
     memory.close()
 
 
@@ -127,7 +127,7 @@ def test_updating_several_hash_tables_needs_space_for_only_one_extra() -> None:
     for server in (SERVER, fullnat(12).server):
         services = [AddService(ServiceEntry(key=key, scheduler="mh")) for key in keys if key not in table.services]
         assert table.apply([*services, *(AddServer(key, server) for key in keys)]) == []
-    assert [served_by(table, key) for key in keys] == [2, 2]
+    assert [published_server_count(table, key) for key in keys] == [2, 2]
     memory.close()
 
 
@@ -137,23 +137,23 @@ KEYS = [
 ]
 
 
-def random_operation(chance: random.Random) -> Operation:
-    key = chance.choice(KEYS)
+def random_operation(rng: random.Random) -> Operation:
+    key = rng.choice(KEYS)
     service = ServiceEntry(
         key=key,
-        scheduler=chance.choice(["rr", "wrr", "wlc", "sh", "dh", "mh"]),
-        persistence_timeout_s=chance.choice([0, 60]),
+        scheduler=rng.choice(["rr", "wrr", "wlc", "sh", "dh", "mh"]),
+        persistence_timeout_s=rng.choice([0, 60]),
         persistence_granularity=128 if key.is_ipv6 else 24,
-        shield=chance.choice([Shield(), Shield(syn_proof=5), Shield(src_conn_cur=9)]),
+        shield=rng.choice([Shield(), Shield(syn_proof=5), Shield(src_conn_cur=9)]),
     )
-    forwarding = chance.choice(list(Forwarding))
+    forwarding = rng.choice(list(Forwarding))
     server = ServerEntry(
-        endpoint=Endpoint(f"{'fd00::' if key.is_ipv6 else '10.0.0.'}{chance.randrange(11, 16)}", 8080),
-        weight=chance.randrange(4),
+        endpoint=Endpoint(f"{'fd00::' if key.is_ipv6 else '10.0.0.'}{rng.randrange(11, 16)}", 8080),
+        weight=rng.randrange(4),
         forwarding=forwarding,
-        local_addresses=("10.0.0.200", "10.0.0.201") if forwarding is Forwarding.FULLNAT and chance.random() < 0.5 else (),
+        local_addresses=("10.0.0.200", "10.0.0.201") if forwarding is Forwarding.FULLNAT and rng.random() < 0.5 else (),
     )
-    return chance.choice(
+    return rng.choice(
         [
             *[AddService(service), DeleteService(key), EditService(service)],
             *[AddServer(key, server)] * 4,
@@ -165,15 +165,15 @@ def random_operation(chance: random.Random) -> Operation:
 @pytest.mark.parametrize("seed", range(5))
 def test_adoption_restores_table_after_random_operations(memory: Instance, seed: int) -> None:
     """After any sequence of changes, no two services share a list range, and the table reads back as it was configured."""
-    chance, table = random.Random(seed), table_of(memory)
+    rng, table = random.Random(seed), table_of(memory)
     for _ in range(60):
-        table.apply([random_operation(chance) for _ in range(chance.randrange(1, 9))])
+        table.apply([random_operation(rng) for _ in range(rng.randrange(1, 9))])
         before = {state.service.key: state for state in table.observe()}
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             table = table_of(memory)  # adoption reserves each list's range, and fails if two services share one
             assert {state.service.key: state for state in table.observe()} == before
         for service in table.services.values():
-            assert served_by(table, service.entry.key) == len(service.servers)
+            assert published_server_count(table, service.entry.key) == len(service.servers)
 
 
 def test_server_of_other_ip_version_is_refused_for_nat_and_accepted_for_tunnel(memory: Instance) -> None:
@@ -201,7 +201,7 @@ def test_hash_table_is_replaced_in_place_when_second_copy_does_not_fit() -> None
     table = table_of(memory)
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="mh")), AddServer(KEY, SERVER)])
     assert table.apply([AddServer(KEY, fullnat(12).server)]) == []
-    assert served_by(table, KEY) == 2
+    assert published_server_count(table, KEY) == 2
     assert table.services[KEY].value.table
     memory.close()
 
@@ -213,7 +213,7 @@ def test_service_that_does_not_fit_is_reported_until_space_is_freed() -> None:
     table.apply([AddService(ServiceEntry(key=later, scheduler="mh")), AddServer(later, SERVER)])
     with pytest.raises(MemoryError):
         table.apply([EditService(ServiceEntry(key=KEY, scheduler="mh"))])
-    assert table.without_room() == [KEY]
+    assert table.unpublished_services() == [KEY]
     table.apply([EditService(ServiceEntry(key=later, scheduler="rr"))])
-    assert (table.without_room(), served_by(table, KEY)) == ([], 1)
+    assert (table.unpublished_services(), published_server_count(table, KEY)) == ([], 1)
     memory.close()

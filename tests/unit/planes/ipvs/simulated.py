@@ -31,23 +31,23 @@ def selected(body: bytes, group: int, kinds: Sequence[int]) -> tuple[tuple[bytes
     return tuple(bytes(attributes(entry).get(kind, b"")) for kind in kinds), bytes(entry)
 
 
-def need(condition: object, otherwise: int) -> None:
+def require(condition: object, otherwise: int) -> None:
     if not condition:
         raise NetlinkError(otherwise)
 
 
 class SimulatedIpvs:
-    """A fake ``GenericNetlink``. ``told`` records the modifying commands; every command fails with ``error``, if set."""
+    """A fake ``GenericNetlink``. ``commands`` records the modifying commands; every command fails with ``error``, if set."""
 
     def __init__(self) -> None:
         self.services: dict[object, tuple[bytes, dict[object, bytes]]] = {}
         self.daemons: dict[object, bytes] = {}
         self.timeouts = {4: 900, 5: 120, 6: 300}
-        self.told: list[Command] = []
+        self.commands: list[Command] = []
         self.error = 0
 
-    def ask(self, command: Command, body: bytes = b"", limit_s: float = 0.0) -> memoryview | None:
-        need(not self.error, self.error)
+    def request(self, command: Command, body: bytes = b"", timeout_s: float = 0.0) -> memoryview | None:
+        require(not self.error, self.error)
         key, _ = selected(body, SERVICE, SERVICE_KEY)
         match command:
             case Command.GET_INFO:
@@ -55,39 +55,39 @@ class SimulatedIpvs:
             case Command.GET_CONFIG:
                 return memoryview(b"".join(u32(*timeout) for timeout in self.timeouts.items()))
             case Command.GET_SERVICE:
-                need(key in self.services, errno.ESRCH)
+                require(key in self.services, errno.ESRCH)
                 return memoryview(nested(SERVICE, self.services[key][0]))
             case Command.SET_CONFIG:
                 given = attributes(memoryview(body))
-                self.timeouts = {kind: read_u32(given[kind]) or former for kind, former in self.timeouts.items()}
+                self.timeouts = {kind: read_u32(given[kind]) or previous for kind, previous in self.timeouts.items()}
             case Command.FLUSH:
                 self.services.clear()
             case Command.ZERO:
-                need(not body or key in self.services, errno.ESRCH)
+                require(not body or key in self.services, errno.ESRCH)
             case Command.NEW_DAEMON | Command.DEL_DAEMON:
                 self._daemon(command, body)
             case Command.NEW_DEST | Command.SET_DEST | Command.DEL_DEST:
-                need(key in self.services, errno.ESRCH)
+                require(key in self.services, errno.ESRCH)
                 self._server(command, body, self.services[key][1])
             case _:
                 self._service(command, body)
-        self.told.append(command)
+        self.commands.append(command)
         return None
 
     def _service(self, command: Command, body: bytes) -> None:
         key, service = selected(body, SERVICE, SERVICE_KEY)
         new = command is Command.NEW_SERVICE
-        need((key in self.services) != new, errno.EEXIST if new else errno.ESRCH)
+        require((key in self.services) != new, errno.EEXIST if new else errno.ESRCH)
         if command is Command.DEL_SERVICE:
             del self.services[key]
             return
-        need(read_text(attributes(memoryview(service))[SCHEDULER]) in SCHEDULERS, errno.ENOENT)
+        require(read_text(attributes(memoryview(service))[SCHEDULER]) in SCHEDULERS, errno.ENOENT)
         self.services[key] = service, {} if new else self.services[key][1]
 
     def _server(self, command: Command, body: bytes, servers: dict[object, bytes]) -> None:
         key, server = selected(body, SERVER, SERVER_KEY)
         new = command is Command.NEW_DEST
-        need((key in servers) != new, errno.EEXIST if new else errno.ENOENT)
+        require((key in servers) != new, errno.EEXIST if new else errno.ENOENT)
         servers[key] = server + NO_CONNECTIONS
         if command is Command.DEL_DEST:
             del servers[key]
@@ -95,15 +95,15 @@ class SimulatedIpvs:
     def _daemon(self, command: Command, body: bytes) -> None:
         role, daemon = selected(body, DAEMON, (1,))
         new = command is Command.NEW_DAEMON
-        need((role in self.daemons) != new, errno.EEXIST if new else errno.ESRCH)
-        usual = wire.Daemon(state=0, interface="", max_length=1472, group="224.0.0.81", port=8848, ttl=1)
-        filled = attributes(attributes(memoryview(wire.encode_daemon(usual)))[DAEMON]) | attributes(memoryview(daemon))
+        require((role in self.daemons) != new, errno.EEXIST if new else errno.ESRCH)
+        defaults = wire.Daemon(state=0, interface="", max_length=1472, group="224.0.0.81", port=8848, ttl=1)
+        filled = attributes(attributes(memoryview(wire.encode_daemon(defaults)))[DAEMON]) | attributes(memoryview(daemon))
         self.daemons[role] = b"".join(attribute(kind, bytes(value)) for kind, value in filled.items())
         if not new:
             del self.daemons[role]
 
     def dump(self, command: Command, body: bytes = b"") -> list[memoryview]:
-        need(not self.error, self.error)
+        require(not self.error, self.error)
         if command is Command.GET_DAEMON:
             return [memoryview(nested(DAEMON, daemon)) for daemon in self.daemons.values()]
         if command is Command.GET_SERVICE:
@@ -115,7 +115,7 @@ class SimulatedIpvs:
         errors = [0] * len(changes)
         for number, change in enumerate(changes):
             try:
-                self.ask(*change)
+                self.request(*change)
             except NetlinkError as error:
                 errors[number] = error.errno or 0
         return errors

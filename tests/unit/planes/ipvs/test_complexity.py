@@ -8,12 +8,12 @@ from typing import Any, cast
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.ipvs.plane import IpvsPlane
-from tests.unit.complexity import grows_evenly
+from tests.unit.complexity import grows_linearly
 
 SERVER = ServerEntry(endpoint=Endpoint("10.0.0.1", 80))
 
 
-class Obeying:
+class AcceptingKernel:
     """A kernel that accepts every change."""
 
     def change(self, wanted: Sequence[tuple[int, bytes]]) -> list[int]:
@@ -21,11 +21,11 @@ class Obeying:
 
 
 def test_removing_services_scales_linearly() -> None:
-    def leaving(count: int) -> Callable[[], object]:
-        plane, kernel = IpvsPlane(), cast(Any, Obeying())
+    def removal(count: int) -> Callable[[], object]:
+        plane, kernel = IpvsPlane(), cast(Any, AcceptingKernel())
         keys = [ServiceKey(Protocol.TCP, Endpoint(f"192.0.2.{number}", 80)) for number in range(count)]
         for key in keys:
             plane._apply(kernel, [AddService(ServiceEntry(key=key)), AddServer(key, SERVER)])
         return lambda: plane._apply(kernel, [DeleteService(key) for key in keys])
 
-    assert grows_evenly(leaving)
+    assert grows_linearly(removal)

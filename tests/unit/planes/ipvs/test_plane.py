@@ -24,7 +24,7 @@ from relevo.model.service_table import (
     ServiceEntry,
     SyncRole,
     SyncTask,
-    Traced,
+    TraceDecision,
 )
 from relevo.planes.ipvs import convert
 from relevo.planes.ipvs.plane import IpvsPlane
@@ -145,8 +145,8 @@ def test_connections_and_templates_are_read_from_proc() -> None:
     assert (first.state, first.expires_s) == ("ESTABLISHED", 899)
 
 
-@pytest.mark.parametrize(("expires", "by"), [("0", Traced.TEMPLATE), ("1", Traced.SCHEDULER)])
-def test_trace_honours_expire_quiescent_template(tmp_path: Path, expires: str, by: Traced) -> None:
+@pytest.mark.parametrize(("expires", "by"), [("0", TraceDecision.TEMPLATE), ("1", TraceDecision.SCHEDULER)])
+def test_trace_honours_expire_quiescent_template(tmp_path: Path, expires: str, by: TraceDecision) -> None:
     plane, service = IpvsPlane(), ServiceEntry(key=WEB, persistence_timeout_s=50, persistence_granularity=32)
     (tmp_path / "expire_quiescent_template").write_text(f"{expires}\n")
     table(plane, AddService(service), AddServer(WEB, FIRST), AddServer(WEB, replace(SECOND, weight=0)))
@@ -164,8 +164,8 @@ def test_sync_daemons_are_restarted_only_when_the_task_changes(ipvs: SimulatedIp
         (replace(MASTER, sync_id=52), [stop, stop, start]),
         (None, [stop]),
     ]:
-        ipvs.told.clear()
-        assert (asyncio.run(plane.synchronise(task, print)), ipvs.told) == ("", commands)
+        ipvs.commands.clear()
+        assert (asyncio.run(plane.synchronise(task, print)), ipvs.commands) == ("", commands)
     assert asyncio.run(plane.sync_state(counted=False)) is None
 
 
@@ -188,7 +188,7 @@ def test_unsupported_sync_task_starts_no_daemon(ipvs: SimulatedIpvs, task: SyncT
     problem = asyncio.run(plane.synchronise(task, print))
     state = asyncio.run(plane.sync_state(counted=False))
     assert state is not None
-    assert (keyword in problem, ipvs.told, state.problem, state.roles, state.sync_id) == (True, [], problem, (), 51)
+    assert (keyword in problem, ipvs.commands, state.problem, state.roles, state.sync_id) == (True, [], problem, (), 51)
 
 
 def test_complete_sync_sends_transferable_connections_from_master() -> None:

@@ -28,7 +28,7 @@ AT = Endpoint("10.0.0.1", 80)
 SERVICE, SERVER = ServiceEntry(key=WEB), ServerEntry(endpoint=AT)
 
 
-class Answering:
+class FailingKernel:
     """A kernel that fails every command with an error number, except those for the scheduler that it ``has``."""
 
     def __init__(self, error: int, has: bytes = b"?") -> None:
@@ -41,7 +41,7 @@ class Answering:
 
 def plane(error: int, has: bytes = b"?") -> IpvsPlane:
     made = IpvsPlane()
-    made._kernel = cast(Any, Answering(error, has))
+    made._kernel = cast(Any, FailingKernel(error, has))
     return made
 
 
@@ -51,9 +51,9 @@ def refused(operation: Operation, error: int) -> list[str]:
 
 def test_missing_scheduler_falls_back_to_wlc_if_available() -> None:
     operation = AddService(ServiceEntry(key=WEB, scheduler="mh"))
-    usual, bare = plane(errno.ENOENT, b"wlc"), plane(errno.ENOENT)
-    assert asyncio.run(usual.apply([operation])) == []
-    assert [str(each.reason) for each in asyncio.run(bare.apply([operation]))] == ["no such scheduler"]
+    with_wlc, without_wlc = plane(errno.ENOENT, b"wlc"), plane(errno.ENOENT)
+    assert asyncio.run(with_wlc.apply([operation])) == []
+    assert [str(each.reason) for each in asyncio.run(without_wlc.apply([operation]))] == ["no such scheduler"]
 
 
 @pytest.mark.parametrize(

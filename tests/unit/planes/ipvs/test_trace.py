@@ -5,7 +5,16 @@ from __future__ import annotations
 import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.service_table import Connection, Flow, ServerEntry, ServerState, ServiceEntry, ServiceState, Trace, Traced
+from relevo.model.service_table import (
+    Connection,
+    Flow,
+    ServerEntry,
+    ServerState,
+    ServiceEntry,
+    ServiceState,
+    Trace,
+    TraceDecision,
+)
 from relevo.planes.ipvs.convert import connection_of
 from relevo.planes.ipvs.trace import trace
 from relevo.wire.ipvs_proc import read_connections
@@ -37,25 +46,25 @@ def traced(state: ServiceState, *connections: Connection, keeps_quiesced: bool =
 @pytest.mark.parametrize(
     ("found", "by"),
     [
-        (connection(), Traced.CONNECTION),
-        (connection(state="TIME_WAIT"), Traced.SCHEDULER),
-        (connection(GONE), Traced.NO_SERVER),
-        (connection(template=True), Traced.TEMPLATE),
-        (connection(GONE, template=True), Traced.SCHEDULER),
+        (connection(), TraceDecision.CONNECTION),
+        (connection(state="TIME_WAIT"), TraceDecision.SCHEDULER),
+        (connection(GONE), TraceDecision.NO_SERVER),
+        (connection(template=True), TraceDecision.TEMPLATE),
+        (connection(GONE, template=True), TraceDecision.SCHEDULER),
     ],
 )
-def test_entry_is_used_only_if_the_kernel_would_use_it(found: Connection, by: Traced) -> None:
+def test_entry_is_used_only_if_the_kernel_would_use_it(found: Connection, by: TraceDecision) -> None:
     assert traced(service(), found).by is by
 
 
 def test_template_of_quiesced_server_depends_on_sysctl() -> None:
     template = connection(template=True)
-    assert traced(service(weight=0), template).by is Traced.TEMPLATE
-    assert traced(service(weight=0), template, keeps_quiesced=False).by is Traced.SCHEDULER
+    assert traced(service(weight=0), template).by is TraceDecision.TEMPLATE
+    assert traced(service(weight=0), template, keeps_quiesced=False).by is TraceDecision.SCHEDULER
 
 
 def test_ftp_templates_apply_to_every_port() -> None:
-    assert traced(service(FTP), connection(virtual=Endpoint("192.0.2.80", 0), template=True)).by is Traced.TEMPLATE
+    assert traced(service(FTP), connection(virtual=Endpoint("192.0.2.80", 0), template=True)).by is TraceDecision.TEMPLATE
 
 
 def test_fwmark_template_is_found_for_ipv4_and_ipv6() -> None:

@@ -3,7 +3,7 @@ import asyncio
 from relevo.model import Endpoint
 from relevo.model.service_table import AddServer, AddService, Connection, DeleteServer, DeleteService
 from relevo.planes.errors import Kind, Refusal
-from relevo.planes.interface import PickRefusal, Refused
+from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.memory import MemoryPlane
 from tests.unit.planes.tables import KEY, OTHER, at, entry, server
 
@@ -85,10 +85,10 @@ def test_templates_are_listed_and_expire_by_the_clock():
 
 
 def test_rejected_client_gets_the_reason():
-    assert MemoryPlane().connect(KEY, CLIENT) is PickRefusal.NO_SERVICE
+    assert MemoryPlane().connect(KEY, CLIENT) is RejectReason.NO_SERVICE
     made = plane()
     asyncio.run(made.apply([DeleteServer(KEY, at("A")), DeleteServer(KEY, at("B"))]))
-    assert made.connect(KEY, CLIENT) is PickRefusal.NO_DESTINATION
+    assert made.connect(KEY, CLIENT) is RejectReason.NO_DESTINATION
     assert observed(made)[0].refused == {"no_destination": 1}
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.unit.planes.proxy.rig import RELAYS, Backend, Process, proxy_process
+from tests.unit.planes.proxy.rig import RELAYS, Backend, ProxyProcess, proxy_process
 
 
 @pytest.fixture(params=RELAYS)
@@ -16,7 +16,7 @@ def relay(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def plane(relay: str) -> Iterator[Process]:
+def plane(relay: str) -> Iterator[ProxyProcess]:
     """A proxy process, which must survive the test."""
     with proxy_process(relay=relay) as process:
         yield process

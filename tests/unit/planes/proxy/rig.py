@@ -25,10 +25,10 @@ from relevo.model.service_table import (
     Connection,
     Flow,
     Operation,
+    RetainedServers,
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    Spared,
     Trace,
 )
 from relevo.planes.interface import Refused
@@ -38,7 +38,7 @@ from relevo.planes.proxy.client import ProxyPlane
 VIRTUAL = "127.0.40.1"
 SERVERS = "127.0.41."
 CLIENT = "127.7.0.1"
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 
 RELAYS = ("compiled", "Python")
 """The relay backends."""
@@ -56,14 +56,14 @@ def library_of(relay: str) -> CDLL | None:
         pytest.skip(f"the native relay is unavailable: {error}")
 
 
-def wait_until(check: Callable[[], T], what: str, limit_s: float = PATIENCE_S) -> T:
+def wait_until(check: Callable[[], T], what: str, timeout_s: float = TIMEOUT_S) -> T:
     """Poll until ``check`` is true; return its value."""
-    ends = time.monotonic() + limit_s
+    ends = time.monotonic() + timeout_s
     while True:
         found = check()
         if found:
             return found
-        assert time.monotonic() < ends, f"timed out after {limit_s:g} s waiting for: {what}"
+        assert time.monotonic() < ends, f"timed out after {timeout_s:g} s waiting for: {what}"
         time.sleep(0.005)
 
 
@@ -107,11 +107,11 @@ def read_all(sock: socket.socket) -> bytes:
     return bytes(received)
 
 
-class Process:
+class ProxyProcess:
     """The proxy process and its client, with blocking calls."""
 
-    def __init__(self, folder: Path, descriptors: int = 0, library: CDLL | None = None) -> None:
-        self.path = str(folder / "proxy.sock")
+    def __init__(self, directory: Path, descriptors: int = 0, library: CDLL | None = None) -> None:
+        self.path = str(directory / "proxy.sock")
         commands = socket.socket(socket.AF_UNIX)
         commands.bind(self.path)
         commands.listen(16)
@@ -125,8 +125,8 @@ class Process:
         self.plane = ProxyPlane(self.path)
         assert self.observe() == []
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return self._runner.run(self.plane.apply(operations, spared))
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self._runner.run(self.plane.apply(operations, retained))
 
     def observe(self) -> list[ServiceState]:
         return self._runner.run(self.plane.observe())
@@ -150,9 +150,9 @@ class Process:
 
     def descriptors(self) -> list[str]:
         """Return what each open descriptor of the process refers to."""
-        folder = Path(f"/proc/{self.pid}/fd")
+        directory = Path(f"/proc/{self.pid}/fd")
         found = []
-        for entry in folder.iterdir():
+        for entry in directory.iterdir():
             with contextlib.suppress(OSError):
                 found.append(os.readlink(entry))
         return found
@@ -218,10 +218,10 @@ def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int,
 
 
 @contextlib.contextmanager
-def proxy_process(descriptors: int = 0, relay: str = "compiled") -> Iterator[Process]:
+def proxy_process(descriptors: int = 0, relay: str = "compiled") -> Iterator[ProxyProcess]:
     """Run a proxy process for one test; ``relay`` is one of ``RELAYS``."""
-    with tempfile.TemporaryDirectory(prefix="relevo-") as folder:
-        process = Process(Path(folder), descriptors, library_of(relay))
+    with tempfile.TemporaryDirectory(prefix="relevo-") as directory:
+        process = ProxyProcess(Path(directory), descriptors, library_of(relay))
         try:
             yield process
         finally:
@@ -306,18 +306,18 @@ class DatagramBackend:
     def close(self) -> None:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.sendto(b"stop", (self.endpoint.address, self.endpoint.port))
-        self._thread.join(PATIENCE_S)
+        self._thread.join(TIMEOUT_S)
         self.socket.close()
 
 
-def refusing(address: str = SERVERS + "9") -> ServerEntry:
+def closed_port_server(address: str = SERVERS + "9") -> ServerEntry:
     """A server whose port is closed."""
     return ServerEntry(endpoint=Endpoint(address, free_port(address)))
 
 
-def dial(key: ServiceKey, client: str = CLIENT, *, limit_s: float = 15.0) -> socket.socket:
+def dial(key: ServiceKey, client: str = CLIENT, *, timeout_s: float = 15.0) -> socket.socket:
     """Connect to a service from ``client``."""
     target = (key.endpoint.address, key.endpoint.port)
-    sock = socket.create_connection(target, timeout=limit_s, source_address=(client, 0))
+    sock = socket.create_connection(target, timeout=timeout_s, source_address=(client, 0))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock

@@ -20,7 +20,17 @@ from relevo.planes.proxy.client import ProxyPlane
 from relevo.planes.proxy.engine import SPARE_DESCRIPTORS
 from relevo.planes.proxy.messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack
 from relevo.wire.framing import LENGTH_SIZE, MAX_BODY, body_size
-from tests.unit.planes.proxy.rig import Backend, Process, dial, echo, proxy_process, read_all, read_exactly, read_line, wait_until
+from tests.unit.planes.proxy.rig import (
+    Backend,
+    ProxyProcess,
+    dial,
+    echo,
+    proxy_process,
+    read_all,
+    read_exactly,
+    read_line,
+    wait_until,
+)
 
 Make = Callable[..., Backend]
 DEEP = b"\x82\xa4type\xa7Observe\xa1x" + b"\x91" * 100_000 + b"\x01"
@@ -29,20 +39,20 @@ LENGTH = struct.Struct("!I")
 
 
 @pytest.fixture
-def proxy() -> Iterator[Process]:
+def proxy() -> Iterator[ProxyProcess]:
     """A proxy process without the final check that it is still running."""
     with proxy_process() as process:
         yield process
 
 
-def call(plane: Process) -> socket.socket:
+def connect_control(plane: ProxyProcess) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     sock.settimeout(5.0)
     sock.connect(plane.path)
     return sock
 
 
-def still_works(plane: Process, key: ServiceKey) -> None:
+def assert_still_serving(plane: ProxyProcess, key: ServiceKey) -> None:
     assert plane.running(), "the proxy process has died"
     assert plane.service(key).listening == ""
     with dial(key) as client:
@@ -70,30 +80,30 @@ def read_reply(sock: socket.socket) -> Reply:
     ],
     ids=["http", "empty", "no MessagePack", "too long", "4 GiB", "truncated", "broken", "unknown", "wrong type", "no map"],
 )
-def test_a_connection_with_an_invalid_request_is_closed(plane: Process, backend: Make, data: bytes) -> None:
+def test_a_connection_with_an_invalid_request_is_closed(plane: ProxyProcess, backend: Make, data: bytes) -> None:
     key = plane.serve(backend(echo("A")).entry)
-    with call(plane) as sock:
+    with connect_control(plane) as sock:
         sock.sendall(data)
         if data != LENGTH.pack(5) + b"\x81\xa4ty":  # this frame may still be completed
             try:
                 assert read_all(sock) == b""
             except ConnectionResetError:
                 pass  # closed before it had read everything
-    still_works(plane, key)
+    assert_still_serving(plane, key)
 
 
-def test_random_bytes_do_not_stop_the_proxy(plane: Process, backend: Make) -> None:
+def test_random_bytes_do_not_stop_the_proxy(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
-    chance = random.Random(3)
+    rng = random.Random(3)
     for _ in range(100):
-        with call(plane) as sock:
-            body = chance.randbytes(chance.randint(0, 300))
-            if chance.random() < 0.5:
+        with connect_control(plane) as sock:
+            body = rng.randbytes(rng.randint(0, 300))
+            if rng.random() < 0.5:
                 body = LENGTH.pack(len(body)) + body
-            if chance.random() < 0.5:  # a valid request with a few bytes changed
+            if rng.random() < 0.5:  # a valid request with a few bytes changed
                 request = bytearray(pack(Apply((AddService(ServiceEntry(key=key)),))))
-                for _ in range(chance.randint(1, 4)):
-                    request[chance.randrange(4, len(request))] = chance.randrange(256)
+                for _ in range(rng.randint(1, 4)):
+                    request[rng.randrange(4, len(request))] = rng.randrange(256)
                 body = bytes(request)
             sock.sendall(body)
             sock.shutdown(socket.SHUT_WR)
@@ -101,31 +111,31 @@ def test_random_bytes_do_not_stop_the_proxy(plane: Process, backend: Make) -> No
                 read_all(sock)
             except ConnectionResetError:
                 pass
-    still_works(plane, key)
+    assert_still_serving(plane, key)
 
 
-def test_deeply_nested_frame_does_not_stop_the_proxy(proxy: Process, backend: Make) -> None:
+def test_deeply_nested_frame_does_not_stop_the_proxy(proxy: ProxyProcess, backend: Make) -> None:
     key = proxy.serve(backend(echo("A")).entry)
-    with call(proxy) as sock:
+    with connect_control(proxy) as sock:
         sock.sendall(LENGTH.pack(len(DEEP)) + DEEP)
         assert read_all(sock) == b""
-    still_works(proxy, key)
+    assert_still_serving(proxy, key)
 
 
-def test_port_above_65535_does_not_stop_the_proxy(proxy: Process, backend: Make) -> None:
+def test_port_above_65535_does_not_stop_the_proxy(proxy: ProxyProcess, backend: Make) -> None:
     key = proxy.serve(backend(echo("A")).entry)
     impossible = ServiceKey(Protocol.TCP, Endpoint("127.0.40.1", 70_000))
     server = ServerEntry(endpoint=Endpoint("127.0.41.1", 1))
-    with call(proxy) as sock:
+    with connect_control(proxy) as sock:
         sock.sendall(pack(Apply((AddService(ServiceEntry(key=impossible)), AddServer(impossible, server)))))
         sock.recv(1)
-    still_works(proxy, key)
-    still_works(proxy, proxy.serve(backend(echo("A")).entry))
+    assert_still_serving(proxy, key)
+    assert_still_serving(proxy, proxy.serve(backend(echo("A")).entry))
 
 
-def test_requests_may_be_fragmented_or_pipelined(plane: Process, backend: Make) -> None:
+def test_requests_may_be_fragmented_or_pipelined(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
-    with call(plane) as sock:
+    with connect_control(plane) as sock:
         for byte in pack(Observe()):
             sock.sendall(bytes([byte]))
         assert read_reply(sock).services[0].service.key == key
@@ -135,32 +145,32 @@ def test_requests_may_be_fragmented_or_pipelined(plane: Process, backend: Make) 
             assert read_reply(sock).services == []
 
 
-def test_a_reply_longer_than_the_socket_buffer_arrives_whole(plane: Process) -> None:
+def test_a_reply_longer_than_the_socket_buffer_arrives_whole(plane: ProxyProcess) -> None:
     key = plane.serve()
     servers = tuple(ServerEntry(endpoint=Endpoint(f"10.{n >> 8}.{n & 255}.1", 80)) for n in range(20_000))
     assert plane.apply(*(AddServer(key, server) for server in servers[:3000])) == []
-    with call(plane) as sock:
+    with connect_control(plane) as sock:
         sock.sendall(pack(Observe()) * 20)
         wait_until(plane.observe, "a reply on another connection")
         for _ in range(20):
             assert len(read_reply(sock).services[0].servers) == 3000
 
 
-def test_balancer_disconnect_leaves_connections_and_no_descriptors(plane: Process, backend: Make) -> None:
+def test_balancer_disconnect_leaves_connections_and_no_descriptors(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with dial(key) as client:
         read_line(client)
         before = sorted(plane.descriptors())
         for _ in range(10):
-            with call(plane) as sock:
+            with connect_control(plane) as sock:
                 sock.sendall(pack(Observe())[:3])
         client.sendall(b"x")
         assert client.recv(1) == b"x"
         wait_until(lambda: sorted(plane.descriptors()) == before, "their descriptors to be closed")
-    still_works(plane, key)
+    assert_still_serving(plane, key)
 
 
-def test_timeouts_are_resent_on_reconnect(plane: Process, backend: Make) -> None:
+def test_timeouts_are_resent_on_reconnect(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with dial(key) as client:
         read_line(client)
@@ -172,7 +182,7 @@ def test_timeouts_are_resent_on_reconnect(plane: Process, backend: Make) -> None
         assert 0 < plane.connections()[0].expires_s <= 40
 
 
-def test_proxy_exits_with_the_supervisor(plane: Process, backend: Make) -> None:
+def test_proxy_exits_with_the_supervisor(plane: ProxyProcess, backend: Make) -> None:
     with proxy_process() as other:
         key = other.serve(backend(echo("A")).entry)
         with dial(key) as client:
@@ -254,7 +264,7 @@ def test_the_reply_of_a_cancelled_call_is_not_read_by_the_next_one(tmp_path: Pat
         task.cancel()
         await asyncio.wait({task})
         try:
-            assert (await plane._ask(Apply((AddService(entry),)))).error == "applied"
+            assert (await plane._request(Apply((AddService(entry),)))).error == "applied"
         finally:
             await plane.close()
             server.close()
@@ -262,13 +272,13 @@ def test_the_reply_of_a_cancelled_call_is_not_read_by_the_next_one(tmp_path: Pat
     asyncio.run(check())
 
 
-CROWD = 30
+CLIENT_COUNT = 30
 
 
-def crowd(key: ServiceKey) -> list[socket.socket]:
+def connect_many(key: ServiceKey) -> list[socket.socket]:
     """Connect many clients, omitting those that were reset before connect() returned."""
     clients = []
-    for _ in range(CROWD):
+    for _ in range(CLIENT_COUNT):
         with contextlib.suppress(ConnectionResetError):
             clients.append(dial(key))
     return clients
@@ -279,7 +289,7 @@ def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Ma
     for descriptors in (30, 31):  # exhaustion at the client's socket, or at the server's
         with proxy_process(descriptors, relay) as plane:
             key = plane.serve(server)
-            clients = crowd(key)
+            clients = connect_many(key)
             first = clients[0]
             assert read_line(first) == b"A\n"
             first.sendall(b"x")
@@ -289,27 +299,27 @@ def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Ma
             for client in clients:
                 client.close()
             plane.wait_idle(key)
-            still_works(plane, key)
+            assert_still_serving(plane, key)
 
 
 def test_client_without_descriptor_is_not_counted_repeatedly(backend: Make, relay: str) -> None:
     server = backend(echo("A")).entry
     with proxy_process(30, relay) as plane:
         key = plane.serve(server)
-        clients = crowd(key)
+        clients = connect_many(key)
         wait_until(lambda: not plane.running() or plane.service(key).refused, "a rejected client")
         assert plane.running(), "the proxy process has died"
         time.sleep(0.3)
-        assert sum(plane.service(key).refused.values()) <= CROWD
+        assert sum(plane.service(key).refused.values()) <= CLIENT_COUNT
         for client in clients:
             client.close()
 
 
 def test_clients_are_queued_while_the_proxy_is_full(backend: Make, relay: str) -> None:
-    room = 20
-    with proxy_process(SPARE_DESCRIPTORS + 2 * room, relay) as plane:
+    capacity = 20
+    with proxy_process(SPARE_DESCRIPTORS + 2 * capacity, relay) as plane:
         key = plane.serve(backend(echo("A")).entry)
-        served = [dial(key) for _ in range(room)]
+        served = [dial(key) for _ in range(capacity)]
         for client in served:
             assert read_line(client) == b"A\n"
         waiting = dial(key)

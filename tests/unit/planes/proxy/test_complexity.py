@@ -6,7 +6,7 @@ from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
 from relevo.planes.proxy.engine import Engine
 from relevo.planes.table import ServiceTable
-from tests.unit.complexity import grows_evenly
+from tests.unit.complexity import grows_linearly
 
 SERVER = ServerEntry(endpoint=Endpoint("127.0.0.1", 9))
 
@@ -15,7 +15,7 @@ SERVER = ServerEntry(endpoint=Endpoint("127.0.0.1", 9))
 def test_removing_servers_from_many_services_scales_linearly(protocol):
     engines = []
 
-    def leaving(count):
+    def removal(count):
         keys = [ServiceKey(protocol, Endpoint(f"127.77.{count}.{number}", 7780)) for number in range(count)]
         engine = Engine()
         engines.append(engine)
@@ -24,7 +24,7 @@ def test_removing_servers_from_many_services_scales_linearly(protocol):
         return lambda: engine.apply([DeleteServer(key, SERVER.endpoint) for key in keys])
 
     try:
-        assert grows_evenly(leaving)
+        assert grows_linearly(removal)
     finally:
         for engine in engines:
             engine.close()
@@ -33,10 +33,10 @@ def test_removing_servers_from_many_services_scales_linearly(protocol):
 def test_adding_servers_to_one_service_scales_linearly():
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
 
-    def coming(count):
+    def addition(count):
         table = ServiceTable()
         table.apply([AddService(ServiceEntry(key=key, scheduler="rr"))])
         servers = [ServerEntry(endpoint=Endpoint("10.0.0.1", 1 + number)) for number in range(count)]
         return lambda: table.apply([AddServer(key, server) for server in servers])
 
-    assert grows_evenly(coming)
+    assert grows_linearly(addition)

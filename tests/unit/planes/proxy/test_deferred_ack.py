@@ -19,11 +19,11 @@ from tests.unit.planes.proxy.test_engine import Bench
 UNACKED, SEGMENTS_IN = 24, 140  # offsets in struct tcp_info
 
 
-def info(sock: socket.socket, place: int) -> int:
-    return int(struct.unpack_from("I", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256), place)[0])
+def info(sock: socket.socket, offset: int) -> int:
+    return int(struct.unpack_from("I", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256), offset)[0])
 
 
-class Line(Bench):
+class SingleServerBench(Bench):
     """An engine with one server, whose role the test takes."""
 
     def __init__(self, stack: contextlib.ExitStack) -> None:
@@ -37,12 +37,12 @@ class Line(Bench):
         """Return both ends of a new connection, whose request has arrived."""
         client = self._keep(socket.create_connection((self.key.endpoint.address, self.key.endpoint.port), 5.0))
         client.sendall(request)
-        self.turn(lambda: select.select([self.listener], [], [], 0)[0])
+        self.run(lambda: select.select([self.listener], [], [], 0)[0])
         server = self._keep(self.listener.accept()[0])
         assert not request or self.read(server, 9) == request
         return client, server
 
-    def ask(self) -> int:
+    def exchange(self) -> int:
         """Exchange a request and a response on a new connection; return how many segments the server received."""
         client, server = self.connect(b"?")
         segments = info(server, SEGMENTS_IN)
@@ -54,40 +54,40 @@ class Line(Bench):
 
 
 @pytest.fixture
-def line(lone_host: None) -> Iterator[Line]:
+def line(lone_host: None) -> Iterator[SingleServerBench]:
     with contextlib.ExitStack() as stack:
-        yield Line(stack)
+        yield SingleServerBench(stack)
 
 
-def test_deferred_ack_saves_a_packet_if_client_sends_first(line: Line) -> None:
-    first = line.ask()
-    assert [line.ask(), line.ask()] == [first - 1] * 2
+def test_deferred_ack_saves_a_packet_if_client_sends_first(line: SingleServerBench) -> None:
+    first = line.exchange()
+    assert [line.exchange(), line.exchange()] == [first - 1] * 2
 
 
 @pytest.mark.parametrize("has_answered", [False, True])
-def test_ack_is_not_deferred_after_server_has_sent_first(line: Line, has_answered: bool) -> None:
+def test_ack_is_not_deferred_after_server_has_sent_first(line: SingleServerBench, has_answered: bool) -> None:
     if has_answered:
-        line.ask()
+        line.exchange()
     client, server = line.connect()
     server.sendall(b"hello")
     assert line.read(client, 9) == b"hello"
-    line.ask()
+    line.exchange()
     with socket.create_connection((line.key.endpoint.address, line.key.endpoint.port), 5.0):
-        line.engine.turn(5.0)
+        line.engine.run_once(5.0)
         assert select.select([line.listener], [], [], 0)[0]
 
 
-def test_ack_is_not_deferred_after_server_kept_window_closed(line: Line) -> None:
-    usual = line.ask()
+def test_ack_is_not_deferred_after_server_kept_window_closed(line: SingleServerBench) -> None:
+    baseline = line.exchange()
     rule = "tcp sport 7 tcp flags syn,ack / syn,ack tcp window set 0"
     shell(f"{program('nft')} table ip t {{ chain c {{ type filter hook output priority 0; {rule}; }}; }}")
-    line.ask()
+    line.exchange()
     shell(f"{program('nft')} flush ruleset")
-    assert line.ask() == usual
+    assert line.exchange() == baseline
 
 
-def test_first_part_of_response_is_acknowledged_immediately(line: Line) -> None:
-    line.ask()
+def test_first_part_of_response_is_acknowledged_immediately(line: SingleServerBench) -> None:
+    line.exchange()
     client, server = line.connect(b"?")
     server.sendall(b"head")
     assert line.read(client, 9) == b"head"

@@ -14,9 +14,9 @@ import pytest
 
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
-from relevo.planes.proxy.engine import AWAY_TCP_S, CONNECT_TIMEOUT_S, Engine
-from relevo.planes.proxy.keepalive import SILENT_S
-from relevo.planes.user_space import IDLE
+from relevo.planes.proxy.engine import CONNECT_TIMEOUT_S, MOVED_VIP_IDLE_S, Engine
+from relevo.planes.proxy.keepalive import IDLE_BEFORE_COUNT_S
+from relevo.planes.user_space import DEFAULT_TIMEOUTS
 from tests.conftest import program, shell
 from tests.unit.planes.proxy.rig import (
     CLIENT,
@@ -24,11 +24,11 @@ from tests.unit.planes.proxy.rig import (
     VIRTUAL,
     Backend,
     DatagramBackend,
+    closed_port_server,
     echo,
     free_port,
     library_of,
     read_all,
-    refusing,
 )
 
 Make = Callable[..., Backend]
@@ -62,18 +62,18 @@ class Bench:
         (state,) = self.engine.observe()
         return state
 
-    def turn(self, until: Callable[[], object] | None = None) -> None:
+    def run(self, until: Callable[[], object] | None = None) -> None:
         """Run the engine for 0.05 s, or until a condition holds."""
         ends = time.monotonic() + (0.05 if until is None else 5.0)
         while until is None or not until():
             if time.monotonic() > ends:
                 assert until is None, "timed out"
                 return
-            self.engine.turn(0.005)
+            self.engine.run_once(0.005)
 
     def read(self, client: socket.socket, size: int) -> bytes:
         """Run the engine until the client has a reply; return it."""
-        self.turn(lambda: select.select([client], [], [], 0)[0])
+        self.run(lambda: select.select([client], [], [], 0)[0])
         return client.recv(size)
 
     def states(self) -> list[str]:
@@ -82,8 +82,8 @@ class Bench:
     def dial(self, key: ServiceKey) -> socket.socket:
         before = len(self.engine.connections())
         client = socket.create_connection((key.endpoint.address, key.endpoint.port), 5.0, (CLIENT, 0))
-        self.turn(lambda: len(self.engine.connections()) > before)
-        self.turn()
+        self.run(lambda: len(self.engine.connections()) > before)
+        self.run()
         return client
 
 
@@ -121,7 +121,7 @@ def test_next_server_is_tried_after_connect_timeout(bench: Bench, backend: Make,
     with bench.dial(key) as client:
         assert bench.states() == ["SYN_SENT"]
         bench.clock.now += CONNECT_TIMEOUT_S + 0.1
-        bench.turn(lambda: bench.states() == ["ESTABLISHED"])
+        bench.run(lambda: bench.states() == ["ESTABLISHED"])
         assert bench.read(client, 10) == b"A\n"
         assert counts(bench.service()) == [(1, 0), (0, 0)]
 
@@ -131,7 +131,7 @@ def test_client_is_reset_when_all_servers_time_out(bench: Bench, silent: Callabl
     with bench.dial(key) as client:
         for _ in range(2):
             bench.clock.now += CONNECT_TIMEOUT_S + 0.1
-            bench.turn()
+            bench.run()
         with pytest.raises(ConnectionResetError):
             client.recv(1)
     state = bench.service()
@@ -141,32 +141,32 @@ def test_client_is_reset_when_all_servers_time_out(bench: Bench, silent: Callabl
 
 def test_each_attempt_gets_the_full_connect_timeout(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     late = silent()
-    key = bench.serve(silent(), late, refusing())
+    key = bench.serve(silent(), late, closed_port_server())
     with socket.create_connection((key.endpoint.address, key.endpoint.port), 5.0, (CLIENT, 0)):
-        bench.engine.turn(0.05)  # accepts, and connects to the server that refuses
+        bench.engine.run_once(0.05)  # accepts, and connects to the server that refuses
         bench.clock.now += CONNECT_TIMEOUT_S - 1  # the refusal is late
-        bench.turn()
+        bench.run()
         assert [(c.server, c.state) for c in bench.engine.connections()] == [(late.endpoint, "SYN_SENT")]
         bench.clock.now += 1.5
-        bench.turn()
+        bench.run()
         assert [(c.server, c.state) for c in bench.engine.connections()] == [(late.endpoint, "SYN_SENT")]
 
 
 def test_two_expired_deadlines_fail_only_one_attempt(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
-    key = bench.serve(silent(), silent(), refusing())
+    key = bench.serve(silent(), silent(), closed_port_server())
     with bench.dial(key):
         assert counts(bench.service()) == [(0, 0), (1, 0), (0, 0)]
         bench.clock.now += CONNECT_TIMEOUT_S + 0.1
-        bench.turn()
+        bench.run()
         assert counts(bench.service()) == [(1, 0), (0, 0), (0, 0)]
 
 
 def test_scheduler_sees_half_close_without_an_observe(bench: Bench, backend: Make) -> None:
-    def leave(sock: socket.socket) -> None:
+    def half_close(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_WR)
         read_all(sock)
 
-    key = bench.serve(backend(leave).entry, backend(echo("A"), SERVERS + "2").entry, scheduler="lc")
+    key = bench.serve(backend(half_close).entry, backend(echo("A"), SERVERS + "2").entry, scheduler="lc")
     with contextlib.ExitStack() as stack:
         clients = (stack.enter_context(socket.create_connection((VIRTUAL, key.endpoint.port), 5.0)) for _ in range(3))
         assert [bench.read(client, 9) for client in clients] == [b"A\n", b"", b""]
@@ -177,11 +177,11 @@ def test_idle_connection_is_reset_and_busy_one_is_kept(bench: Bench, backend: Ma
     with bench.dial(key) as idle, bench.dial(key) as busy:
         for client in (idle, busy):
             assert bench.read(client, 10) == b"A\n"
-        bench.clock.now += IDLE.tcp_s - 10
+        bench.clock.now += DEFAULT_TIMEOUTS.tcp_s - 10
         busy.sendall(b"still here")
         assert bench.read(busy, 100) == b"still here"
         bench.clock.now += 11
-        bench.turn()
+        bench.run()
         with pytest.raises(ConnectionResetError):
             idle.recv(1)
     assert counts(bench.service()) == [(1, 0)]
@@ -194,43 +194,43 @@ def test_keepalive_probes_of_either_end_keep_a_connection_alive(bench: Bench, ba
         ends.append(sock)
         echo("A")(sock)
 
-    def answers_got(sock: socket.socket) -> int:
+    def segments_received(sock: socket.socket) -> int:
         return int(struct.unpack("=140xI", sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 144))[0])
 
     key = bench.serve(backend(note).entry)
     with bench.dial(key) as probing, bench.dial(key) as probed, bench.dial(key) as silent:
         assert [bench.read(client, 9) for client in (probing, probed, silent)] == [b"A\n"] * 3
-        bench.clock.now += SILENT_S
-        bench.turn()
-        before = {sock: answers_got(sock) for sock in (probing, ends[1])}
+        bench.clock.now += IDLE_BEFORE_COUNT_S
+        bench.run()
+        before = {sock: segments_received(sock) for sock in (probing, ends[1])}
         for sock in before:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        bench.turn(lambda: all(answers_got(sock) > count for sock, count in before.items()))
-        bench.clock.now += IDLE.tcp_s
+        bench.run(lambda: all(segments_received(sock) > count for sock, count in before.items()))
+        bench.clock.now += DEFAULT_TIMEOUTS.tcp_s
         with pytest.raises(ConnectionResetError):
             bench.read(silent, 1)
-        assert [connection.expires_s for connection in bench.engine.connections()] == [IDLE.tcp_s] * 2
+        assert [connection.expires_s for connection in bench.engine.connections()] == [DEFAULT_TIMEOUTS.tcp_s] * 2
 
 
 def test_timeouts_apply_to_open_connections(bench: Bench, backend: Make) -> None:
     over = threading.Event()
 
-    def outlive(sock: socket.socket) -> None:
+    def hold_open(sock: socket.socket) -> None:
         """Read until EOF, and keep the connection open."""
         read_all(sock)
         over.wait()
 
-    key = bench.serve(backend(outlive).entry)
+    key = bench.serve(backend(hold_open).entry)
     with bench.dial(key) as client, bench.dial(key) as half_closed:
         half_closed.shutdown(socket.SHUT_WR)
-        bench.turn(lambda: "FIN_WAIT" in bench.states())
-        bench.turn()  # the server's kernel acknowledges the FIN, which is also an event
+        bench.run(lambda: "FIN_WAIT" in bench.states())
+        bench.run()  # the server's kernel acknowledges the FIN, which is also an event
         bench.engine.set_timeouts(PlaneTimeouts(60, 20, 30))
         assert sorted(connection.expires_s for connection in bench.engine.connections()) == [20.0, 60.0]
         for states in (["ESTABLISHED"], []):
             bench.clock.now += 31
-            bench.turn()
+            bench.run()
             assert bench.states() == states
         client.close()
     over.set()
@@ -242,13 +242,13 @@ def test_idle_connections_expire_early_after_vip_moves_away(bench: Bench, backen
         assert bench.read(client, 10) == b"A\n"
         for local in (frozenset({VIRTUAL}), frozenset[str](), frozenset({VIRTUAL})):  # the VIP leaves and returns in time
             bench.engine.set_local(local, frozenset({VIRTUAL}) - local)
-            bench.clock.now += AWAY_TCP_S - 10
-            bench.turn()
+            bench.clock.now += MOVED_VIP_IDLE_S - 10
+            bench.run()
         client.sendall(b"still here")
         assert bench.read(client, 100) == b"still here"
         bench.engine.set_local(frozenset(), frozenset({VIRTUAL}))
-        bench.clock.now += AWAY_TCP_S + 1
-        bench.turn()
+        bench.clock.now += MOVED_VIP_IDLE_S + 1
+        bench.run()
         with pytest.raises(ConnectionResetError):
             client.recv(1)
     assert counts(bench.service()) == [(0, 0)]
@@ -261,8 +261,8 @@ def test_address_removed_from_vrrp_is_not_treated_as_moved(bench: Bench, backend
         bench.engine.set_local(frozenset({VIRTUAL}), frozenset())
         bench.engine.set_local(frozenset(), frozenset({VIRTUAL}))  # the VRRP process has reloaded before the balancer
         bench.engine.set_local(frozenset(), frozenset())
-        bench.clock.now += AWAY_TCP_S + 1
-        bench.turn()
+        bench.clock.now += MOVED_VIP_IDLE_S + 1
+        bench.run()
         assert bench.states() == ["ESTABLISHED"]
 
 
@@ -272,13 +272,13 @@ def test_active_connections_stay_open_after_vip_moves_away(bench: Bench, backend
         assert bench.read(client, 10) == b"A\n"
         for local in ({VIRTUAL, "192.0.2.1"}, {"192.0.2.1"}, set[str]()):  # a second VIP leaves later
             bench.engine.set_local(frozenset(local), frozenset({VIRTUAL, "192.0.2.1"} - local))
-            bench.clock.now += AWAY_TCP_S - 10
-            bench.turn()
+            bench.clock.now += MOVED_VIP_IDLE_S - 10
+            bench.run()
             client.sendall(b"still here")
             assert bench.read(client, 100) == b"still here"
-        assert [connection.expires_s for connection in bench.engine.connections()] == [AWAY_TCP_S]
-        bench.clock.now += AWAY_TCP_S + 1
-        bench.turn()
+        assert [connection.expires_s for connection in bench.engine.connections()] == [MOVED_VIP_IDLE_S]
+        bench.clock.now += MOVED_VIP_IDLE_S + 1
+        bench.run()
         with pytest.raises(ConnectionResetError):
             client.recv(1)
 
@@ -290,9 +290,9 @@ def test_idle_udp_session_expires_and_client_is_rescheduled(bench: Bench) -> Non
         client.settimeout(5.0)
         client.bind((CLIENT, 0))
         picks = []
-        for pause in (0.0, IDLE.udp_s - 1, IDLE.udp_s - 1, IDLE.udp_s + 1):
+        for pause in (0.0, DEFAULT_TIMEOUTS.udp_s - 1, DEFAULT_TIMEOUTS.udp_s - 1, DEFAULT_TIMEOUTS.udp_s + 1):
             bench.clock.now += pause
-            bench.turn()
+            bench.run()
             client.sendto(b"x", (key.endpoint.address, key.endpoint.port))
             picks.append(bench.read(client, 10)[:1])
     assert picks == [b"B", b"B", b"B", b"A"]
@@ -308,7 +308,7 @@ def test_deleting_service_during_connect_resets_the_client(bench: Bench, silent:
         with pytest.raises(ConnectionResetError):
             client.recv(1)
     bench.clock.now += 2 * CONNECT_TIMEOUT_S
-    bench.turn()
+    bench.run()
     assert bench.engine.connections() == []
     assert bench.engine.observe() == []
 
@@ -319,7 +319,7 @@ def test_client_reset_during_connect_is_cleaned_up_at_timeout(bench: Bench, sile
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
     client.close()
     bench.clock.now += CONNECT_TIMEOUT_S + 0.1
-    bench.turn()
+    bench.run()
     assert bench.engine.connections() == []
     assert counts(bench.service()) == [(0, 0)]
 

@@ -10,12 +10,12 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.listener import bound_socket
-from tests.unit.planes.proxy.rig import VIRTUAL, Backend, Process, dial, echo, free_port, read_line, wait_until
+from tests.unit.planes.proxy.rig import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, read_line, wait_until
 
 Make = Callable[..., Backend]
 
 
-def test_port_in_use_is_reported_and_bound_once_free(plane: Process, backend: Make) -> None:
+def test_port_in_use_is_reported_and_bound_once_free(plane: ProxyProcess, backend: Make) -> None:
     occupant = backend(echo("occupant"), VIRTUAL)
     key = ServiceKey(Protocol.TCP, occupant.endpoint)
     server = backend(echo("A")).entry
@@ -29,7 +29,7 @@ def test_port_in_use_is_reported_and_bound_once_free(plane: Process, backend: Ma
         assert read_line(client) == b"A\n"
 
 
-def test_port_in_use_does_not_affect_other_services(plane: Process, backend: Make) -> None:
+def test_port_in_use_does_not_affect_other_services(plane: ProxyProcess, backend: Make) -> None:
     occupant = backend(echo("occupant"), VIRTUAL)
     taken = ServiceKey(Protocol.TCP, occupant.endpoint)
     free = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, free_port(VIRTUAL)))
@@ -43,7 +43,7 @@ def test_port_in_use_does_not_affect_other_services(plane: Process, backend: Mak
     assert [state.service.key for state in plane.observe()] == [free]
 
 
-def test_udp_port_in_use_is_reported(plane: Process, backend: Make) -> None:
+def test_udp_port_in_use_is_reported(plane: ProxyProcess, backend: Make) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as occupant:
         occupant.bind((VIRTUAL, 0))
         key = ServiceKey(Protocol.UDP, Endpoint(*occupant.getsockname()))
@@ -52,13 +52,13 @@ def test_udp_port_in_use_is_reported(plane: Process, backend: Make) -> None:
     wait_until(lambda: plane.service(key).listening == "", "the proxy to bind the port")
 
 
-def test_non_local_address_can_be_bound(plane: Process, backend: Make) -> None:
+def test_non_local_address_can_be_bound(plane: ProxyProcess, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.240", 8080))
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
     assert plane.service(key).listening == ""
 
 
-def test_loopback_service_listens_only_while_its_vip_is_local(plane: Process, backend: Make) -> None:
+def test_loopback_service_listens_only_while_its_vip_is_local(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     held = dial(key)
     assert read_line(held) == b"A\n"
@@ -75,7 +75,7 @@ def test_loopback_service_listens_only_while_its_vip_is_local(plane: Process, ba
     held.close()
 
 
-def test_a_loopback_service_added_while_its_address_is_not_local_does_not_listen(plane: Process, backend: Make) -> None:
+def test_a_loopback_service_added_while_its_address_is_not_local_does_not_listen(plane: ProxyProcess, backend: Make) -> None:
     plane.set_local()
     key = plane.serve(backend(echo("A")).entry)
     with pytest.raises(ConnectionRefusedError):
@@ -85,7 +85,7 @@ def test_a_loopback_service_added_while_its_address_is_not_local_does_not_listen
         assert read_line(client) == b"A\n"
 
 
-def test_loopback_address_outside_vrrp_is_always_bound(plane: Process, backend: Make) -> None:
+def test_loopback_address_outside_vrrp_is_always_bound(plane: ProxyProcess, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("127.0.40.2", free_port("127.0.40.2", socket.SOCK_STREAM)))
     plane.set_local("192.0.2.1")
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
@@ -93,17 +93,17 @@ def test_loopback_address_outside_vrrp_is_always_bound(plane: Process, backend: 
         assert read_line(client) == b"A\n"
 
 
-def test_non_loopback_vip_is_bound_even_when_not_local(plane: Process, backend: Make) -> None:
+def test_non_loopback_vip_is_bound_even_when_not_local(plane: ProxyProcess, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.241", 8080))
     plane.set_local()
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
-    with socket.socket() as rival, pytest.raises(OSError, match="in use"):
-        rival.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
-        rival.bind((key.endpoint.address, key.endpoint.port))
-        rival.listen()
+    with socket.socket() as other_socket, pytest.raises(OSError, match="in use"):
+        other_socket.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
+        other_socket.bind((key.endpoint.address, key.endpoint.port))
+        other_socket.listen()
 
 
-def test_service_without_servers_reports_no_server(plane: Process, backend: Make) -> None:
+def test_service_without_servers_reports_no_server(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve()
     assert plane.service(key).listening == "no server"
     server = backend(echo("A")).entry
@@ -113,7 +113,7 @@ def test_service_without_servers_reports_no_server(plane: Process, backend: Make
     assert plane.service(key).listening == "no server"
 
 
-def test_service_deleted_and_added_in_one_batch_accepts_clients(plane: Process, backend: Make) -> None:
+def test_service_deleted_and_added_in_one_batch_accepts_clients(plane: ProxyProcess, backend: Make) -> None:
     server = backend(echo("A")).entry
     key = plane.serve(server)
     again = (DeleteService(key), AddService(ServiceEntry(key=key, scheduler="lc")), AddServer(key, server))
@@ -137,7 +137,7 @@ def test_accepted_sockets_have_tcp_keepalive() -> None:
 @pytest.mark.parametrize(("front", "behind"), [("::1", "127.0.0.1"), ("127.0.0.1", "::1")])
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
 def test_clients_of_one_ip_version_reach_a_server_of_the_other(
-    lone_host: None, plane: Process, front: str, behind: str, protocol: Protocol
+    lone_host: None, plane: ProxyProcess, front: str, behind: str, protocol: Protocol
 ) -> None:
     key = ServiceKey(protocol, Endpoint(front, 80))
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, ServerEntry(endpoint=Endpoint(behind, 81)))) == []
@@ -155,6 +155,6 @@ def test_clients_of_one_ip_version_reach_a_server_of_the_other(
             with server.accept()[0] as accepted:
                 accepted.send(accepted.recv(1) + b"!")
         else:
-            question, sender = server.recvfrom(1)
-            server.sendto(question + b"!", sender)
+            request, sender = server.recvfrom(1)
+            server.sendto(request + b"!", sender)
         assert client.recv(9) == b"?!"

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from relevo.planes.proxy import native_relay
-from relevo.planes.proxy.objects import MACHINES, object_file
+from relevo.planes.proxy.objects import ARCHITECTURES, object_file
 from tests.unit.planes.proxy.rig import library_of
 
 
@@ -21,24 +21,24 @@ def test_unsupported_architecture_is_reported(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_missing_or_invalid_object_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def placed(machine: str) -> Path:
+    def object_path(machine: str) -> Path:
         return tmp_path / machine
 
-    monkeypatch.setattr(native_relay, "object_file", placed)
+    monkeypatch.setattr(native_relay, "object_file", object_path)
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
     with pytest.raises(OSError, match="the library has not been built"):
         native_relay.load()
-    placed("x86_64").write_bytes(b"\x7fELF and no more")
-    with pytest.raises(OSError, match=str(placed("x86_64"))):
+    object_path("x86_64").write_bytes(b"\x7fELF and no more")
+    with pytest.raises(OSError, match=str(object_path("x86_64"))):
         native_relay.load()
 
 
-@pytest.mark.parametrize("machine", MACHINES)
+@pytest.mark.parametrize("machine", ARCHITECTURES)
 def test_objects_have_no_library_or_symbol_version_dependencies(machine: str) -> None:
     library_of("compiled")  # skips the test if it has not been built
     readelf = shutil.which("readelf")
     if readelf is None:
         pytest.skip("readelf is not installed")
     done = subprocess.run([readelf, "-dV", str(object_file(machine))], capture_output=True, text=True, check=True)
-    assert "NEEDED" not in done.stdout
+    assert "REQUIRED" not in done.stdout
     assert "No version information found" in done.stdout

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from relevo.model import Endpoint, Protocol
 from relevo.wire.proxy_protocol import header
-from tests.unit.planes.proxy.rig import Backend, DatagramBackend, Process, dial, read_all, refusing, wait_until
+from tests.unit.planes.proxy.rig import Backend, DatagramBackend, ProxyProcess, closed_port_server, dial, read_all, wait_until
 
 Make = Callable[..., Backend]
 V4 = Endpoint("192.0.2.1", 40_000), Endpoint("198.51.100.7", 443)
@@ -53,11 +53,11 @@ def test_version_1_never_exceeds_the_107_bytes_of_the_specification(address: obj
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_the_server_reads_the_header_before_the_first_byte(plane: Process, backend: Make, version: int) -> None:
+def test_the_server_reads_the_header_before_the_first_byte(plane: ProxyProcess, backend: Make, version: int) -> None:
     received: list[bytes] = []
     server = backend(lambda sock: received.append(read_all(sock)))
     entry = msgspec.structs.replace(server.entry, proxy_protocol=version)
-    key = plane.serve(entry, refusing())  # the header must name the same client after a redispatch
+    key = plane.serve(entry, closed_port_server())  # the header must name the same client after a redispatch
     with dial(key, "127.7.3.4") as client:
         port = client.getsockname()[1]
         client.sendall(b"GET / HTTP/1.0\r\n\r\n")
@@ -70,7 +70,7 @@ def test_the_server_reads_the_header_before_the_first_byte(plane: Process, backe
     assert received == [expected + b"GET / HTTP/1.0\r\n\r\n"]
 
 
-def test_the_header_is_sent_even_if_the_client_sends_nothing(plane: Process, backend: Make) -> None:
+def test_the_header_is_sent_even_if_the_client_sends_nothing(plane: ProxyProcess, backend: Make) -> None:
     received: list[bytes] = []
 
     def first(sock: socket.socket) -> None:
@@ -82,7 +82,7 @@ def test_the_header_is_sent_even_if_the_client_sends_nothing(plane: Process, bac
         assert client.recv(1000).startswith(b"220 hello PROXY TCP4 127.7.0.1 127.0.40.1 ")
 
 
-def test_each_datagram_carries_a_header_of_version_2(plane: Process) -> None:
+def test_each_datagram_carries_a_header_of_version_2(plane: ProxyProcess) -> None:
     server = DatagramBackend("A")
     key = plane.serve(msgspec.structs.replace(server.entry, proxy_protocol=2), protocol=Protocol.UDP)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:

@@ -21,7 +21,7 @@ from relevo.planes.proxy.splice_pipes import PipePool
 from tests.unit.planes.proxy.rig import (
     SERVERS,
     Backend,
-    Process,
+    ProxyProcess,
     dial,
     echo,
     read_all,
@@ -35,7 +35,7 @@ Make = Callable[..., Backend]
 BULK = 32 << 20
 
 
-def test_half_closed_client_still_receives_the_response(plane: Process, backend: Make) -> None:
+def test_half_closed_client_still_receives_the_response(plane: ProxyProcess, backend: Make) -> None:
     def count(sock: socket.socket) -> None:
         received = read_all(sock)  # returns only if the client's FIN is forwarded
         sock.sendall(b"%d bytes" % len(received))
@@ -48,7 +48,7 @@ def test_half_closed_client_still_receives_the_response(plane: Process, backend:
     plane.wait_idle(key)
 
 
-def test_half_closed_server_still_receives_client_data(plane: Process, backend: Make) -> None:
+def test_half_closed_server_still_receives_client_data(plane: ProxyProcess, backend: Make) -> None:
     received: list[bytes] = []
 
     def greet(sock: socket.socket) -> None:
@@ -67,7 +67,7 @@ def test_half_closed_server_still_receives_client_data(plane: Process, backend: 
     plane.wait_idle(key)
 
 
-def test_fin_after_bulk_data_follows_the_last_byte(plane: Process, backend: Make) -> None:
+def test_fin_after_bulk_data_follows_the_last_byte(plane: ProxyProcess, backend: Make) -> None:
     received: list[bytes] = []
     key = plane.serve(backend(lambda sock: received.append(read_all(sock))).entry)
     data = random.Random(4).randbytes(3_333_333)
@@ -78,13 +78,13 @@ def test_fin_after_bulk_data_follows_the_last_byte(plane: Process, backend: Make
     assert received[0] == data
 
 
-def test_server_may_send_first(plane: Process, backend: Make) -> None:
+def test_server_may_send_first(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("220 ready")).entry)
     with dial(key) as client:
         assert read_line(client) == b"220 ready\n"
 
 
-def test_small_messages_keep_their_order_without_delay(plane: Process, backend: Make) -> None:
+def test_small_messages_keep_their_order_without_delay(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with dial(key) as client:
         read_line(client)
@@ -93,7 +93,7 @@ def test_small_messages_keep_their_order_without_delay(plane: Process, backend: 
             assert read_line(client) == b"%d\n" % number
 
 
-def test_data_after_an_urgent_byte_is_not_delayed(plane: Process, backend: Make) -> None:
+def test_data_after_an_urgent_byte_is_not_delayed(plane: ProxyProcess, backend: Make) -> None:
     received = bytearray()
 
     def collect(sock: socket.socket) -> None:
@@ -111,7 +111,7 @@ def test_data_after_an_urgent_byte_is_not_delayed(plane: Process, backend: Make)
         wait_until(lambda: received == b"one two three", "all data")
 
 
-def test_an_empty_connection_ends_on_both_sides(plane: Process, backend: Make) -> None:
+def test_an_empty_connection_ends_on_both_sides(plane: ProxyProcess, backend: Make) -> None:
     ends: list[bytes] = []
     key = plane.serve(backend(lambda sock: ends.append(read_all(sock))).entry)
     dial(key).close()
@@ -123,17 +123,17 @@ class Source:
     """Seeded random bytes, sent in pieces of random size; the receiver compares their hash."""
 
     def __init__(self, seed: int, size: int) -> None:
-        self._chance = random.Random(seed)
-        self._block = self._chance.randbytes(1 << 20)
+        self._rng = random.Random(seed)
+        self._block = self._rng.randbytes(1 << 20)
         self._size = size
         self.hash = hashlib.sha256()
 
     def send(self, sock: socket.socket) -> None:
         left = self._size
         while left:
-            begin = self._chance.randrange(len(self._block))
-            limit = self._chance.choice((1, 100, 1460, 5000, 32_768, 40_000, 300_000))
-            piece = self._block[begin : begin + min(left, self._chance.randint(1, limit))]
+            begin = self._rng.randrange(len(self._block))
+            limit = self._rng.choice((1, 100, 1460, 5000, 32_768, 40_000, 300_000))
+            piece = self._block[begin : begin + min(left, self._rng.randint(1, limit))]
             self.hash.update(piece)
             sock.sendall(piece)
             left -= len(piece)
@@ -156,12 +156,12 @@ def duplex(sock: socket.socket, source: Source, into: list[str]) -> None:
     sender.join()
 
 
-def test_bulk_in_both_directions_at_once_arrives_byte_for_byte(plane: Process, backend: Make) -> None:
+def test_bulk_in_both_directions_at_once_arrives_byte_for_byte(plane: ProxyProcess, backend: Make) -> None:
     up, down = Source(1, BULK), Source(2, BULK)
     at_server: list[str] = []
     at_client: list[str] = []
     key = plane.serve(backend(lambda sock: duplex(sock, down, at_server)).entry)
-    with dial(key, limit_s=30.0) as client:
+    with dial(key, timeout_s=30.0) as client:
         duplex(client, up, at_client)
     wait_until(lambda: at_server, "the server to receive everything")
     assert at_server == [f"{BULK} {up.hash.hexdigest()}"]
@@ -172,7 +172,7 @@ def test_bulk_in_both_directions_at_once_arrives_byte_for_byte(plane: Process, b
     assert len(pipes) == 4, "both directions were spliced, and their pipes are kept for reuse"
 
 
-def test_many_bulk_connections_at_once_do_not_mix(plane: Process, backend: Make) -> None:
+def test_many_bulk_connections_at_once_do_not_mix(plane: ProxyProcess, backend: Make) -> None:
     size = 1 << 20
 
     def answer(sock: socket.socket) -> None:
@@ -189,7 +189,7 @@ def test_many_bulk_connections_at_once_do_not_mix(plane: Process, backend: Make)
     plane.wait_idle(key)
 
 
-def test_slow_server_applies_backpressure_without_buffering(plane: Process, backend: Make) -> None:
+def test_slow_server_applies_backpressure_without_buffering(plane: ProxyProcess, backend: Make) -> None:
     may_read = threading.Event()
     size: list[int] = []
 
@@ -218,7 +218,7 @@ def test_slow_server_applies_backpressure_without_buffering(plane: Process, back
     assert sorted(size) == [0, sent + 3]
 
 
-def test_slow_client_applies_backpressure_to_the_server(plane: Process, backend: Make) -> None:
+def test_slow_client_applies_backpressure_to_the_server(plane: ProxyProcess, backend: Make) -> None:
     sent: list[int] = []
 
     def flood(sock: socket.socket) -> None:
@@ -239,7 +239,7 @@ def test_slow_client_applies_backpressure_to_the_server(plane: Process, backend:
 
 
 @pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "during bulk transfer"])
-def test_client_reset_is_forwarded(plane: Process, backend: Make, bulk: bool) -> None:
+def test_client_reset_is_forwarded(plane: ProxyProcess, backend: Make, bulk: bool) -> None:
     ends: list[str] = []
 
     def watch(sock: socket.socket) -> None:
@@ -260,7 +260,7 @@ def test_client_reset_is_forwarded(plane: Process, backend: Make, bulk: bool) ->
 
 
 @pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "during bulk transfer"])
-def test_server_reset_is_forwarded(plane: Process, backend: Make, bulk: bool) -> None:
+def test_server_reset_is_forwarded(plane: ProxyProcess, backend: Make, bulk: bool) -> None:
     def die(sock: socket.socket) -> None:
         sock.recv(1)
         sock.sendall(bytes(5 << 20) if bulk else b"half an ans")
@@ -278,7 +278,7 @@ def test_server_reset_is_forwarded(plane: Process, backend: Make, bulk: bool) ->
     plane.wait_idle(key)
 
 
-def test_a_reset_reaches_a_client_that_is_only_sending(plane: Process, backend: Make) -> None:
+def test_a_reset_reaches_a_client_that_is_only_sending(plane: ProxyProcess, backend: Make) -> None:
     def die(sock: socket.socket) -> None:
         sock.recv(1 << 16)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
@@ -290,19 +290,19 @@ def test_a_reset_reaches_a_client_that_is_only_sending(plane: Process, backend: 
     plane.wait_idle(key)
 
 
-def test_connection_burst_leaks_no_descriptors(plane: Process, backend: Make) -> None:
+def test_connection_burst_leaks_no_descriptors(plane: ProxyProcess, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, backend(echo("B"), SERVERS + "2").entry)
     before = sorted(plane.descriptors())
-    chance = random.Random(7)
+    rng = random.Random(7)
     for round_ in range(8):
         clients = [dial(key, f"127.7.{round_}.{1 + i}") for i in range(60)]
         for client in clients:
-            ending = chance.choice(("at once", "reset", "orderly", "one message", "half"))
+            ending = rng.choice(("at once", "reset", "orderly", "one message", "half"))
             if ending == "reset":
                 reset(client)
                 continue
             if ending in ("orderly", "one message"):
-                client.sendall(b"x" * chance.choice((1, 10_000)))
+                client.sendall(b"x" * rng.choice((1, 10_000)))
                 assert len(read_line(client)) == 2
             if ending == "orderly":
                 client.shutdown(socket.SHUT_WR)
@@ -323,13 +323,13 @@ class Owner:
         self.now = 0.0
         self.pipes = PipePool()
 
-    def later(self, task: Callable[[], None]) -> None:
+    def defer(self, task: Callable[[], None]) -> None:
         pass
 
     def closing(self, *descriptors: int) -> None:
         pass
 
-    connect_failed = half_closed = forget = later
+    connect_failed = half_closed = relay_closed = defer
 
 
 def test_closed_relay_leaves_no_reference_cycle() -> None:

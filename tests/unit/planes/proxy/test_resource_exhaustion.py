@@ -11,8 +11,8 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import DeleteService, EditService, ServerEntry, ServiceEntry
-from relevo.planes.proxy.engine import COMES_BACK_S, RETRY_S
-from relevo.planes.proxy.listener import QUEUED_S
+from relevo.planes.proxy.engine import PORT_REUSE_S, RETRY_S
+from relevo.planes.proxy.listener import MAX_QUEUED_S
 from tests.unit.planes.proxy.rig import CLIENT, SERVERS, Backend, echo, reset
 from tests.unit.planes.proxy.test_engine import Bench
 
@@ -42,7 +42,7 @@ def dial(bench: Bench) -> Iterator[Dial]:
         yield connect
 
 
-def hold(bench: Bench, dial: Dial, key: ServiceKey, count: int = PORTS) -> list[socket.socket]:
+def open_connections(bench: Bench, dial: Dial, key: ServiceKey, count: int = PORTS) -> list[socket.socket]:
     clients = [dial(key) for _ in range(count)]
     assert [bench.read(client, 9) for client in clients] == [b"A\n"] * count
     return clients
@@ -52,8 +52,8 @@ def assert_refused(bench: Bench, client: socket.socket, reason: str, text: str) 
     with pytest.raises(ConnectionResetError):
         bench.read(client, 9)
     assert bench.service().refused == {reason: 1}
-    (event,) = bench.engine.shortages.take()
-    assert (event.about, event.felt, event.text.partition(", existing ones stay open")[0]) == (
+    (event,) = bench.engine.exhaustion.take()
+    assert (event.subject, event.affects_traffic, event.text.partition(", existing ones stay open")[0]) == (
         reason,
         True,
         f"{text}: new connections are rejected",
@@ -63,12 +63,12 @@ def assert_refused(bench: Bench, client: socket.socket, reason: str, text: str) 
 def test_port_exhaustion_rejects_new_client_and_keeps_others(bench: Bench, backend: Make, dial: Dial) -> None:
     server = backend(echo("A"))
     key = bench.serve(server.entry)
-    held = hold(bench, dial, key)
+    held = open_connections(bench, dial, key)
     assert_refused(bench, dial(key), "no_port", f"no free source port for {server.endpoint}")
     for client in held:
         client.sendall(b"x")
         assert bench.read(client, 9) == b"x"
-    assert (bench.service().servers[0].active, bench.engine.shortages.take()) == (PORTS, [])
+    assert (bench.service().servers[0].active, bench.engine.exhaustion.take()) == (PORTS, [])
 
 
 @pytest.mark.parametrize("persistent", [False, True])
@@ -78,28 +78,28 @@ def test_port_exhaustion_redispatches_unless_client_is_persistent(
     other, first = backend(echo("B"), SERVERS + "2"), backend(echo("A"))
     key = bench.serve(other.entry, ServerEntry(endpoint=first.endpoint, weight=9))
     bench.engine.apply([EditService(ServiceEntry(key=key, scheduler="fo", persistence_timeout_s=60 * persistent))])
-    hold(bench, dial, key)
+    open_connections(bench, dial, key)
     if persistent:
         assert_refused(bench, dial(key), "no_port", f"no free source port for {first.endpoint}")
     else:
         assert bench.read(dial(key), 9) == b"B\n"
-        assert [event.felt for event in bench.engine.shortages.take()] == [False]
+        assert [event.affects_traffic for event in bench.engine.exhaustion.take()] == [False]
 
 
 @pytest.mark.parametrize("then", ["port is freed", "no port is freed", "service is deleted"])
 def test_client_is_queued_for_a_port_while_connections_close(bench: Bench, backend: Make, dial: Dial, then: str) -> None:
     server = backend(echo("A"))
     key = bench.serve(server.entry)
-    reset(hold(bench, dial, key, 1)[0])
-    bench.turn(lambda: not bench.states())
-    held, late = hold(bench, dial, key), dial(key)
-    bench.turn(lambda: bench.service().servers[0].active > len(bench.states()))
+    reset(open_connections(bench, dial, key, 1)[0])
+    bench.run(lambda: not bench.states())
+    held, late = open_connections(bench, dial, key), dial(key)
+    bench.run(lambda: bench.service().servers[0].active > len(bench.states()))
     if then == "no port is freed":
-        bench.clock.now += COMES_BACK_S
+        bench.clock.now += PORT_REUSE_S
         assert_refused(bench, late, "no_port", f"no free source port for {server.endpoint}")
         return
     reset(held[0])
-    bench.turn(lambda: len(bench.states()) < PORTS)
+    bench.run(lambda: len(bench.states()) < PORTS)
     bench.clock.now += RETRY_S
     if then == "port is freed":
         assert (bench.read(late, 9), bench.service().refused) == (b"A\n", {})
@@ -112,10 +112,10 @@ def test_client_is_queued_for_a_port_while_connections_close(bench: Bench, backe
 def test_proxy_that_stays_full_rejects_clients(bench: Bench, backend: Make, dial: Dial) -> None:
     key = bench.serve(backend(echo("A")).entry)
     bench.engine.max_connections = 1
-    hold(bench, dial, key, 1)
+    open_connections(bench, dial, key, 1)
     late = dial(key)
-    bench.turn(lambda: [event.felt for event in bench.engine.shortages.take()] == [False])
-    bench.clock.now += QUEUED_S
+    bench.run(lambda: [event.affects_traffic for event in bench.engine.exhaustion.take()] == [False])
+    bench.clock.now += MAX_QUEUED_S
     assert_refused(bench, late, "too_many_connections", f"no free file descriptor for {key.endpoint}")
     assert bench.states() == ["ESTABLISHED"]
 

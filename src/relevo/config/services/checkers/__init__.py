@@ -4,6 +4,6 @@ To add a type, create a module here, import it below, and add a struct to ``mode
 """
 
 from relevo.config.services.checkers import agent, bfd, dns, file, http, misc, ping, smtp, tcp, udp  # noqa: F401 - imported to register
-from relevo.config.services.checks import KINDS
+from relevo.config.services.checks import CHECK_TYPES
 
-__all__ = ["KINDS"]
+__all__ = ["CHECK_TYPES"]

@@ -16,8 +16,8 @@ from typing import Final
 
 from relevo.config.language.arguments import text
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import OURS, Block, Keyword
-from relevo.config.services.checks import CONNECT_PORT, CONNECTION, Common, Kind, register, timing
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword
+from relevo.config.services.checks import CONNECT_PORT, CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import AgentCheck, CheckTiming
 
@@ -26,13 +26,13 @@ AGENT_CHECK: Final = Block(
     (
         *CONNECTION,
         *timing(retry=0),
-        Keyword("send", text("a line"), "line to send to the agent after connecting", default_text="none", since=OURS),
+        Keyword("send", text("a line"), "line to send to the agent after connecting", default_text="none", since=RELEVO_ONLY),
     ),
     (AgentCheck, CheckTiming),
 )
 
 
-def _build(fields: Fields, common: Common) -> AgentCheck | None:
+def _build(fields: Fields, common: CommonSettings) -> AgentCheck | None:
     if CONNECT_PORT.key not in fields:
         fields.report(
             Severity.ERROR, "", "AGENT_CHECK has no connect_port: the check is ignored", "add connect_port with the agent's port"
@@ -42,11 +42,11 @@ def _build(fields: Fields, common: Common) -> AgentCheck | None:
 
 
 register(
-    Kind(
+    CheckType(
         "AGENT_CHECK",
         "health check that reads the server's weight and state from an agent (HAProxy's agent-check protocol)",
         AGENT_CHECK,
         _build,
-        since=OURS,
+        since=RELEVO_ONLY,
     )
 )

@@ -14,7 +14,7 @@ from typing import Final
 from relevo.config.language.arguments import boolean, text
 from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword
-from relevo.config.services.checks import Common, Kind, from_server, register
+from relevo.config.services.checks import CheckType, CommonSettings, from_server, register
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import BfdCheck
 
@@ -36,16 +36,16 @@ ALPHA: Final = Keyword(
 BFD_CHECK: Final = Block("BFD_CHECK", (NAME, ALPHA), (BfdCheck,))
 
 
-def _build(fields: Fields, _common: Common) -> BfdCheck | None:
+def _build(fields: Fields, _common: CommonSettings) -> BfdCheck | None:
     name = fields.given(NAME)
     if name is None:
         fields.report(Severity.ERROR, "", "BFD_CHECK has no bfd_instance name: the check is ignored", "write name SESSION")
         return None
-    if name not in fields.above.value((("global_defs", SESSIONS),), ()):
+    if name not in fields.enclosing.value((("global_defs", SESSIONS),), ()):
         message = f"bfd_instance '{name}' does not exist: the check is ignored, as in keepalived"
         fields.report(Severity.ERROR, NAME.key, message, f"declare bfd_instance {name} {{ neighbor_ip ADDRESS }}")
         return None
     return fields.into(BfdCheck, session=name)
 
 
-register(Kind("BFD_CHECK", "health check that passes while a BFD session is up", BFD_CHECK, _build, over_network=False))
+register(CheckType("BFD_CHECK", "health check that passes while a BFD session is up", BFD_CHECK, _build, over_network=False))

@@ -15,8 +15,8 @@ from typing import Final
 from relevo.config.language.arguments import Argument, words_for
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.fields import Fields
-from relevo.config.language.registry import Again, Block, Keyword
-from relevo.config.services.checks import CONNECTION, Common, Kind, register, timing
+from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.model.checks import RECORD_TYPES, CheckTiming, DnsCheck
 
 
@@ -37,14 +37,14 @@ DNS_CHECK: Final = Block(
         *CONNECTION,
         *timing(retry=3, delay_before_retry_s=None),
         Keyword("type", words_for(RECORD_TYPES, "a record type", "TYPE"), "record type of the DNS query", target="record_type"),
-        Keyword("name", Argument(_name, "NAME"), "domain name in the DNS query", target="domain", again=Again.FIRST),
+        Keyword("name", Argument(_name, "NAME"), "domain name in the DNS query", target="domain", repeat=Repeat.FIRST),
     ),
     (DnsCheck, CheckTiming),
 )
 
 
-def _build(fields: Fields, common: Common) -> DnsCheck:
+def _build(fields: Fields, common: CommonSettings) -> DnsCheck:
     return fields.into(DnsCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(Kind("DNS_CHECK", "health check that passes if the server answers a DNS query without an error", DNS_CHECK, _build))
+register(CheckType("DNS_CHECK", "health check that passes if the server answers a DNS query without an error", DNS_CHECK, _build))

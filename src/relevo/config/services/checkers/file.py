@@ -16,17 +16,17 @@ from relevo.config.language.arguments import Argument, text
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.fields import Fields
 from relevo.config.language.registry import ASSEMBLED, Block, Keyword
-from relevo.config.services.checks import Common, Kind, register
+from relevo.config.services.checks import CheckType, CommonSettings, register
 from relevo.config.text.diagnostics import Severity
 from relevo.config.trackers.keywords import Weight
 from relevo.model.checks import FileCheck
 
-LIMIT: Final = 2**31 - 1
+MAX_WEIGHT: Final = 2**31 - 1
 
 
 def _weight(cursor: Cursor) -> tuple[int, bool]:
-    value = cursor.integer(-LIMIT, LIMIT, "a weight")
-    return value, cursor.choice(("reverse", "noreverse"), "an option") == "reverse" if cursor.more() else False
+    value = cursor.integer(-MAX_WEIGHT, MAX_WEIGHT, "a weight")
+    return value, cursor.choice(("reverse", "noreverse"), "an option") == "reverse" if cursor.has_more() else False
 
 
 FILE_WEIGHTS: Final = "weights of files"
@@ -44,12 +44,12 @@ WEIGHT: Final = Keyword(
 FILE_CHECK: Final = Block("FILE_CHECK", (FILE, WEIGHT), (FileCheck,))
 
 
-def _build(fields: Fields, _common: Common) -> FileCheck | None:
+def _build(fields: Fields, _common: CommonSettings) -> FileCheck | None:
     name = fields.given(FILE)
     if name is None:
         fields.report(Severity.ERROR, "", "FILE_CHECK has no track_file: the check is ignored", "write track_file NAME")
         return None
-    weights: dict[str, Weight] = fields.above.value((("global_defs", FILE_WEIGHTS),), {})
+    weights: dict[str, Weight] = fields.enclosing.value((("global_defs", FILE_WEIGHTS),), {})
     own = weights.get(name)
     if own is None:
         message = f"track_file '{name}' does not exist: the check is ignored, as in keepalived"
@@ -60,7 +60,7 @@ def _build(fields: Fields, _common: Common) -> FileCheck | None:
 
 
 register(
-    Kind(
+    CheckType(
         "FILE_CHECK",
         "health check that adjusts the server's weight, or takes it out of service, according to a number in a file",
         FILE_CHECK,

@@ -31,9 +31,9 @@ from relevo.config.language.cursor import Cursor, is_decimal
 from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
-from relevo.config.language.no_effect_keywords import SOME, unneeded
-from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.config.services.checks import CONNECTION, Common, Kind, from_server, register, timing
+from relevo.config.language.no_effect_keywords import ONE_OR_MORE_WORDS, no_effect
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, from_server, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.script_command import script_words
 from relevo.config.text.tokenizer import Quoted
@@ -54,7 +54,7 @@ def _status_codes(cursor: Cursor) -> tuple[Range, ...]:
     """Read status codes and ranges. As in keepalived, an invalid one is ignored and the others apply."""
     ranges: list[Range] = []
     cursor.expect_more("a status code")
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.word()
         low, dash, high = word.partition("-")
         ends = (low, high if dash else low)
@@ -97,7 +97,7 @@ def _fast_recovery(cursor: Cursor) -> bool:
 PATH: Final = Keyword("path", Argument(_path, "PATH"), "path of the HTTP request", default_text="none (required)")
 STATUS_CODE: Final = Keyword(
     "status_code", Argument(_status_codes, "N[-N] …", "", "100..599"), "HTTP status codes or ranges with which the check passes",
-    target="status_codes", default_text="{}-{}; any with `digest`".format(*SUCCESS), again=Again.JOIN,
+    target="status_codes", default_text="{}-{}; any with `digest`".format(*SUCCESS), repeat=Repeat.JOIN,
 )  # fmt: skip
 
 
@@ -117,7 +117,7 @@ def _regex(cursor: Cursor) -> str:
 def _regex_options(cursor: Cursor) -> tuple[str, ...]:
     options = []
     cursor.expect_more("an option")
-    while cursor.more():
+    while cursor.has_more():
         word = cursor.word()
         if word in REGEX_OPTIONS:
             options.append(word)
@@ -142,7 +142,7 @@ OPTIONS: Final = Keyword(
     "regex_options",
     Argument(_regex_options, "OPTION …", "", "see pcre2api(3)"),
     "PCRE2 options for `regex`",
-    again=Again.JOIN,
+    repeat=Repeat.JOIN,
 )
 _REGEX: Final = (
     REGEX,
@@ -150,8 +150,8 @@ _REGEX: Final = (
     OPTIONS,
     MIN_OFFSET,
     MAX_OFFSET,
-    unneeded("regex_stack", SOME, "stack size for the `regex` search", "the search has its own limits"),
-    unneeded("tls_compliant", boolean(), "close TLS connections with a close_notify alert", "Relevo always does"),
+    no_effect("regex_stack", ONE_OR_MORE_WORDS, "stack size for the `regex` search", "the search has its own limits"),
+    no_effect("tls_compliant", boolean(), "close TLS connections with a close_notify alert", "Relevo always does"),
 )
 URL: Final = Block(
     "url",
@@ -161,7 +161,7 @@ URL: Final = Block(
             "digest",
             Argument(_digest, "MD5"),
             "expected MD5 digest of the response body; `relevo digest` prints it",
-            again=Again.FIRST,
+            repeat=Repeat.FIRST,
         ),
         STATUS_CODE,
         Keyword("virtualhost", host_name("a host name"), "Host header of the request for this URL"),
@@ -170,7 +170,7 @@ URL: Final = Block(
     (Url,),
 )
 URLS: Final[Keyword[Any]] = Keyword(
-    "url", in_braces(URL), "URL that the check requests, with the expected response; every URL must pass", again=Again.EACH
+    "url", in_braces(URL), "URL that the check requests, with the expected response; every URL must pass", repeat=Repeat.EACH
 )
 
 ENABLE_SNI: Final = Keyword("enable_sni", boolean(), "send the host name in the TLS handshake (SNI)")
@@ -179,11 +179,11 @@ VERIFY: Final = Keyword(
     boolean(),
     "verify the server's certificate, and that it matches the requested host name if there is one",
     default_text="{}; on with `SSL { ca … }`",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-AUTHORITY: Final = "authority"
+HAS_CA: Final = "authority"
 """Key in ``global_defs`` for whether the ``SSL`` block, which may come after the check, has a CA."""
-_ROWS: Final[tuple[Keyword[Any], ...]] = (
+_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     *CONNECTION,
     *timing(delay_before_retry_s=3.0),
     Keyword("nb_get_retry", integer(0, MAX_UINT, "a count"), "old spelling of retry", alias_of="retry", note="'nb_get_retry' is deprecated"),
@@ -192,11 +192,11 @@ _ROWS: Final[tuple[Keyword[Any], ...]] = (
     Keyword("http_protocol", Argument(_protocol, "VERSION", "", "1.0 1.0C 1.1"), "HTTP version of the requests; `1.0C` is HTTP/1.0 with `Connection: close`"),
     Keyword("fast_recovery", Argument(_fast_recovery, "[on|off]"), "accepted without effect: all URLs of a recovering server are always checked without delay"),
     Keyword("sni_name", host_name("a host name"), "host name to send in the TLS handshake (SNI); implies `enable_sni`", default_text="the host name of the request"),
-    unneeded("tls_compliant", boolean(), "close TLS connections with a close_notify alert", "Relevo always does"),
+    no_effect("tls_compliant", boolean(), "close TLS connections with a close_notify alert", "Relevo always does"),
     ENABLE_SNI,
 )  # fmt: skip
-HTTP_GET: Final = Block("HTTP_GET", _ROWS, (HttpCheck, CheckTiming))
-SSL_GET: Final = Block("SSL_GET", (*_ROWS, VERIFY), (HttpCheck, CheckTiming))
+HTTP_GET: Final = Block("HTTP_GET", _KEYWORDS, (HttpCheck, CheckTiming))
+SSL_GET: Final = Block("SSL_GET", (*_KEYWORDS, VERIFY), (HttpCheck, CheckTiming))
 
 
 def _url(fields: Fields) -> Url | None:
@@ -205,9 +205,11 @@ def _url(fields: Fields) -> Url | None:
         fields.report(Severity.ERROR, "", "the url block has no path: ignored", "add a path, such as: path /")
         return None
     if REGEX.key not in fields:  # an empty pattern would match every page, or none with regex_no_match
-        for row in (NO_MATCH, OPTIONS, MIN_OFFSET, MAX_OFFSET):
-            if row.key in fields:
-                fields.report(Severity.WARNING, row.key, f"'{row.name}' requires regex: ignored", "write regex EXPRESSION")
+        for keyword_def in (NO_MATCH, OPTIONS, MIN_OFFSET, MAX_OFFSET):
+            if keyword_def.key in fields:
+                fields.report(
+                    Severity.WARNING, keyword_def.key, f"'{keyword_def.name}' requires regex: ignored", "write regex EXPRESSION"
+                )
         return fields.into(Url, path=path, regex_no_match=False, regex_options=(), regex_min_offset=0, regex_max_offset=0)
     first, last = fields.effective(MIN_OFFSET), fields.effective(MAX_OFFSET)
     if last and first >= last:  # a maximum of 0 means no limit
@@ -217,7 +219,7 @@ def _url(fields: Fields) -> Url | None:
     return fields.into(Url, path=path, regex_min_offset=first, regex_max_offset=last)
 
 
-def _build(fields: Fields, common: Common) -> HttpCheck | None:
+def _build(fields: Fields, common: CommonSettings) -> HttpCheck | None:
     name = fields.block.name
     urls = tuple(url for url in map(_url, fields.given(URLS, ())) if url is not None)
     if not urls:
@@ -237,9 +239,9 @@ def _build(fields: Fields, common: Common) -> HttpCheck | None:
 
 
 def _verifies(fields: Fields) -> bool:
-    has_authority = fields.above.value((("global_defs", AUTHORITY),), False)  # configuring a CA implies verification
-    return bool(fields.given(VERIFY, has_authority or default_of(SSL_GET, VERIFY)))
+    has_ca = fields.enclosing.value((("global_defs", HAS_CA),), False)  # configuring a CA implies verification
+    return bool(fields.given(VERIFY, has_ca or default_of(SSL_GET, VERIFY)))
 
 
-register(Kind("HTTP_GET", "health check that passes if every URL returns the expected HTTP response", HTTP_GET, _build))
-register(Kind("SSL_GET", "health check that passes if every URL returns the expected response over HTTPS", SSL_GET, _build))
+register(CheckType("HTTP_GET", "health check that passes if every URL returns the expected HTTP response", HTTP_GET, _build))
+register(CheckType("SSL_GET", "health check that passes if every URL returns the expected response over HTTPS", SSL_GET, _build))

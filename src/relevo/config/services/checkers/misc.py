@@ -18,7 +18,7 @@ import msgspec
 from relevo.config.language.arguments import flag, script, user, whole_seconds
 from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword
-from relevo.config.services.checks import Common, Kind, register, timing
+from relevo.config.services.checks import CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
@@ -55,10 +55,10 @@ MISC_CHECK: Final = Block(
     ),
     (MiscCheck, CheckTiming),
 )
-_USUAL_LIMIT_S: Final = VirtualServer(endpoint=ANY, protocol=Protocol.TCP).delay_loop_s
+_DEFAULT_TIMEOUT_S: Final = VirtualServer(endpoint=ANY, protocol=Protocol.TCP).delay_loop_s
 
 
-def _build(fields: Fields, common: Common) -> MiscCheck | None:
+def _build(fields: Fields, common: CommonSettings) -> MiscCheck | None:
     command = fields.given(PATH)
     if command is None:
         fields.report(Severity.ERROR, "", "MISC_CHECK has no misc_path: the check is ignored", "write misc_path COMMAND")
@@ -67,8 +67,10 @@ def _build(fields: Fields, common: Common) -> MiscCheck | None:
         name, group = fields[USER.key]
         command = msgspec.structs.replace(command, user=name, group=group)
     # As in keepalived, a shorter delay_loop of the server or the check does not shorten the timeout.
-    limit_s = fields.given(TIMEOUT) or fields.above.value((("virtual_server", "delay_loop"),), _USUAL_LIMIT_S)
-    return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=limit_s)
+    timeout_s = fields.given(TIMEOUT) or fields.enclosing.value((("virtual_server", "delay_loop"),), _DEFAULT_TIMEOUT_S)
+    return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=timeout_s)
 
 
-register(Kind("MISC_CHECK", "health check that passes if a command exits with status 0", MISC_CHECK, _build, over_network=False))
+register(
+    CheckType("MISC_CHECK", "health check that passes if a command exits with status 0", MISC_CHECK, _build, over_network=False)
+)

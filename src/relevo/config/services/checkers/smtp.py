@@ -28,18 +28,22 @@ from relevo.config.language.arguments import text
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, plan_of
-from relevo.config.language.registry import Again, Block, Keyword
-from relevo.config.services.checks import CONNECTION, Common, Kind, bind_to, connect_to, register, timing
+from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, bind_to, connect_to, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check
 from relevo.model.checks import CheckTiming, SmtpCheck
 
-_OF_CHECK: Final = tuple(
-    msgspec.structs.replace(row, inherits=(f"SMTP_CHECK.{row.name}", *row.inherits), default=None) for row in timing()
+_INHERITED_TIMING: Final = tuple(
+    msgspec.structs.replace(keyword_def, inherits=(f"SMTP_CHECK.{keyword_def.name}", *keyword_def.inherits), default=None)
+    for keyword_def in timing()
 )
-_HOST: Final = Block("host", (*CONNECTION, *_OF_CHECK), (SmtpCheck, CheckTiming))
+_HOST: Final = Block("host", (*CONNECTION, *_INHERITED_TIMING), (SmtpCheck, CheckTiming))
 HOSTS: Final[Keyword[Any]] = Keyword(
-    "host", in_braces(_HOST), "deprecated: an address and port to check; use one SMTP_CHECK per address instead", again=Again.EACH
+    "host",
+    in_braces(_HOST),
+    "deprecated: an address and port to check; use one SMTP_CHECK per address instead",
+    repeat=Repeat.EACH,
 )
 SMTP_CHECK: Final = Block(
     "SMTP_CHECK",
@@ -48,7 +52,7 @@ SMTP_CHECK: Final = Block(
 )
 
 
-def _build(fields: Fields, common: Common) -> list[Check]:
+def _build(fields: Fields, common: CommonSettings) -> list[Check]:
     """Return one check per ``host``, and one for the block itself if it has no ``host`` or has its own connection settings."""
     hosts = fields.given(HOSTS, ())
     if hosts:
@@ -56,22 +60,24 @@ def _build(fields: Fields, common: Common) -> list[Check]:
             "'host' is deprecated: each becomes a separate check, which in keepalived fails unless it has its own connect_timeout"
         )
         fields.report(Severity.NOTE, HOSTS.key, message, "use a separate SMTP_CHECK for each host")
-    own = not hosts or any(row.key in fields for row in CONNECTION)
+    own = not hosts or any(keyword_def.key in fields for keyword_def in CONNECTION)
     checks: list[Check] = [_check(fields, common, fields)] if own else []
     for host in hosts:
-        host.above = fields.above
-        connect = connect_to(host, "SMTP_CHECK", common.declared, common.without_port)
+        host.enclosing = fields.enclosing
+        connect = connect_to(host, "SMTP_CHECK", common.declared, common.fallback_port)
         times = {field: host[key] for key, field in plan_of(host.block, CheckTiming).targets.items() if key in host}
         timing = msgspec.structs.replace(common.timing, **times)
-        settings = Common(timing, connect, bind_to(host, connect), common.declared, common.without_port)
+        settings = CommonSettings(timing, connect, bind_to(host, connect), common.declared, common.fallback_port)
         checks.append(_check(host, settings, fields))
-        host.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
+        host.enclosing = NO_BLOCKS  # a cycle would keep the whole tree in memory
     return checks
 
 
-def _check(connection: Fields, common: Common, named: Fields) -> SmtpCheck:
+def _check(connection: Fields, common: CommonSettings, named: Fields) -> SmtpCheck:
     values = {"helo_name": named["helo_name"]} if "helo_name" in named else {}
     return connection.into(SmtpCheck, timing=common.timing, connect=common.connect, bind=common.bind, **values)
 
 
-register(Kind("SMTP_CHECK", "health check that passes if the server sends an SMTP greeting and accepts HELO", SMTP_CHECK, _build))
+register(
+    CheckType("SMTP_CHECK", "health check that passes if the server sends an SMTP greeting and accepts HELO", SMTP_CHECK, _build)
+)

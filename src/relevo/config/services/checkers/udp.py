@@ -16,18 +16,18 @@ from relevo.config.language.arguments import Argument, integer
 from relevo.config.language.cursor import Cursor
 from relevo.config.language.fields import Fields
 from relevo.config.language.registry import ASSEMBLED, Block, Keyword
-from relevo.config.services.checks import CONNECTION, Common, Kind, register, timing
+from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import CheckTiming, UdpCheck
 
-MOST: Final = 65_507
+MAX_PAYLOAD: Final = 65_507
 """Maximum UDP payload over IPv4: 65535 bytes minus the IP and UDP headers."""
 
 
 def _digits(cursor: Cursor) -> str:
     words = [cursor.word("bytes in hexadecimal"), *cursor.rest()]
     digits = "".join("".join(words).split())  # a quoted word may contain spaces
-    if len(digits) % 2 or len(digits) > 2 * MOST:
+    if len(digits) % 2 or len(digits) > 2 * MAX_PAYLOAD:
         hint = "use two hexadecimal digits per byte, with or without spaces"
         raise cursor.reject(f"invalid byte sequence '{digits[:40]}'", hint)
     return digits
@@ -43,7 +43,7 @@ def _payload(cursor: Cursor) -> bytes:
 
 def _reply(cursor: Cursor) -> tuple[bytes, bytes]:
     """Read the expected reply and a mask of the bits to ignore. ``X`` matches any digit."""
-    if not cursor.more():
+    if not cursor.has_more():
         return b"", b""
     digits = _digits(cursor)
     masked = digits.upper()
@@ -64,25 +64,25 @@ REPLY: Final = Keyword(
     target=ASSEMBLED,
     default_text="off",
 )
-SHORTEST: Final = Keyword(
+MIN_REPLY_LENGTH: Final = Keyword(
     "min_reply_length", integer(0, 65_535, "a length"), "minimum length in bytes of the reply that `require_reply` expects"
 )
-LONGEST: Final = Keyword(
+MAX_REPLY_LENGTH: Final = Keyword(
     "max_reply_length", integer(0, 65_535, "a length"), "maximum length in bytes of the reply that `require_reply` expects"
 )
 PAYLOAD: Final = Keyword(
     "payload",
-    Argument(_payload, "HEX", written=lambda sent: f"{len(sent)} bytes"),
+    Argument(_payload, "HEX", format=lambda sent: f"{len(sent)} bytes"),
     "payload of the datagram that the UDP check sends",
 )
 UDP_CHECK: Final = Block(
     "UDP_CHECK",
-    (*CONNECTION, *timing(), PAYLOAD, REPLY, SHORTEST, LONGEST),
+    (*CONNECTION, *timing(), PAYLOAD, REPLY, MIN_REPLY_LENGTH, MAX_REPLY_LENGTH),
     (UdpCheck, CheckTiming),
 )  # fmt: skip
 
 
-def _build(fields: Fields, common: Common) -> UdpCheck:
+def _build(fields: Fields, common: CommonSettings) -> UdpCheck:
     reply, ignored = fields.given(REPLY, (b"", b""))
     check = fields.into(
         UdpCheck, timing=common.timing, connect=common.connect, bind=common.bind,
@@ -93,13 +93,16 @@ def _build(fields: Fields, common: Common) -> UdpCheck:
             f"min_reply_length {check.min_reply_length} exceeds max_reply_length {check.max_reply_length}: the check always fails"
         )
         fields.report(
-            Severity.ERROR, SHORTEST.key if SHORTEST.key in fields else LONGEST.key, message, "increase max_reply_length"
+            Severity.ERROR,
+            MIN_REPLY_LENGTH.key if MIN_REPLY_LENGTH.key in fields else MAX_REPLY_LENGTH.key,
+            message,
+            "increase max_reply_length",
         )
     return check
 
 
 register(
-    Kind(
+    CheckType(
         "UDP_CHECK",
         "health check that sends a UDP datagram and passes unless it is refused; see also `require_reply`",
         UDP_CHECK,
