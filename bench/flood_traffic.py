@@ -35,7 +35,7 @@ from bench.failover import ping_gap
 from bench.measure import print_table, process_tree
 from relevo.api import schema
 from relevo.api.client import SOCKET_NAME
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.host import libc
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.measure import Comparison, command_cpu_time, print_table, process_tree, pss, save
 from bench.rig import program
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host, plan_topology

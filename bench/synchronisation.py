@@ -18,7 +18,7 @@ from pathlib import Path
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.client import Client, Prober, still_alive
 from relevo.lab.cluster import Cluster

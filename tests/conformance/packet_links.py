@@ -13,7 +13,7 @@ from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
 from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, socket_type
-from tests.unit.planes.proxy.rig import read_line
+from tests.unit.planes.proxy.harness import read_line
 
 
 class PacketLink:

@@ -33,7 +33,7 @@ from tests.conformance.packet_links import PacketAdapter
 from tests.conformance.selftest import DATA, SelftestSuite, Topology
 from tests.conformance.suite import PlaneSuite
 from tests.ebpf.rig import SMALL, Network, Plane, Servers, running
-from tests.unit.planes.proxy.rig import wait_until
+from tests.unit.planes.proxy.harness import wait_until
 
 Result = TypeVar("Result")
 

@@ -25,7 +25,7 @@ from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from tests.conformance.host_setups import CLIENT_BAN, SECOND_CLIENT, TIMEOUT_S, TUN, UNRELATED_RULE, Host
 from tests.conformance.selftest import CLIENT, PORT, SERVER, VIRTUAL, Topology
 from tests.conformance.test_ebpf import Director
-from tests.unit.planes.proxy.rig import wait_until
+from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = [
     pytest.mark.usefixtures("ebpf"),

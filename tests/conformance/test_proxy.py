@@ -17,7 +17,7 @@ from relevo.planes.interface import Refused
 from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.selftest import Topology
 from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature, PlaneSuite
-from tests.unit.planes.proxy.rig import (
+from tests.unit.planes.proxy.harness import (
     RELAYS,
     VIRTUAL,
     Backend,

@@ -23,7 +23,7 @@ from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
 from tests.ebpf.packets import ETH_P_ALL, FAMILIES
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, Plane
-from tests.unit.planes.proxy.rig import wait_until
+from tests.unit.planes.proxy.harness import wait_until
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 

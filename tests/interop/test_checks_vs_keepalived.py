@@ -17,7 +17,7 @@ from relevo.fsm.check import Result
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.model import Check
 from relevo.probes import run_probe
-from tests.interop.checker import STARTS_UP_VIP, VIRTUAL_SERVER, keepalived_check_results, skip_without_ipvs
+from tests.interop.keepalived_checks import STARTS_UP_VIP, VIRTUAL_SERVER, keepalived_check_results, skip_without_ipvs
 from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, TIMEOUT_S, Behaviour, Servers
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

@@ -25,7 +25,7 @@ from relevo.model.checks import NetworkCheck
 from relevo.probes import run_probe
 from relevo.wire import dns
 from tests.conftest import free_ports, program
-from tests.interop.checker import keepalived_check_results, skip_without_ipvs
+from tests.interop.keepalived_checks import keepalived_check_results, skip_without_ipvs
 from tests.unit.probes.certificates import self_signed
 
 ADDRESS = "127.0.44.1"

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.interop.checker import skip_without_ipvs
+from tests.interop.keepalived_checks import skip_without_ipvs
 from tests.netns.conftest import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
 from relevo.planes import registry

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.errors import ControlError
 from relevo.lab.backends import Backend, LoopbackBackend, NamespaceBackend
 from relevo.lab.cluster import Cluster

@@ -27,7 +27,7 @@ from relevo.planes.interface import Refused
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
 from tests.netns.conftest import wait_until
-from tests.unit.planes.proxy.rig import ProxyProcess
+from tests.unit.planes.proxy.harness import ProxyProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.errors import ControlError
 from relevo.lab.client import Client, read_server_name, still_alive
 from relevo.lab.cluster import Cluster

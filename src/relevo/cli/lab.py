@@ -28,7 +28,7 @@ from click.shell_completion import CompletionItem
 
 from relevo.cli.options import RenamedOption
 from relevo.config import Severity, compile_text, render
-from relevo.daemon.config.configuration import compile_file, flat_text
+from relevo.daemon.config.compile_file import compile_file, flat_text
 from relevo.errors import LabError
 from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 from relevo.cli.output import echo
 from relevo.config import STATUS_UNREADABLE, Compiled, PositionIndex
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.errors import ConfigurationError
 
 

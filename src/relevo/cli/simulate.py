@@ -18,7 +18,7 @@ from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE, Severity
-from relevo.daemon.config.configuration import blocking_error
+from relevo.daemon.config.compile_file import blocking_error
 from relevo.errors import ConfigurationError, RelevoError
 from relevo.model import Configuration
 from relevo.sim.build_cluster import build_cluster

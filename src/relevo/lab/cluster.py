@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.daemon.config.configuration import flat_text
+from relevo.daemon.config.compile_file import flat_text
 from relevo.errors import ControlError, LabError
 from relevo.host import libc
 from relevo.lab import servers

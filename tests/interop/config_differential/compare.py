@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from relevo.config import PositionIndex, compile_text
 from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.tools.lint import keepalived_differences
-from relevo.daemon.config.configuration import blocking_error
+from relevo.daemon.config.compile_file import blocking_error
 from relevo.non_utf8 import decode_lossless
 from tests.interop.config_differential import keepalived_values as theirs
 from tests.interop.config_differential import relevo_values as ours

@@ -14,7 +14,7 @@ import pytest
 
 from relevo.cli.commands import relevo
 from relevo.config.text.diagnostics import Severity
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 
 ROOT = Path(__file__).parents[3]
 ENGLISH = sorted((ROOT / "docs" / "guides").glob("*.md"))

@@ -16,7 +16,7 @@ import pytest
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.lab import client, servers
 from relevo.lab.backends import LoopbackBackend
 from relevo.lab.cluster import Cluster

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from relevo.config import compile_text
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.errors import LabError
 from relevo.lab import cluster
 from relevo.lab.backends import LoopbackBackend, NamespaceBackend

@@ -12,7 +12,7 @@ from relevo.observe import explain
 from relevo.observe.balancer_snapshot import ServiceView
 from relevo.observe.snapshot import BalancerSnapshot
 from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
-from tests.unit.observe.test_balancer import service_snapshots
+from tests.unit.observe.test_balancer_snapshot import service_snapshots
 
 
 def reasons(virtual):

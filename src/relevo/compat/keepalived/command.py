@@ -97,7 +97,7 @@ def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     # Imported late: the daemon loads this module but must not load the compiler, which `read_apart` runs in another process.
     from relevo.config import STATUS_UNREADABLE, PositionIndex, Severity, exit_status, render
     from relevo.config.text.includes import INCLUDES
-    from relevo.daemon.config.configuration import compile_file
+    from relevo.daemon.config.compile_file import compile_file
     from relevo.daemon.config.preflight import Preflight
 
     positions = PositionIndex()

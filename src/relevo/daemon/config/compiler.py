@@ -68,7 +68,7 @@ COMPILER: Final = sandbox.Role(
 def serve(job: LoadRequest, sock: socket.socket) -> None:
     """Enter the sandbox, compile the texts received from ``sock``, and send the result."""
     from relevo.config import PositionIndex, compile_text
-    from relevo.daemon.config.configuration import blocking_error
+    from relevo.daemon.config.compile_file import blocking_error
     from relevo.daemon.config.host_check_process import add_diagnostics
     from relevo.host.files.host_facts import collect_host_facts
 

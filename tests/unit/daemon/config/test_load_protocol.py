@@ -18,11 +18,11 @@ from relevo import config
 from relevo.config import Compiled
 from relevo.daemon.config import compiler, load_protocol, reader
 from relevo.daemon.config.candidate import load_async
-from relevo.daemon.config.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.daemon.config.reader import load_in_child
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
-from tests.unit.planes.proxy.rig import wait_until
+from tests.unit.planes.proxy.harness import wait_until
 
 EXAMPLE = Path(__file__).parents[3] / "corpus" / "two-node-nat-master.conf"  # a file with warnings
 SOURCE = Path(__file__).parents[4] / "src" / "relevo"

@@ -11,7 +11,7 @@ from relevo.wire import vrrp as wire
 from relevo.wire.bfd import SessionState
 from relevo.wire.vrrp import Advert
 from tests.unit.node.vrrp.test_address_conflicts import pair
-from tests.unit.node.vrrp.test_director import (
+from tests.unit.node.vrrp.test_engine import (
     PEER,
     bfd_packet,
     configuration_of,

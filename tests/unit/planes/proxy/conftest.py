@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.unit.planes.proxy.rig import RELAYS, Backend, ProxyProcess, proxy_process
+from tests.unit.planes.proxy.harness import RELAYS, Backend, ProxyProcess, proxy_process
 
 
 @pytest.fixture(params=RELAYS)

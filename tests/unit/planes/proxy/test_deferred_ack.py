@@ -13,7 +13,7 @@ import pytest
 from relevo.model import Endpoint
 from relevo.model.service_table import ServerEntry
 from tests.conftest import program, shell
-from tests.unit.planes.proxy.rig import SERVERS
+from tests.unit.planes.proxy.harness import SERVERS
 from tests.unit.planes.proxy.test_engine import Bench
 
 UNACKED, SEGMENTS_IN = 24, 140  # offsets in struct tcp_info

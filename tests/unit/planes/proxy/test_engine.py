@@ -18,7 +18,7 @@ from relevo.planes.proxy.engine import CONNECT_TIMEOUT_S, MOVED_VIP_IDLE_S, Engi
 from relevo.planes.proxy.keepalive import IDLE_BEFORE_COUNT_S
 from relevo.planes.user_space import DEFAULT_TIMEOUTS
 from tests.conftest import program, shell
-from tests.unit.planes.proxy.rig import (
+from tests.unit.planes.proxy.harness import (
     CLIENT,
     SERVERS,
     VIRTUAL,

@@ -10,7 +10,7 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.listener import bound_socket
-from tests.unit.planes.proxy.rig import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, read_line, wait_until
+from tests.unit.planes.proxy.harness import VIRTUAL, Backend, ProxyProcess, dial, echo, free_port, read_line, wait_until
 
 Make = Callable[..., Backend]
 

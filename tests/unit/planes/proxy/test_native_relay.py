@@ -11,7 +11,7 @@ import pytest
 
 from relevo.planes.proxy import native_relay
 from relevo.planes.proxy.objects import ARCHITECTURES, object_file
-from tests.unit.planes.proxy.rig import library_of
+from tests.unit.planes.proxy.harness import library_of
 
 
 def test_unsupported_architecture_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

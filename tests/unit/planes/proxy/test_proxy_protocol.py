@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from relevo.model import Endpoint, Protocol
 from relevo.wire.proxy_protocol import header
-from tests.unit.planes.proxy.rig import Backend, DatagramBackend, ProxyProcess, closed_port_server, dial, read_all, wait_until
+from tests.unit.planes.proxy.harness import Backend, DatagramBackend, ProxyProcess, closed_port_server, dial, read_all, wait_until
 
 Make = Callable[..., Backend]
 V4 = Endpoint("192.0.2.1", 40_000), Endpoint("198.51.100.7", 443)

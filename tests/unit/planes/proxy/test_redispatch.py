@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from relevo.model.service_table import AddService, EditServer, EditService, ServiceEntry
-from tests.unit.planes.proxy.rig import (
+from tests.unit.planes.proxy.harness import (
     SERVERS,
     Backend,
     ProxyProcess,

@@ -18,7 +18,7 @@ import pytest
 
 from relevo.planes.proxy.relay import Relay
 from relevo.planes.proxy.splice_pipes import PipePool
-from tests.unit.planes.proxy.rig import (
+from tests.unit.planes.proxy.harness import (
     SERVERS,
     Backend,
     ProxyProcess,

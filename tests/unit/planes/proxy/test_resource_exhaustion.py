@@ -13,7 +13,7 @@ from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import DeleteService, EditService, ServerEntry, ServiceEntry
 from relevo.planes.proxy.engine import PORT_REUSE_S, RETRY_S
 from relevo.planes.proxy.listener import MAX_QUEUED_S
-from tests.unit.planes.proxy.rig import CLIENT, SERVERS, Backend, echo, reset
+from tests.unit.planes.proxy.harness import CLIENT, SERVERS, Backend, echo, reset
 from tests.unit.planes.proxy.test_engine import Bench
 
 Make = Callable[..., Backend]

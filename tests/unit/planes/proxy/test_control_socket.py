@@ -20,7 +20,7 @@ from relevo.planes.proxy.client import ProxyPlane
 from relevo.planes.proxy.engine import SPARE_DESCRIPTORS
 from relevo.planes.proxy.messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack
 from relevo.wire.framing import LENGTH_SIZE, MAX_BODY, body_size
-from tests.unit.planes.proxy.rig import (
+from tests.unit.planes.proxy.harness import (
     Backend,
     ProxyProcess,
     dial,
