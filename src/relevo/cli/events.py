@@ -21,6 +21,7 @@ from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
+from relevo.model.problems import SUBJECT_LABELS
 from relevo.observe.event_history import Event, EventKind, matches_filter
 from relevo.observe.parse_time import period
 from relevo.observe.service_names import display_name
@@ -139,7 +140,7 @@ def _request_with_retry(run_dir: str | None, request: schema.Events) -> schema.E
 def format_event(event: Event) -> str:
     """Format an event: time, name, state and reason."""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
-    name = display_name(event.name)
+    name = display_name(SUBJECT_LABELS.get(event.name, event.name) if event.kind == EventKind.PROBLEM else event.name)
     if event.server:
         name = f"{display_name(event.server, server=True)} of {name}"
     return f"{when}  {event.kind:<8}  {name}  {state_text(event.state)}" + (f"  {event.reason}" if event.reason else "")

@@ -37,6 +37,31 @@ _EDITED: Final[dict[StepAction, tuple[Model, ...]]] = {
 """The operations whose detail lists changed fields, and the models that have those fields."""
 _NAMED: Final[tuple[Model, ...]] = (VrrpInstance, SyncGroup, VirtualServer, RealServer, *get_args(Check))
 """The models that the subject of a consequence identifies by name alone, without the path to them."""
+DERIVED: Final = {
+    ("Directors", "addresses"): "directors",
+    ("Directors", "key_file"): "directors_key",
+    ("Directors", "witnesses"): "witness",
+    ("Directors", "yields_without_proof"): "no_quorum_policy",
+    ("Directors", "fence"): "fence_script",
+    ("SyncDaemon", "key_file"): "lvs_sync_key",
+    ("VrrpInstance", "addresses"): "virtual_ipaddress",
+    ("VrrpInstance", "excluded_addresses"): "virtual_ipaddress_excluded",
+    ("VrrpInstance", "multicast_group"): "mcast_dst_ip",
+    ("VrrpInstance", "routes"): "virtual_routes",
+    ("VrrpInstance", "rules"): "virtual_rules",
+    ("VrrpInstance", "source_address"): "unicast_src_ip",
+    ("SyncGroup", "members"): "group",
+    ("StaticNetwork", "addresses"): "static_ipaddress",
+    ("StaticNetwork", "routes"): "static_routes",
+    ("StaticNetwork", "rules"): "static_rules",
+    ("VirtualServer", "discovery"): "discover",
+    ("VirtualServer", "forwarding"): "lb_kind",
+    ("VirtualServer", "local_addresses"): "laddr_group_name",
+    ("VirtualServer", "mark"): "fwmark",
+    ("VirtualServer", "sorry_forwarding"): "sorry_server_lvs_method",
+    ("RealServer", "forwarding"): "lb_kind",
+}
+"""The keywords of fields that a model builder computes, so that no ``Keyword.target`` names them."""
 
 
 class _Field(NamedTuple):
@@ -110,7 +135,8 @@ def _translate(
             continue
         field = _fields(owner)[word]
         keyword = _targets().get((owner, word))
-        name = keyword.name if keyword else _block_name(field) or _similar_keyword(word, field, group, parent if group else owner)
+        name = keyword.name if keyword else DERIVED.get((owner.__name__, word)) or _block_name(field)
+        name = name or _similar_keyword(word, field, group, parent if group else owner)
         if name and group:
             translated.pop()
         translated.append(name or word)

@@ -98,7 +98,7 @@ def _impact(reload: ReloadPlan) -> str:
     """Summarise the client impact. A reload is called harmless only if every change is known to be harmless."""
     consequences = reload.consequences or ()
     if any(each.certainty is Certainty.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
-        return "Clients will be affected"
+        return "Clients would be affected"
     if reload.consequences is None:
         return "Client impact unknown: the daemon is an older release"
     if reload.problems:

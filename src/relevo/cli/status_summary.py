@@ -42,7 +42,7 @@ def health_lines(health: NodeHealth, now: float, limit: int | None = None) -> li
 
 def all_is_well(health: NodeHealth) -> str:
     """Return the health line of a node without problems, with the number of servers that have not been checked yet."""
-    return f"all is well so far; servers not checked yet: {health.unchecked}" if health.unchecked else "all is well"
+    return f"all is well as far as is known; servers not checked yet: {health.unchecked}" if health.unchecked else "all is well"
 
 
 def age(problem: Condition, now: float) -> str:

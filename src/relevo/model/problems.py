@@ -55,7 +55,7 @@ class Kind(enum.StrEnum):
     PROCESS_UNRESPONSIVE = (
         "process_silent",
         "is not responding",
-        "check the log for the cause; if the process is hung, kill it and it will be restarted",
+        "check the log for the cause; if the process is hung, kill it so that the daemon restarts it",
     )
     """A worker process is hung or overloaded, or it cannot be restarted."""
     PROCESS_LIMITED = (
@@ -76,7 +76,7 @@ class Kind(enum.StrEnum):
         "contains files that the daemon cannot read",
         "change their owner to the daemon's user and restart",
     )
-    """Files in the state directory belong to another user, usually because the daemon previously ran as that user."""
+    """Files in the state directory belong to another user, usually because the daemon once ran as that user."""
     OVERRIDES_LOST = (
         "orders_lost",
         "contains unreadable drain/maint overrides; those servers may be receiving traffic",

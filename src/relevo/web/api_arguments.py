@@ -117,7 +117,7 @@ class EventPollArguments(EventFilterArguments, frozen=True):
     after: Number | None = None
     """Return the events that follow the event with this number, oldest first. Without ``after``, return the latest events."""
     started_at: Annotated[float, Meta(ge=0)] | None = None
-    """The ``started_at`` of the response that ``after`` was taken from. If the daemon has restarted since then, ``after`` is
+    """The ``started_at`` of the response that ``after`` was taken from. If the daemon has restarted in the meantime, ``after`` is
     ignored and the list begins with the oldest event of the new run.
     """
     limit: Annotated[int, Meta(ge=1, le=MAX_EVENTS)] = 1000

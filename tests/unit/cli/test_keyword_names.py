@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
 from relevo.cli.diff import diff
-from relevo.cli.keyword_names import consequence_in_keywords, step_in_keywords
+from relevo.cli.keyword_names import DERIVED, consequence_in_keywords, step_in_keywords
+from relevo.config.language.reference import blocks
+from relevo.model import Configuration
 from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
 
@@ -50,6 +53,17 @@ def test_diff_prints_the_keyword_and_the_values_as_written(
     tmp_path: Path, template: str, keyword: str, old: str, new: str, block: str
 ) -> None:
     assert diff_of(tmp_path, template, f"{keyword} {old}", f"{keyword} {new}") == f"~ {block} {keyword}: {old} → {new}\n"
+
+
+def test_diff_prints_the_keyword_of_a_computed_field(tmp_path: Path) -> None:
+    assert "~ virtual_server 192.0.2.1:80 lb_kind: NAT → DR\n" in diff_of(tmp_path, SERVICE, "lb_kind NAT", "lb_kind DR")
+
+
+def test_computed_fields_and_their_keywords_exist() -> None:
+    _, schemas = msgspec.json.schema_components([Configuration])
+    keywords = {keyword.name for block in blocks() for keyword in block.keywords}
+    assert [(model, field) for model, field in DERIVED if field not in schemas[model]["properties"]] == []
+    assert set(DERIVED.values()) - keywords == set()
 
 
 def test_json_of_diff_keeps_the_field_names(tmp_path: Path) -> None:

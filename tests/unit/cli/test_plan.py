@@ -39,8 +39,8 @@ DISRUPTIVE = Step(StepAction.DELETE_SERVER, "s", "", "5 connections")
         (plan_with(Certainty.HARMLESS), "0 operations. No client impact."),
         (plan_with(Certainty.HARMLESS, Certainty.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
         (plan_with(Certainty.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
-        (plan_with(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients will be affected."),
-        (plan_with(steps=[DISRUPTIVE]), "1 operation. Clients will be affected."),
+        (plan_with(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients would be affected."),
+        (plan_with(steps=[DISRUPTIVE]), "1 operation. Clients would be affected."),
         (schema.ReloadPlan(changes=[CHANGE]), "0 operations. Client impact unknown: the daemon is an older release."),
     ],
 )
