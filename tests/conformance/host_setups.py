@@ -21,7 +21,7 @@ import pytest
 from pyroute2.netlink.exceptions import NetlinkError
 from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
-from scripts.host_features import FEATURES, Feature, Way
+from scripts.host_features import FEATURES, Feature, Support
 
 from relevo.host.network.host_network_survey import survey_host_network
 from relevo.host.sockets.address_conflict_listener import ClaimListener
@@ -888,7 +888,7 @@ class HostSuite:
     )
     def test_host_feature_support_matches_the_compatibility_table(self, host: Host, feature: Feature) -> None:
         build = (HOSTS | FULL_SUITE_HOSTS)[feature.key]
-        unsupported = getattr(feature, self.plane) is Way.LACKS or (
+        unsupported = getattr(feature, self.plane) is Support.UNSUPPORTED or (
             self.plane == "ebpf" and feature.filters and netfilter_unavailable_reason()
         )
         if not unsupported:

@@ -363,7 +363,7 @@ def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresse
     excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
     cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
     a, b = cluster.hosts.values()
-    a.kernel.add(InterfaceAddress(a.engine.network.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
+    a.kernel.add(InterfaceAddress(a.director.network.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
     a.observe()
     assert {address.address: seconds for address, seconds in a.director.lifetimes.items()} == lifetimes
     assert not b.director.lifetimes

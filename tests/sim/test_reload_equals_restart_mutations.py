@@ -98,7 +98,7 @@ def test_reintroduced_bug_is_found(fault, monkeypatch, capsys):
     fault(monkeypatch)
     for seed in range(MAX_SCENARIOS):
         try:
-            MUTATIONS[fault].history(seed)
+            MUTATIONS[fault].run_scenario(seed)
         except AssertionError as error:
             # A scenario wraps every exception, so a mutation that no longer fits the code would otherwise pass as found.
             assert isinstance(error.__cause__, AssertionError), error

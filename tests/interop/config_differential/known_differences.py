@@ -75,11 +75,9 @@ VALUE_REQUIRED: Final = (
 )
 
 KNOWN_DIFFERENCES: Final = (
+    KnownDifference("Missing `}`", "vrrp_script s {; " + _server(""), "", diagnostic="block .* is never closed", skips_file=True),
     KnownDifference(
-        "a `}` too few", "vrrp_script s {; " + _server(""), "", diagnostic="block .* is never closed", skips_file=True
-    ),
-    KnownDifference(
-        "a `{` too few or too many",
+        "Missing or extra `{`",
         "global_defs { {; }; " + _server(""),
         "",
         diagnostic=(
@@ -89,28 +87,31 @@ KNOWN_DIFFERENCES: Final = (
         skips_file=True,
     ),
     KnownDifference(
-        "a brace in quotes", 'global_defs {; "}"; ' + _server("") + "; }", "", diagnostic="unknown keyword '[{}]", skips_file=True
+        "Quoted brace", 'global_defs {; "}"; ' + _server("") + "; }", "", diagnostic="unknown keyword '[{}]", skips_file=True
     ),
-    KnownDifference("a quote that is not closed", 'global_defs {; router_id "lb2; }', "", diagnostic="^quote is never closed"),
+    KnownDifference("Unclosed quote", 'global_defs {; router_id "lb2; }', "", diagnostic="^quote is never closed"),
     KnownDifference(
-        "unknown keyword with a block",
+        "Unknown keyword with a block",
         _server("FOO_CHECK {; }; uthreshold 5"),
         "",
         diagnostic="ignored with its block|takes no block",
         keepalived_message="Unexpected '{'",
     ),
     KnownDifference(
-        "a script, or its user or group, that does not exist",
+        "Script, script user or script group that does not exist",
         _instance("notify /bin/true anna"),
         "",
         word="Script (?:user|group) '(.*)' does not exist",
         line=_MISSING_SCRIPT,  # reported by the host checks of `relevo check`, which this test does not run
     ),
     KnownDifference(
-        "`path` with a blank", _server('HTTP_GET {; url {; path "/a b"; }; }'), "check", diagnostic="the path contains spaces"
+        "`path` that contains a space",
+        _server('HTTP_GET {; url {; path "/a b"; }; }'),
+        "check",
+        diagnostic="the path contains spaces",
     ),
     KnownDifference(
-        "a `url` without `path`",
+        "`url` without `path`",
         _server("HTTP_GET {; url {; regex a; }; url {; path /; }; }"),
         "url|check",
         diagnostic="the url block has no path",
@@ -123,13 +124,13 @@ KNOWN_DIFFERENCES: Final = (
     ),
     KnownDifference("`init_fail`", _script("init_fail"), "Init state", line="init_fail", reported_as="init_fail has no effect"),
     KnownDifference(
-        "a check of a server that names no port",
+        "Check of a real server that has no port",
         _server("TCP_CHECK {; }", server="10.0.1.1"),
         "Dest",
         diagnostic="keepalived uses port 0 and always fails",
     ),
     KnownDifference(
-        "`path` without `/` at its start",
+        "`path` without a leading `/`",
         _server("HTTP_GET {; url {; path health; }; }"),
         "Checked url",
         line=r'path +"?(?!/|"|https?://)',
@@ -143,34 +144,36 @@ KNOWN_DIFFERENCES: Final = (
         reported_as="keepalived still logs every failure",
     ),
     KnownDifference(
-        "all servers of a service have weight 0",
+        "Service whose real servers all have weight 0",
         _server("weight 0"),
         "quorum: keepalived has '0,",
         line=r"weight +(0|\D)",
         reported_as="all real servers have weight 0",
     ),
     KnownDifference(
-        "the port of a server in a service of a group, with DR or TUN",
+        "Port of a DR or TUN real server in a service that uses a group",
         "virtual_server_group G {; 10.0.0.1 80; }; " + _server("", "lb_kind DR", "group G"),
         r"virtual_server group .*:0(: declared|'$)",
         line=r"(lb_kind|lvs_method) +(?i:DR|TUN)",
         reported_as="DR and TUN servers with port 0",
     ),
     KnownDifference(
-        "a time with a unit, such as `delay_loop 10s`",
+        "Time with a unit, such as `delay_loop 10s`",
         _server("", "delay_loop 10s"),
         "",
         diagnostic=r"'[\d.]+\D.*' is not a valid time",
     ),
-    KnownDifference("a time such as `1e1`", _server("", "delay_loop 1e1"), "", diagnostic="does not support exponents"),
     KnownDifference(
-        "a command without a path, of another user than root",
+        "Time with an exponent, such as `1e1`", _server("", "delay_loop 1e1"), "", diagnostic="does not support exponents"
+    ),
+    KnownDifference(
+        "Command without a path that runs as a user other than root",
         _instance('notify "sleep 1" daemon'),
         "script|check|Tracked scripts",
         diagnostic="is not an absolute path: the program is looked up",
     ),
     KnownDifference(
-        "a virtual server with a `sorry_server` and no real server",
+        "Virtual server with a `sorry_server` but no real server",
         "virtual_server 10.0.0.1 80 {; sorry_server 10.0.1.1 80; }",
         r"virtual_server [^:]*\S*: declared: keepalived has False",
         line="sorry_server ",
@@ -187,38 +190,38 @@ KNOWN_DIFFERENCES: Final = (
         "`\\ ` in a quoted command", _instance(r'notify "/bin/echo a\ b"'), "script|Command", diagnostic="ends the argument there"
     ),
     KnownDifference(
-        "a `sorry_server` without a port, with NAT",
+        "`sorry_server` without a port, with NAT",
         _server("", "sorry_server 10.0.1.9"),
         "sorry server: .*:0', Relevo",
         diagnostic="the sorry server has no port",
     ),
     KnownDifference(
-        "SMTP_CHECK: `connect_timeout` of its server or service, written below it",
+        "SMTP_CHECK: `connect_timeout` of the server or service, set after the check",
         _server("SMTP_CHECK {; }; connect_timeout 2"),
         "check .*Timeout: keepalived has [1-9]",
         diagnostic="connect_timeout that is set below it",
     ),
     KnownDifference(
-        "SMTP_CHECK: a `host` block without `connect_timeout`",
+        "SMTP_CHECK: `host` block without `connect_timeout`",
         _server("SMTP_CHECK {; host {; connect_port 25; }; }"),
         "check .*Timeout: keepalived has 0.0",
         diagnostic="'host' is deprecated",
     ),
     KnownDifference(
-        "`interval` or `timeout` of a script with a fraction",
+        "Fractional `interval` or `timeout` of a script",
         _script("interval 0.5"),
         "Interval|Timeout",
         diagnostic="keepalived before 2.3",
     ),
     KnownDifference(
-        "a weight that is out of range, or no number",
+        "Weight that is out of range or not a number",
         _script("weight 300"),
         "Tracked",
         line=r"weight +(-?(25[4-9]|2[6-9]\d|[3-9]\d\d|\d{4})|[^-+\d ])",
         reported_as="is out of range|is not a weight",
     ),
     KnownDifference(
-        "one tracker in an instance and in its sync group, with `reverse` in one of them",
+        "Same tracker in an instance and its sync group, with `reverse` in only one",
         "vrrp_track_process p {; process p; }; vrrp_sync_group G {; group {; VI; }; track_process {; p; }; }; "
         + _instance("track_process {; p weight 5 reverse; }"),
         "Tracked .*reverse",
@@ -226,47 +229,50 @@ KNOWN_DIFFERENCES: Final = (
         reported_as="may combine the two",
     ),
     KnownDifference(
-        "a mistake behind `lb_kind TUN` or `lvs_method TUN`",
+        "Invalid option after `lb_kind TUN` or `lvs_method TUN`",
         _server("lvs_method TUN type gue", "lb_kind TUN type gre"),
         "forwarding method",
         diagnostic="a tunnel of type",
     ),
     KnownDifference(
-        "`vrrp_instance NAME more`", _instance("").replace("VI", "VI 1"), "declared", diagnostic="after the name is ignored"
+        "Extra words after `vrrp_instance NAME`",
+        _instance("").replace("VI", "VI 1"),
+        "declared",
+        diagnostic="after the name is ignored",
     ),
     KnownDifference(
-        "no value behind " + ", ".join(f"`{keyword}`" for keyword in VALUE_REQUIRED),
+        "Missing value after " + ", ".join(f"`{keyword}`" for keyword in VALUE_REQUIRED),
         "track_file f {; file; }; " + _server(""),
         "refused",
         diagnostic=f"^'({'|'.join(VALUE_REQUIRED)})' needs an? ",
     ),
     KnownDifference(
-        "`quorum` of a process above its `quorum_max`",
+        "Tracked process with `quorum` above `quorum_max`",
         "vrrp_track_process p {; process p; quorum_max 1; quorum 2; }; " + _instance(""),
         "processes",
         diagnostic="exceeds quorum_max",
     ),
     KnownDifference(
-        "a route with a prefix length that is none",
+        "Route with an invalid prefix length",
         _instance("virtual_routes {; 10.1.0.0/160 dev eth0; }"),
         "Routes|Rules",
         diagnostic="invalid prefix length '.*': ignored",
     ),
     KnownDifference(
-        "`virtual_server` with an address, port or mark that is none",
+        "`virtual_server` with an invalid address, port or firewall mark",
         _server("", head="fwmark x"),
         "declared|refused",
         diagnostic="is not a firewall mark|invalid firewall mark",
     ),
     KnownDifference(
-        "a brace in quotes",
+        "Quoted brace",
         'global_defs {; router_id "{"; }; ' + _server(""),
         "",
         line='"[{}]"',
         reported_as="a quoted brace|unknown keyword",
     ),
     KnownDifference(
-        "a single quote that is not closed in a command",
+        "Unclosed single quote in a command",
         _instance('notify "/bin/echo a\'b"'),
         "",
         diagnostic="single quote is never closed",
@@ -275,26 +281,26 @@ KNOWN_DIFFERENCES: Final = (
         "`lthreshold` above `uthreshold`", _server("lthreshold 50; uthreshold 10"), "limit range", diagnostic="exceeds uthreshold"
     ),
     KnownDifference(
-        "two entries on one line of a list",
+        "Two entries on one line of a list",
         _instance("track_interface {; eth1 weight 1 reverse eth2; }"),
         "Tracked|Virtual IP|Addresses",
         diagnostic="is not a tracking option|unknown address option",
     ),
     KnownDifference(
-        "an address listed twice on one device",
+        "Address listed twice for one device",
         _instance("", "10.0.0.1; 10.0.0.1 label eth0:1"),
         "Virtual IP",
         diagnostic="^duplicate (address|member) ",
     ),
     KnownDifference(
-        "static and virtual rules without a priority",
+        "Static and virtual rules without a priority",
         "static_rules {; from 10.1.0.0/16 table 1; }; " + _instance("virtual_rules {; from 10.2.0.0/16 table 2; }"),
         r"static: Rules: .*\(163\d\d,",
         line="static_rules",
         reported_as="the rule has no priority",
     ),
     KnownDifference(
-        "a label of more than 15 characters, an invalid broadcast address",
+        "Label longer than 15 characters, or invalid broadcast address",
         _instance("", "10.0.0.1/24 brd x"),
         "Virtual IP|Addresses",
         diagnostic="keepalived the whole address",
@@ -307,26 +313,26 @@ KNOWN_DIFFERENCES: Final = (
         reported_as="treated as 'router_id'",
     ),
     KnownDifference(
-        "`lvs_sync_daemon_inteface` (a misprint copied everywhere)",
+        "`lvs_sync_daemon_inteface` (a widely copied typo)",
         _instance("lvs_sync_daemon_inteface eth0"),
         "LVS syncd interface: keepalived has None",
         diagnostic="is a typo that keepalived ignores",
     ),
     KnownDifference(
-        "`track_script`, `track_file`, `track_process`: a name that is declared further below",
+        "`track_script`, `track_file` or `track_process` with a name that is declared later",
         _instance("track_script {; s; }") + "; vrrp_script s {; script /bin/true; }",
         "Tracked",
         diagnostic="is declared after this line",
     ),
     KnownDifference(
-        "`smtp_server` with a name",
+        "`smtp_server` with a host name",
         "global_defs {; smtp_server localhost; }",
         r"Smtp server: .*Relevo has '[\w.-]*[A-Za-z]'",
         line=r"^\s*smtp_server ",
         reported_as="resolved for each email",
     ),
     KnownDifference(
-        "a sender or recipient that is no mail address",
+        "Sender or recipient that is not a valid email address",
         "global_defs {; smtp_server 10.0.0.25; notification_email_from [a@b]; }",
         "Email notification",
         diagnostic="invalid email address",

@@ -142,21 +142,21 @@ def _after_extension_header(difference: Difference) -> bool:
 
 
 KNOWN_DIFFERENCES: Final = (
-    KnownDifference("the director's own ICMP errors", _director_icmp_error),
-    KnownDifference("an ICMP error about a packet with options of IP", _error_about_options),
-    KnownDifference("a server's ICMPv6 error, by NAT", _error_of_ipv6_server),
-    KnownDifference("a route with an `mtu`", _above_mtu_of_route, ends_comparison=True),
-    KnownDifference("fragments of IPv6 on a bridge with `br_netfilter`", _reassembled_by_bridge, ends_comparison=True),
+    KnownDifference("ICMP errors that the node generates", _director_icmp_error),
+    KnownDifference("ICMP error about a packet with IP options", _error_about_options),
+    KnownDifference("ICMPv6 error from a real server, with NAT", _error_of_ipv6_server),
+    KnownDifference("Route with an `mtu`", _above_mtu_of_route, ends_comparison=True),
+    KnownDifference("IPv6 fragments on a bridge with `br_netfilter`", _reassembled_by_bridge, ends_comparison=True),
     KnownDifference(
-        "a client with a null route, and a table for the virtual address without it",
+        "Null-routed client, if the VIP has a routing table without that null route",
         _reply_bypasses_null_route,
         ends_comparison=True,
     ),
-    KnownDifference("a connection whose server was removed", _uses_removed_server, ends_comparison=True),
-    KnownDifference("a closed connection whose port is used again", _port_reused, ends_comparison=True),
-    KnownDifference("a SYN on a half-closed connection whose server has weight 0", _syn_to_drained_server, ends_comparison=True),
-    KnownDifference("half-closed connections", _half_closed_and_idle, ends_comparison=True),
-    KnownDifference("TCP behind extension headers of IPv6", _after_extension_header, ends_comparison=True),
+    KnownDifference("Connection whose real server was removed", _uses_removed_server, ends_comparison=True),
+    KnownDifference("Closed connection whose source port is reused", _port_reused, ends_comparison=True),
+    KnownDifference("SYN on a half-closed connection whose server has weight 0", _syn_to_drained_server, ends_comparison=True),
+    KnownDifference("Half-closed connections", _half_closed_and_idle, ends_comparison=True),
+    KnownDifference("TCP after IPv6 extension headers", _after_extension_header, ends_comparison=True),
 )
 
 

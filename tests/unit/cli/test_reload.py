@@ -93,7 +93,7 @@ def test_plan_that_ends_an_outage_reports_client_impact(running: RunningDaemon, 
         running.wait_for(lambda snapshot: not snapshot.balancer.services[0].up)
         running.file.write_text(text)
         planned = running.relevo("plan")
-        return meaning in planned.out and planned.err.endswith(". Clients will be affected.\n")
+        return meaning in planned.out and planned.err.endswith(". Clients would be affected.\n")
 
     good = service(served_port, FIRST, SECOND)  # nothing listens on the second address
     running.reload(good.replace("rr\n", "rr\nquorum 2\n"))

@@ -18,7 +18,7 @@ import os, sys
 if "_RELEVO_COMPLETE" not in os.environ:
     sys.exit(print("got", "|".join(sys.argv[1:]), "end"))
 from relevo.cli import commands, completion
-completion.ask = lambda *_: None
+completion.send_request = lambda *_: None
 completion.directory_of_daemon = lambda _: None
 names = ("192.0.2.80:80", "192.0.2.80:443", "[2001:db8::80]:80", "mark 7")
 servers = ("10.0.0.1:80", "10.0.0.22:80", "[2001:db8::5]:80")

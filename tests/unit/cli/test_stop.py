@@ -18,17 +18,17 @@ from relevo.host.processes.wait_for_exit import RunningDaemon
 DAEMON = """
 import socket, sys
 from pathlib import Path
-from relevo.host.files.run_dir import take
-folder = Path(sys.argv[1])
-take(folder)
+from relevo.host.files.run_dir import lock_directory
+directory = Path(sys.argv[1])
+lock_directory(directory)
 listener = socket.socket(socket.AF_UNIX)
-listener.bind(str(folder / "control.sock"))
+listener.bind(str(directory / "control.sock"))
 listener.listen()
 print(flush=True)
 while not (client := listener.accept()[0]).recv(999):
     pass
 client.sendall(b'{"done":true}\\n')
-(folder / "control.sock").unlink()
+(directory / "control.sock").unlink()
 sys.stdin.read()
 """
 

@@ -288,9 +288,9 @@ WHITESPACE = st.sampled_from([" ", "  ", "\t", " \t "])
 def test_white_space_does_not_change_the_model(name, data):
     path = CORPUS / f"{name}.conf"
     space, indent, end = (
-        data.rng(WHITESPACE),
-        data.rng(st.sampled_from(["", " ", "\t\t"])),
-        data.rng(st.sampled_from(["\n", "\r\n", "\n\n", " \n"])),
+        data.draw(WHITESPACE),
+        data.draw(st.sampled_from(["", " ", "\t\t"])),
+        data.draw(st.sampled_from(["\n", "\r\n", "\n\n", " \n"])),
     )
     spaced = end.join(indent + respaced(line, space) for line in corpus_text(path).split("\n"))
     result = compile_text(spaced, path.name)

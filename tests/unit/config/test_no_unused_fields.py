@@ -45,7 +45,7 @@ def read() -> set[str]:
     return set().union(*(names_read(ast.parse(path.read_text())) for path in files))
 
 
-READ_BY_CLIENTS = {("Listings", "widened")}
+READ_BY_CLIENTS = {("AccessListSummary", "widened")}
 """Response fields that only API clients read: the CLI computes this one before it sends the request."""
 READ_THROUGH_PROPERTIES = {("VirtualServer", "namesakes")}
 """Fields that are read through a property of the model: this one through ``name``."""

@@ -16,7 +16,7 @@ from relevo.model import Configuration
 
 daemon, launch._daemon = socket.socketpair()
 daemon.close()
-launch.hand_over(launch.Start(Options("-", Path("/"), Path("/")), Configuration()))
+launch.send_to_daemon(launch.Start(Options("-", Path("/"), Path("/")), Configuration()))
 """
 
 

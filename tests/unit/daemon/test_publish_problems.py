@@ -45,7 +45,7 @@ class ProblemsDaemon(FakeDaemon):
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
-    for name, seconds in {"FAST_POLL_S": 0.01, "MIN_DURATION_S": 0.05, "GATHER_S": 0.01, "SHARE": 1.0}.items():
+    for name, seconds in {"FAST_POLL_S": 0.01, "MIN_DURATION_S": 0.05, "BATCH_S": 0.01, "POLL_CPU_SHARE": 1.0}.items():
         monkeypatch.setattr(publish_problems, name, seconds)
     monkeypatch.setattr(alert_debounce, "ALL_CLEAR_S", 0.01)
 

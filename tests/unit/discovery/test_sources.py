@@ -305,7 +305,7 @@ def test_watch_that_ends_immediately_delays_the_next_list(watched, delays, monke
             yield nothing
 
     monkeypatch.setattr(module, "_list", listed)
-    monkeypatch.setattr(module, "changes", changes)
+    monkeypatch.setattr(module, "stream_documents", changes)
     results = []
     source = Source(kind=SourceKind.ETCD, at="http://192.0.2.1", name="default/web")
     watched(module, source, lambda answer: results.append(answer) or len(results) == 2)

@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[3]
 ENGLISH = sorted((ROOT / "docs" / "guides").glob("*.md"))
 SPANISH = ROOT / "docs" / "es"
 
-CONFIGURATION = re.compile(r"(global_defs|vrrp_instance|vrrp_sync_group|virtual_server|web|bgp) .*\{")
+CONFIGURATION = re.compile(r"(global_defs|vrrp_instance|vrrp_sync_group|virtual_server|web|bgp|bfd_instance) .*\{")
 IGNORED = (Severity.NOTE, Severity.FATAL)  # an excerpt of a file has nothing to run
 DIAGRAM = re.compile(r"[│┴─]")
 PLACEHOLDER = re.compile(r"\b(CLIENT|ADDRESS)\b")

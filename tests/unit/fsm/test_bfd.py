@@ -26,7 +26,14 @@ def fresh(now=0.0, **changes):
 
 
 def packet(state, **changes):
-    values = {"state": state, "multiplier": 3, "own": 9, "yours": 7, "desired_min_tx_s": 0.01, "required_min_rx_s": 0.01}
+    values = {
+        "state": state,
+        "multiplier": 3,
+        "my_discriminator": 9,
+        "your_discriminator": 7,
+        "desired_min_tx_s": 0.01,
+        "required_min_rx_s": 0.01,
+    }
     return ControlPacket(**values | changes)
 
 
@@ -112,7 +119,7 @@ def test_session_that_never_comes_up_is_reported_down():
 def test_passive_end_waits_for_neighbour():
     machine = fresh(passive=True)
     assert machine.deadline() == 3.0
-    assert sent(machine.receive(packet(DOWN, yours=0), 0.5))[0].state is INIT
+    assert sent(machine.receive(packet(DOWN, your_discriminator=0), 0.5))[0].state is INIT
 
 
 def test_disabling_passive_starts_sending():

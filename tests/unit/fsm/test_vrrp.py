@@ -817,7 +817,7 @@ def test_master_mac_is_logged_and_false_owner_is_reported(priority, forged):
     machine = master()
     machine.receive(advert_from(priority), 0.5)
     effects = machine.receive(CLAIM, 0.501)
-    assert machine.master_hardware_address == "02:00:5e:00:01:33"
+    assert machine.master_mac == "02:00:5e:00:01:33"
     (line,) = [effect.text for effect in effects if isinstance(effect, Log)]
     assert line == f"(VI_1) Master {machine.master_address} has MAC address 02:00:5e:00:01:33"
     conflict = f"{machine.master_address} (02:00:5e:00:01:33) is master with priority 255, but is not the address owner"

@@ -153,7 +153,7 @@ def test_expected_state_is_healthy(what: str) -> None:
 PROBLEMS = {
     "a process is unresponsive": (
         node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
-        (Level.CRITICAL, Kind.PROCESS_UNRESPONSIVE, "process director is not responding"),
+        (Level.CRITICAL, Kind.PROCESS_UNRESPONSIVE, "VRRP process is not responding"),
     ),
     "the data plane fails": (
         node(service(server(1)), balancer={"plane_error": "Permission denied"}),
@@ -254,7 +254,7 @@ PROBLEMS = {
         (
             Level.WARNING,
             Kind.SYNC_FAILS,
-            "synchronisation is failing; connections would be lost on failover: eth0: no such device",
+            "connection sync is failing; connections would be lost on failover: eth0: no such device",
         ),
     ),
     "the routing daemon is unreachable": (
@@ -282,7 +282,7 @@ PROBLEMS = {
         (
             Level.WARNING,
             Kind.SYNC_INCOMPLETE,
-            "synchronisation is incomplete; connections would be lost on failover now: connections from 192.0.2.2 have "
+            "connection sync is incomplete; connections would be lost on failover now: connections from 192.0.2.2 have "
             "not been received",
         ),
     ),

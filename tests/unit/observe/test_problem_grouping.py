@@ -43,4 +43,4 @@ def test_many_problems_of_one_kind_do_not_hide_other_kinds():
     ]
     lines = health_lines(result, NOW, MAX_PROBLEMS)
     assert any("mails cannot be delivered" in line for line in lines)
-    assert lines[-1] == "and 992 more: relevo status --problems"
+    assert lines[-1] == "and 992 more; see relevo status --problems"

@@ -1,7 +1,7 @@
 """Host-specific limitations of the data planes, as shown by check, doctor, status and the log."""
 
 import pytest
-from scripts.host_features import FEATURES, Way
+from scripts.host_features import FEATURES, Support
 
 from relevo.host.network.host_network_survey import HostNetworkSurvey
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, VirtualServer
@@ -74,7 +74,7 @@ def test_kernel_without_netfilter_hook_is_reported():
 def test_feature_table_has_unique_keys_and_covers_every_support_level():
     keys = [feature.key for feature in FEATURES]
     assert len(keys) == len(set(keys)) >= 45
-    assert {feature.ebpf for feature in FEATURES} == set(Way)
+    assert {feature.ebpf for feature in FEATURES} == set(Support)
 
 
 @pytest.mark.parametrize(

@@ -84,9 +84,9 @@ def test_the_picks_are_the_textbook_cycle_from_some_threshold_on(weights):
 @given(st.lists(st.integers(0, 12), min_size=2, max_size=8).filter(any), st.data())
 def test_after_any_edits_a_whole_period_is_in_proportion_to_the_weights(weights, data):
     pool = Pool("wrr", *weights)
-    for number in data.rng(st.lists(st.integers(0, len(weights) - 1), max_size=5)):
-        pool.picks(data.rng(st.integers(0, 7)))
-        weights[number] = data.rng(st.integers(0, 12))
+    for number in data.draw(st.lists(st.integers(0, len(weights) - 1), max_size=5)):
+        pool.picks(data.draw(st.integers(0, 7)))
+        weights[number] = data.draw(st.integers(0, 12))
         pool.edit("ABCDEFGH"[number], weights[number])
     if not any(weights):
         assert pool.pick() == "-"

@@ -142,17 +142,17 @@ def test_unconfirmed_configuration_is_not_replaced(run_scenario):
         await speaker.announce({ONE})
         later = BgpRoute("192.0.2.3/32")
         fake.admin_config = "a mistake"
-        fake.answer("configure timeout")
+        fake.reply("configure timeout")
         await speaker.announce({ONE, OTHER})
         with pytest.raises(SpeakerRefusal, match="pending configuration is confirmed"):
             await speaker.announce({ONE, OTHER, later})
-        fake.answer("configure undo")  # as its timer does
+        fake.reply("configure undo")  # as its timer does
         with pytest.raises(SpeakerRefusal, match="BIRD was rolled back"):
             await speaker.announce({ONE, later})
         assert fake.applied == "previous"
         assert await speaker.routes() == {ONE}
         fake.admin_config = "right"
-        fake.answer("configure")
+        fake.reply("configure")
         await speaker.announce({ONE, later})
         assert await speaker.routes() == {ONE, later}
 
@@ -162,7 +162,7 @@ def test_unconfirmed_configuration_is_not_replaced(run_scenario):
 def test_routes_are_restored_after_an_undo_of_our_configure(run_scenario):
     async def scenario(speaker, fake):
         await speaker.announce({ONE})
-        fake.answer("configure undo")
+        fake.reply("configure undo")
         assert await speaker.routes() == frozenset()
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
@@ -172,7 +172,7 @@ def test_routes_are_restored_after_an_undo_of_our_configure(run_scenario):
 
 def test_error_in_bird_conf_does_not_discard_the_undo_configuration(run_scenario):
     async def scenario(speaker, fake):
-        fake.answer("configure")
+        fake.reply("configure")
         fake.broken = True
         with pytest.raises(SpeakerRefusal, match="syntax error"):
             await speaker.announce({ONE})
@@ -189,7 +189,7 @@ def test_configuration_without_the_include_is_loaded_only_once(run_scenario):
                 await speaker.announce({ONE})
         assert fake.loads == 1
         fake.includes = True
-        fake.answer("configure")
+        fake.reply("configure")
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
 
@@ -200,7 +200,7 @@ def test_manual_edits_of_our_file_are_reverted(run_scenario):
     async def scenario(speaker, fake):
         await speaker.announce({ONE})
         fake.file.write_text(fake.file.read_text().replace("route 192.0.2.2/32 via", "route 192.0.2.9/32 via"))
-        fake.answer("configure timeout")
+        fake.reply("configure timeout")
         with pytest.raises(SpeakerRefusal, match="configure confirm"):
             await speaker.announce(ALL)
         fake.unconfirmed = False
@@ -217,7 +217,7 @@ def test_new_configuration_is_detected(run_scenario, monkeypatch):
         changed = asyncio.create_task(speaker.wait_for_change())
         await asyncio.wait({changed}, timeout=0.05)
         assert not changed.done()
-        fake.answer("configure")
+        fake.reply("configure")
         await asyncio.wait_for(changed, 10)
 
     run_scenario(scenario)
@@ -225,9 +225,9 @@ def test_new_configuration_is_detected(run_scenario, monkeypatch):
 
 def test_unparsed_lines_are_recorded_after_the_worker_has_collected_some(run_scenario):
     async def scenario(speaker, fake):
-        answer = fake.answer
+        answer = fake.reply
         for line in ("first oddity", "second oddity"):
-            fake.answer = lambda command, line=line: f"{line}\n{answer(command)}"
+            fake.reply = lambda command, line=line: f"{line}\n{answer(command)}"
             await speaker.routes()
             unparsed, speaker.unparsed_lines = speaker.unparsed_lines, set()
             assert unparsed == {line}

@@ -57,15 +57,15 @@ def test_lines_are_forwarded_and_routes_are_withdrawn_when_the_daemon_exits(harn
     for prefix in ("192.0.2.1/32", "192.0.2.2/32"):
         harness.daemon.sendall(f"announce route {prefix} next-hop self\n".encode())
         harness.expect_command(f"announce route {prefix} next-hop self")
-        harness.answers()
+        harness.reply()
         assert harness.daemon.recv(100) == b"done\n"
     harness.daemon.sendall(b"withdraw route 192.0.2.2/32 next-hop self\n")
     harness.expect_command("withdraw route 192.0.2.2/32 next-hop self")
-    harness.answers()
+    harness.reply()
 
     harness.daemon.close()
     harness.expect_command("withdraw route 192.0.2.1/32 next-hop self")
-    harness.answers()
+    harness.reply()
     again, _ = harness.listener.accept()  # the relay reconnects to a restarted daemon
     again.close()
 
@@ -75,15 +75,15 @@ def test_late_reply_is_not_delivered_to_a_new_connection(harness):
     harness.expect_command("show adj-rib out extensive")
     harness.daemon.close()  # the daemon gives up waiting, and the relay has to reconnect
     assert not select.select([harness.listener], [], [], 1.5)[0], "the relay waits for ExaBGP's reply"
-    harness.answers("neighbor 10.0.0.1 something late")
-    harness.answers()
+    harness.reply("neighbor 10.0.0.1 something late")
+    harness.reply()
     again, _ = harness.listener.accept()
     with again:
         again.sendall(b"show neighbor summary\n")
         harness.expect_command("show neighbor summary")
-        harness.answers("Peer")
+        harness.reply("Peer")
         assert again.recv(100) == b"Peer\n"
-        harness.answers()
+        harness.reply()
 
 
 def test_connection_attempts_are_delayed_if_the_daemon_never_ran(tmp_path, monkeypatch):

@@ -65,7 +65,7 @@ def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario
     async def scenario(speaker, _, staticd):
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
-        staticd.refuses = "ip route 192.0.2.2/32"  # the administrator has a blackhole there
+        staticd.rejected_text = "ip route 192.0.2.2/32"  # the administrator has a blackhole there
         with pytest.raises(SpeakerError, match="FRR rejected 'ip route"):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {THIRD}
@@ -76,7 +76,7 @@ def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(run_scenario
 def test_rejected_route_map_entry_does_not_block_withdrawals(run_scenario):
     async def scenario(speaker, bgpd, _):
         await speaker.announce({ONE, OTHER})
-        bgpd.refuses = "set metric"
+        bgpd.rejected_text = "set metric"
         with pytest.raises(SpeakerError, match="FRR rejected 'set metric 20'"):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {OTHER}

@@ -104,8 +104,8 @@ def test_overhead_is_the_number_of_bytes_added_to_an_ipvs_message():
 @given(MESSAGES, st.data())
 def test_a_changed_byte_fails_verification(message, data):
     changed = bytearray(authenticate(message, KEY))
-    offset = data.rng(st.integers(0, len(changed) - 1))
-    changed[offset] ^= data.rng(st.integers(1, 255))
+    offset = data.draw(st.integers(0, len(changed) - 1))
+    changed[offset] ^= data.draw(st.integers(1, 255))
     expected = MessageDropReason.UNAUTHENTICATED if offset < len(MAGIC) else MessageDropReason.TAG
     assert verify(bytes(changed), KEY) is expected
 
@@ -113,7 +113,7 @@ def test_a_changed_byte_fails_verification(message, data):
 @given(MESSAGES, st.data())
 def test_truncated_message_is_rejected(message, data):
     whole = authenticate(message, KEY)
-    assert isinstance(verify(whole[: data.rng(st.integers(0, len(whole) - 1))], KEY), MessageDropReason)
+    assert isinstance(verify(whole[: data.draw(st.integers(0, len(whole) - 1))], KEY), MessageDropReason)
 
 
 def test_message_with_a_different_key_is_rejected():

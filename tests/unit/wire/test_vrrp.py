@@ -134,7 +134,7 @@ def test_ipv6_advert_needs_version_3_hop_limit_255_and_a_pseudo_header_checksum(
 @given(ADVERTS_6, st.data())
 def test_every_flipped_bit_of_an_ipv6_advert_is_rejected(advert, data):
     encoded = bytearray(encode(advert, PEER6, GROUP6))
-    bit = data.rng(st.integers(0, 8 * len(encoded) - 1))
+    bit = data.draw(st.integers(0, 8 * len(encoded) - 1))
     encoded[bit // 8] ^= 1 << bit % 8
     assert isinstance(decode(bytes(encoded), Envelope(PEER6, GROUP6, 255)), AdvertDropReason)
 
@@ -225,7 +225,7 @@ def test_every_truncation_is_rejected(version):
 @given(ADVERTS, st.booleans(), st.data())
 def test_every_flipped_bit_is_rejected(advert, pseudo_header, data):
     encoded = bytearray(encode(advert, PEER, GROUP, pseudo_header=pseudo_header))
-    bit = data.rng(st.integers(0, 8 * len(encoded) - 1))
+    bit = data.draw(st.integers(0, 8 * len(encoded) - 1))
     encoded[bit // 8] ^= 1 << bit % 8
     assert isinstance(decode(bytes(encoded), MULTICAST, pseudo_header=pseudo_header), AdvertDropReason)
 

@@ -35,7 +35,7 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
     """Run a strict check of ``usual.conf`` while a fake keepalived runs with the given options and files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(migration_checks, "DEFAULT_CONFIGURATION", "usual.conf")
-    for name, file in ("UNIT_PIDS_FILE", "pid"), ("UNIT_ALIAS", "unit"), ("DEFAULTS", "defaults"):
+    for name, file in ("UNIT_PIDS_FILE", "pid"), ("UNIT_ALIAS", "unit"), ("DEFAULTS_FILE", "defaults"):
         monkeypatch.setattr(migration_checks, name, Path(file))
     Path("unit.d").mkdir()
 

@@ -167,7 +167,7 @@ def test_field_diagnostic_points_at_value_keyword_or_block_header():
     fields, diagnostics = evaluated("colour red\ninner {\n}")
     for name in ("colour", "inner", "head", "absent"):
         fields.report(Severity.NOTE, name, name)
-    assert fields.findings is diagnostics
+    assert fields.diagnostics is diagnostics
     assert [(found.message, str(found.position)) for found in diagnostics] == [
         ("colour", "f:2:8"),
         ("inner", "f:3:1"),

@@ -24,7 +24,7 @@ class FakeAlerts:
         self.dispatcher = self
         self.sent_alerts = []
 
-    def route(self, prefix, reason, *, announced):
+    def route_changed(self, prefix, reason, *, announced):
         self.sent_alerts.append((prefix, reason, announced))
 
 
@@ -46,7 +46,7 @@ def announcing(directory):
 
 def test_route_removed_by_a_reload_is_withdrawn(tmp_path):
     component, worker, alerts = announcing(tmp_path)
-    component.match(declared(ONE))
+    component.configure(declared(ONE))
     assert worker.sent[-1] == AnnounceRoutes((ONE,))
     assert alerts.sent_alerts[-1] == (OTHER.prefix, "the route was removed from the configuration", False)
 

@@ -36,7 +36,7 @@ class Refuse:
         print("imported late:", name, flush=True)
 
 def confine(role, _files):
-    sandbox.load(role)
+    sandbox.preload_modules(role)
     sys.meta_path.insert(0, Refuse)
     return []
 

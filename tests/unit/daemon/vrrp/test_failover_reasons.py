@@ -63,10 +63,10 @@ def test_late_reason_amends_the_event_the_status_and_the_peer_event(tmp_path):
     def scenario(reasons, daemon):
         reasons.receive(HelloTaken(PEER, Hello("lb2", 1.0, 1)))
         change = reasons.annotate_transition(InstanceChanged("VI_1", "MASTER", 100, STEPPED_DOWN))
-        daemon.record.add(EventKind.INSTANCE, "VI_1", "MASTER", change.reason)
+        daemon.history_store.add(EventKind.INSTANCE, "VI_1", "MASTER", change.reason)
         reasons.receive(HelloTaken(PEER, Hello("lb2", 2.0, 1, departures=(StepDownReport(b"\1", Reason(Why.DAEMON_DIED), 9.0),))))
         died = "its daemon crashed or was killed"
-        assert [(event.state, event.reason) for event in daemon.record.history.latest(9)] == [
+        assert [(event.state, event.reason) for event in daemon.history_store.history.latest(9)] == [
             ("MASTER", f"master {PEER} stepped down: {died}"),
             ("EXPLAINED", died),
         ]

@@ -19,8 +19,8 @@ from relevo.host.files.state_dir import state_directory
 LOCK_HOLDER = """
 import sys
 from pathlib import Path
-from relevo.host.files.run_dir import take
-print(take(Path(sys.argv[1])), flush=True)
+from relevo.host.files.run_dir import lock_directory
+print(lock_directory(Path(sys.argv[1])), flush=True)
 input()
 """
 

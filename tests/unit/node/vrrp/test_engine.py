@@ -892,8 +892,8 @@ def test_dont_track_primary_tolerates_adverts_that_fail():
 def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
     host = make_host()
     refused = True
-    open_port = host._cleanups
-    host._cleanups = lambda router, spec: (
+    open_port = host._open
+    host._open = lambda router, spec: (
         SocketFailed(router, "cannot open a raw socket for VRRP: not permitted", "run as root")
         if refused
         else open_port(router, spec)
