@@ -19,7 +19,7 @@ myst_heading_anchors = 3
 nitpicky = True
 
 
-def name_what_is_outside(_app, _page, source):
+def strip_external_links(_app, _page, source):
     """Replace links to files outside this directory with their text, because the site does not contain those files."""
     source[0] = re.sub(r"\[([^]]+)\]\((?:\.\./)+(?!guides|reference|design|es)[\w./#-]+\)", r"\1", source[0])
 
@@ -27,4 +27,4 @@ def name_what_is_outside(_app, _page, source):
 def setup(app):
     """Register the link replacement, and show Mermaid diagrams as plain text."""
     app.add_lexer("mermaid", TextLexer)
-    app.connect("source-read", name_what_is_outside)
+    app.connect("source-read", strip_external_links)
