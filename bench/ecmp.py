@@ -9,9 +9,10 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
+from tests.sim.ecmp_flows import Event, Fabric, FlowCounts, run
+
 from bench.measure import print_table
 from relevo.schedulers import maglev
-from relevo.sim.ecmp_flows import Event, Fabric, FlowCounts, run
 
 DIRECTORS, SERVERS, FLOWS = 64, 10_000, 10_000_000
 SIZE = 655_373

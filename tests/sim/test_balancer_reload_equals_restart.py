@@ -16,9 +16,9 @@ from relevo.fsm.pool import State, Symbol
 from relevo.model import Configuration, Endpoint, HttpCheck, Protocol, RealServer, TcpCheck, Url, VirtualServer
 from relevo.model.checks import CheckTiming
 from relevo.model.diff import check_names
-from relevo.sim.services import ServiceHost
 from tests.scale import seeds
 from tests.sim.scenario_model import format_timeline
+from tests.sim.service_host import ServiceHost
 
 SEEDS = seeds(200, 10_000)
 PARTS = 10

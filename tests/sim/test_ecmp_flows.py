@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.sim.ecmp_flows import Event, Fabric, run
+from tests.sim.ecmp_flows import Event, Fabric, run
 
 FLOWS, LASTS_S = 20_000, 90.0
 ALL_DIRECTORS = tuple(range(8))

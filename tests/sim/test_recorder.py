@@ -15,12 +15,12 @@ from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.node.recorder import balancer
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
-from relevo.sim.services import ServiceHost
 from tests.recordings import decisions, segments
 from tests.scale import seeds, sized
 from tests.sim import test_balancer_reload_equals_restart as services
 from tests.sim.random_configurations import configuration
 from tests.sim.scenario_model import SETTLED_S, Run, step
+from tests.sim.service_host import ServiceHost
 
 LATER_SEEDS = range(sized(20, 1500))
 """Fixed seeds: one in several thousand differs, because a timer's phase was set before the recording started."""

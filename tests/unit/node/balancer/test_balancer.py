@@ -58,7 +58,7 @@ from relevo.node.balancer.inputs import (
 )
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady
-from relevo.sim.services import ServiceHost
+from tests.sim.service_host import ServiceHost
 from tests.unit.reasons import because
 
 VIP = Endpoint("192.0.2.1", 80)

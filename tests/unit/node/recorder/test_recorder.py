@@ -45,12 +45,12 @@ from relevo.node.vrrp.inputs import (
     PacketReceived,
     SocketOpened,
 )
-from relevo.sim.services import ServiceHost
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings
+from tests.sim.service_host import ServiceHost
 
 NETWORK = NetworkState({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(InterfaceAddress(1, "10.0.0.1", 24)),))
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))

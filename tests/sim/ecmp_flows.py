@@ -78,7 +78,7 @@ def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, 
 
     The first event is the initial state. The same ``seed`` gives the same connections.
     """
-    rng, outcome = random.Random(seed), FlowCounts(flows=flows)  # noqa: S311 - a simulation that can be repeated
+    rng, outcome = random.Random(seed), FlowCounts(flows=flows)
     begin, end = events[0].at, events[-1].at + duration_s
     for _ in range(flows):
         opened = rng.uniform(begin, end)
