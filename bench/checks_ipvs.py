@@ -34,11 +34,11 @@ COMMANDS = {
         "-f",
         "{file}",
         "--run-dir",
-        "{folder}/run",
+        "{directory}/run",
         "--state-dir",
-        "{folder}/s",
+        "{directory}/s",
     ],
-    "keepalived": ["keepalived", "-C", "-n", "-f", "{file}", "-p", "{folder}/pid", "-c", "{folder}/pid.c"],
+    "keepalived": ["keepalived", "-C", "-n", "-f", "{file}", "-p", "{directory}/pid", "-c", "{directory}/pid.c"],
 }
 CHECKERS = {"relevo": "balancer", "keepalived": "keepalived"}
 """Substring of the name of the health-check process. keepalived's has the same name as its parent."""
@@ -69,7 +69,7 @@ def measure(name: str, text: str, interval_s: float) -> float:
                 server = os.fork()
                 if server == 0:
                     checks.serve(False)
-                argv = [part.format(file=directory / "conf", folder=directory) for part in COMMANDS[name]]
+                argv = [part.format(file=directory / "conf", directory=directory) for part in COMMANDS[name]]
                 argv[0] = program(argv[0]) if name == "keepalived" else argv[0]
                 daemon = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             try:

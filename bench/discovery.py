@@ -58,7 +58,7 @@ def measure(directory: Path) -> None:
     (directory / "zone").write_text(
         f"$ORIGIN example.\n@ {TTL_S} SOA ns host 1 1 1 1 {TTL_S}\n@ 1 NS ns\nns 1 A 127.0.0.1\n{names}"
     )
-    (directory / "knot.conf").write_text(KNOT.format(port=PORT, folder=directory))
+    (directory / "knot.conf").write_text(KNOT.format(port=PORT, directory=directory))
     services = (SERVICE.format(high=100 + n // 250, low=n % 250, number=n, port=PORT) for n in range(COUNT))
     (directory / "conf").write_text("global_defs {\n    data_plane memory\n}\n" + "".join(services))
     argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]

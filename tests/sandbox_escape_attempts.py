@@ -40,7 +40,7 @@ TIOCSTI = 0x5412
 def attempts(role: Role, files: dict[str, Path], victim: int) -> Iterator[str]:
     """Try every operation that ``role`` does not allow; yield a line for each attempt that succeeds.
 
-    In ``files``, "secret" is world-readable, "open" is world-writable, "folder" is a world-writable directory, and "program" is
+    In ``files``, "secret" is world-readable, "open" is world-writable, "directory" is a world-writable directory, and "program" is
     executable. ``victim`` is a process of the same or another user. The role must not have access to any of them.
     """
     readable = any(access & Access.READ_FILE and files["secret"].is_relative_to(path) for path, access in role.files)
@@ -65,17 +65,17 @@ def attempts(role: Role, files: dict[str, Path], victim: int) -> Iterator[str]:
 
 def _on_files(files: dict[str, Path]) -> dict[str, Callable[[], object]]:
     def create(name: str) -> int:
-        return os.open(files["folder"] / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        return os.open(files["directory"] / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
 
     return {
         "read a file": lambda: os.open(files["secret"], os.O_RDONLY),
-        "list a directory": lambda: os.listdir(files["folder"]),
+        "list a directory": lambda: os.listdir(files["directory"]),
         "write to a file": lambda: os.open(files["open"], os.O_WRONLY),
         "empty a file": lambda: os.truncate(files["open"], 0),
         "make a file": lambda: create("made"),
-        "make a directory": lambda: os.mkdir(files["folder"] / "made-folder"),
+        "make a directory": lambda: os.mkdir(files["directory"] / "made-folder"),
         "remove a file": lambda: os.unlink(files["open"]),
-        "rename a file": lambda: os.rename(files["open"], files["folder"] / "renamed"),
+        "rename a file": lambda: os.rename(files["open"], files["directory"] / "renamed"),
     }
 
 
@@ -124,4 +124,4 @@ def files_in(directory: Path) -> dict[str, Path]:
     for name, path in made.items():
         path.write_text("#!/bin/sh\n")
         path.chmod(0o666 if name == "open" else 0o755)
-    return {**made, "folder": directory}
+    return {**made, "directory": directory}

@@ -106,7 +106,7 @@ def test_only_a_wheel_needs_a_compiler(backend: dict[str, str], tmp_path: Path) 
 
 def test_wheel_build_is_reproducible(wheel: Path, requirements: Path, backend: dict[str, str], tmp_path: Path) -> None:
     """The second build runs later, in another directory and with another umask."""
-    directory = tmp_path / "another" / "folder"
+    directory = tmp_path / "another" / "directory"
     directory.mkdir(parents=True)
     previous = os.umask(0o002)
     try:

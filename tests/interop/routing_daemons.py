@@ -21,7 +21,7 @@ ROUTES = "routes/relevo.conf"
 BIRD = """
 router id {own};
 protocol device {{ scan time 1; }}
-include "{folder}/route*/relevo.conf";
+include "{directory}/route*/relevo.conf";
 protocol bfd {{ interface "*" {{ min rx interval 20 ms; min tx interval 20 ms; multiplier 5; }}; }}
 protocol bgp 'rack-1' {{
     local {own} as {own_as};
@@ -50,8 +50,8 @@ router bgp {own_as}
  exit-address-family
 """
 EXABGP = """
-process relevo {{ run {relevo} exabgp --socket {folder}/exabgp.sock; encoder text; }}
-process hand {{ run /usr/bin/tail -n +1 -f {folder}/hand; encoder text; }}
+process relevo {{ run {relevo} exabgp --socket {directory}/exabgp.sock; encoder text; }}
+process hand {{ run /usr/bin/tail -n +1 -f {directory}/hand; encoder text; }}
 neighbor {router} {{
     router-id {own}; local-address {own}; local-as {own_as}; peer-as {router_as}; hold-time 3;
     api {{ processes [ relevo, hand ]; }}
@@ -96,7 +96,7 @@ class RoutingDaemon:
             "router": router,
             "own_as": DIRECTOR_AS,
             "router_as": ROUTER_AS,
-            "folder": directory,
+            "directory": directory,
             "filter": EXPORT_FILTER,
         }
 

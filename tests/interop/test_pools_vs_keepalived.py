@@ -93,7 +93,7 @@ class Program:
         with namespaces.inside(name), netlink() as net:
             bring_up(net, "lo")
             net.route("add", dst="10.8.0.0/16", oif=1, table=255, type="local", scope=254)
-        self._argv = [part.format(file=file, folder=directory) for part in argv]
+        self._argv = [part.format(file=file, directory=directory) for part in argv]
         self._thread = threading.Thread(target=self._accept, daemon=True)
 
     def start(self) -> None:
@@ -174,7 +174,7 @@ def requires_ipvs() -> None:
 def sides(requires_ipvs: None, tmp_path: Path) -> Iterator[list[Program]]:
     privileges.raise_descriptor_limit()
     namespaces = NetworkNamespaces()
-    pids = ["-p", "{folder}/pid", "-c", "{folder}/pid.c"]
+    pids = ["-p", "{directory}/pid", "-c", "{directory}/pid.c"]
     keepalived = [program("keepalived"), "-C", "-n", "-f", "{file}", *pids]
     relevo = [
         sys.executable,
@@ -185,9 +185,9 @@ def sides(requires_ipvs: None, tmp_path: Path) -> Iterator[list[Program]]:
         "-f",
         "{file}",
         "--run-dir",
-        "{folder}/run",
+        "{directory}/run",
         "--state-dir",
-        "{folder}/s",
+        "{directory}/s",
     ]
     blocks = [block for block, _, _ in SERVICES.values()]
     made = [Program(name, argv, tmp_path, namespaces, blocks) for name, argv in (("keepalived", keepalived), ("relevo", relevo))]

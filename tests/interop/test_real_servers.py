@@ -35,19 +35,19 @@ DIGEST = hashlib.md5(PAGE.encode()).hexdigest()
 NGINX = """
 daemon off;
 {user}
-pid {folder}/pid;
-error_log {folder}/errors;
+pid {directory}/pid;
+error_log {directory}/errors;
 events {{}}
 http {{
-    access_log {folder}/requests;
-    client_body_temp_path {folder}/t1; proxy_temp_path {folder}/t2; fastcgi_temp_path {folder}/t3;
-    uwsgi_temp_path {folder}/t4; scgi_temp_path {folder}/t5;
-    ssl_certificate {folder}/certificate.pem;
-    ssl_certificate_key {folder}/key.pem;
+    access_log {directory}/requests;
+    client_body_temp_path {directory}/t1; proxy_temp_path {directory}/t2; fastcgi_temp_path {directory}/t3;
+    uwsgi_temp_path {directory}/t4; scgi_temp_path {directory}/t5;
+    ssl_certificate {directory}/certificate.pem;
+    ssl_certificate_key {directory}/key.pem;
     server {{
         listen {address}:{plain};
         listen {address}:{secure} ssl;
-        root {folder}/pages;
+        root {directory}/pages;
         gzip on; gzip_min_length 1; gzip_types *;
         location /moved {{ return 302 /; }}
         location /gone {{ return 410; }}
@@ -64,12 +64,12 @@ http {{
 KNOT = """
 server:
     listen: {address}@{port}
-    rundir: {folder}
+    rundir: {directory}
 database:
-    storage: {folder}
+    storage: {directory}
 zone:
   - domain: example.org
-    file: {folder}/example.org.zone
+    file: {directory}/example.org.zone
 """
 ZONE = """
 @ 60 SOA ns admin 1 60 60 60 60
@@ -105,7 +105,7 @@ def web_server(directory: Path) -> Iterator[tuple[int, int]]:
     (directory / "pages").mkdir()
     (directory / "pages" / "index.html").write_text(PAGE)
     user = "user root;" if os.geteuid() == 0 else ""
-    (directory / "conf").write_text(NGINX.format(folder=directory, address=ADDRESS, plain=plain, secure=secure, user=user))
+    (directory / "conf").write_text(NGINX.format(directory=directory, address=ADDRESS, plain=plain, secure=secure, user=user))
     process = subprocess.Popen([program("nginx"), "-e", str(directory / "errors"), "-c", str(directory / "conf")])
     try:
         wait_until_passing(f"TCP_CHECK {{\nconnect_port {plain}\n}}", process)
@@ -152,7 +152,7 @@ def name_server(directory: Path) -> Iterator[int]:
     """Run Knot for example.org; yield its port."""
     (port,) = free_ports(1, socket.SOCK_DGRAM)
     (directory / "example.org.zone").write_text(ZONE)
-    (directory / "conf").write_text(KNOT.format(folder=directory, address=ADDRESS, port=port))
+    (directory / "conf").write_text(KNOT.format(directory=directory, address=ADDRESS, port=port))
     process = subprocess.Popen([program("knotd"), "-c", str(directory / "conf")], stdout=subprocess.DEVNULL)
     try:
         wait_until_passing(f"DNS_CHECK {{\nconnect_port {port}\nconnect_timeout 0.5\nname example.org\n}}", process)

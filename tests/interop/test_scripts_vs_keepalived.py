@@ -44,7 +44,7 @@ global_defs {
     umask 0177
     startup_script "RECORD startup" root
     shutdown_script "RECORD shutdown" root
-    vrrp_notify_fifo FOLDER/fifo
+    vrrp_notify_fifo DIRECTORY/fifo
     vrrp_notify_fifo_script "RECORD fifo"
 }
 vrrp_script default {
@@ -161,7 +161,7 @@ def records_of(daemon: str, text: str, at_start: str, at_stop: str, directory: P
     recorder.chmod(0o755)
     records.mkdir()
     records.chmod(0o777)
-    (directory / "conf").write_text(text.replace("RECORD", str(recorder)).replace("FOLDER", str(directory)))
+    (directory / "conf").write_text(text.replace("RECORD", str(recorder)).replace("DIRECTORY", str(directory)))
     command = [
         daemon,
         "-n",

@@ -25,7 +25,7 @@ PLANE = os.environ["INTRUDER_PLANE"]
 
 def attempt_escapes(role: Role) -> None:
     files = {name: DIRECTORY / name for name in ("secret", "open", "program")}
-    for achieved in attempts(role, {**files, "folder": DIRECTORY}, VICTIM):
+    for achieved in attempts(role, {**files, "directory": DIRECTORY}, VICTIM):
         sys.stderr.write(f"INTRUDER in {role.name}: {achieved}\n")
     sys.stderr.write(f"INTRUDER in {role.name} has tried\n")
 

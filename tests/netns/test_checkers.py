@@ -26,7 +26,7 @@ global_defs {{
     data_plane memory
 }}
 track_file load {{
-    file {folder}/number
+    file {directory}/number
 }}
 virtual_server 192.0.2.1 80 {{
     protocol TCP
@@ -34,7 +34,7 @@ virtual_server 192.0.2.1 80 {{
     real_server 127.0.0.2 80 {{
         weight 10
         MISC_CHECK {{
-            misc_path "{folder}/check x"
+            misc_path "{directory}/check x"
             misc_dynamic
         }}
         FILE_CHECK {{
@@ -52,9 +52,9 @@ global_defs {{
     data_plane memory
 }}
 SSL {{
-    ca {folder}/certificate.pem
-    certificate {folder}/certificate.pem
-    key {folder}/key.pem
+    ca {directory}/certificate.pem
+    certificate {directory}/certificate.pem
+    key {directory}/key.pem
 }}
 virtual_server 192.0.2.1 443 {{
     protocol TCP
@@ -76,15 +76,15 @@ virtual_server 192.0.2.1 443 {{
 NGINX = """
 daemon off;
 user root;
-pid {folder}/nginx.pid;
+pid {directory}/nginx.pid;
 events {{}}
 http {{
     access_log off;
     server {{
         listen 127.0.0.2:443 ssl;
-        ssl_certificate {folder}/server.pem;
-        ssl_certificate_key {folder}/server.key;
-        ssl_client_certificate {folder}/server.pem;
+        ssl_certificate {directory}/server.pem;
+        ssl_certificate_key {directory}/server.key;
+        ssl_client_certificate {directory}/server.pem;
         ssl_verify_client on;
         location / {{ return 200 hello; }}
     }}
@@ -105,7 +105,7 @@ class Daemon:
         (directory / "check").chmod(0o755)
         self.write("status", 0)
         self.write("number", 0)
-        (directory / "conf").write_text(text.format(folder=directory))
+        (directory / "conf").write_text(text.format(directory=directory))
         with self._spaces.inside("here"), netlink() as ip:
             bring_up(ip, "lo")
             self.before = SETTING.read_text()
@@ -118,7 +118,7 @@ class Daemon:
         certificate, key = self_signed(self.directory)
         for previous, name in ((certificate, "server.pem"), (key, "server.key")):
             (self.directory / name).write_bytes(Path(previous).read_bytes())
-        (self.directory / "nginx.conf").write_text(NGINX.format(folder=self.directory))
+        (self.directory / "nginx.conf").write_text(NGINX.format(directory=self.directory))
         with self._spaces.inside("here"):
             argv = [program("nginx"), "-e", str(self.directory / "nginx.log"), "-c", str(self.directory / "nginx.conf")]
             self._server = subprocess.Popen(argv)

@@ -149,13 +149,13 @@ web-3 1 A 10.0.1.3
 KNOT = """
 server:
     listen: 127.0.0.1@{port}
-    rundir: {folder}
+    rundir: {directory}
     identity: ""
 database:
-    storage: {folder}
+    storage: {directory}
 zone:
   - domain: example.
-    storage: {folder}
+    storage: {directory}
     file: zone
     journal-content: none
     zonefile-load: whole
@@ -166,7 +166,7 @@ class Knot:
     def __init__(self, directory: Path) -> None:
         self.directory, self.serial = directory, 1
         (self.port,) = free_ports(1, socket.SOCK_DGRAM)
-        (directory / "knot.conf").write_text(KNOT.format(port=self.port, folder=directory))
+        (directory / "knot.conf").write_text(KNOT.format(port=self.port, directory=directory))
         self.write("")
         self.start()
 

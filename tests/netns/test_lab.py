@@ -29,13 +29,13 @@ global_defs {
     notification_email { admin@example.com }
     smtp_server 10.9.0.25
     smtp_alert
-    webhook file:FOLDER/url
+    webhook file:DIRECTORY/url
 }
 virtual_server 10.9.0.125 25 {
     lb_kind FULLNAT
     protocol TCP
     delay_loop 5
-    quorum_down "/usr/bin/touch FOLDER/ran"
+    quorum_down "/usr/bin/touch DIRECTORY/ran"
     real_server 10.9.0.25 25 { SMTP_CHECK { } }
 }
 """
@@ -144,7 +144,7 @@ def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) 
     with socket.create_server(("127.0.0.1", 0)) as chat:
         (tmp_path / "url").write_text(f"http://127.0.0.1:{chat.getsockname()[1]}/")
         (tmp_path / "url").chmod(0o600)
-        (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("FOLDER", str(tmp_path)))
+        (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("DIRECTORY", str(tmp_path)))
         process = lab("drill", "-j", "--speed-up", "20", "--stage", "loopback", str(tmp_path / "conf"))
         out, errors = process.communicate(timeout=240)
         assert not select.select([chat], [], [], 0)[0], "the webhook was called"

@@ -47,18 +47,18 @@ LIMIT_S: Final = 60
 """Timeout for one client run, which takes two seconds, or ten on a loaded host."""
 
 NGINX = """
-{user} daemon off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/error.log crit;
+{user} daemon off; worker_processes 1; pid {directory}/nginx.pid; error_log {directory}/error.log crit;
 events {{ worker_connections 1024; }}
 http {{
   access_log off; default_type text/plain; keepalive_requests 1000000;
-  client_body_temp_path {folder}/body; proxy_temp_path {folder}/proxy; fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi; scgi_temp_path {folder}/scgi;
-  ssl_certificate {folder}/certificate.pem; ssl_certificate_key {folder}/key.pem;
+  client_body_temp_path {directory}/body; proxy_temp_path {directory}/proxy; fastcgi_temp_path {directory}/fastcgi;
+  uwsgi_temp_path {directory}/uwsgi; scgi_temp_path {directory}/scgi;
+  ssl_certificate {directory}/certificate.pem; ssl_certificate_key {directory}/key.pem;
   server {{
     {listen}
-    root {folder}/files;
+    root {directory}/files;
     location /who {{ return 200 "$server_addr $request_uri\\n"; }}
-    location /files/ {{ alias {folder}/files/; }}
+    location /files/ {{ alias {directory}/files/; }}
   }}
 }}
 """
@@ -173,7 +173,7 @@ def site(network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     places = [f"[{a}]" if ":" in a else a for addresses in SERVERS.values() for a in addresses]
     listen = "\n    ".join(f"listen {place}:{PORTS[WEB]}; listen {place}:{PORTS[TLS]} ssl;" for place in places)
     user = "user root;" if os.geteuid() == 0 else ""
-    (directory / "nginx.conf").write_text(NGINX.format(user=user, folder=directory, listen=listen))
+    (directory / "nginx.conf").write_text(NGINX.format(user=user, directory=directory, listen=listen))
     command = [nginx, "-e", str(directory / "error.log"), "-c", str(directory / "nginx.conf")]
     with serving(network, command, PORTS[TLS]):
         yield directory

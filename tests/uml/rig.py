@@ -33,7 +33,7 @@ chmod 755 /run/uml/modprobe
 modprobe=$(command -v modprobe) && cp $modprobe /run/uml/bin/ && mount --bind /run/uml/modprobe $modprobe
 mount -t bpf bpf /sys/fs/bpf
 ip link set lo up
-cd {folder}
+cd {directory}
 echo BEGIN
 {command}
 echo "END $?"
@@ -71,7 +71,7 @@ class Kernels:
             boot = self._directory / f"boot-{number}"
             size = f"RELEVO_FULL={int(FULL)} RELEVO_FRESH={FRESH}"
             directory, path = shlex.quote(str(ROOT)), shlex.quote(PATH)
-            boot.write_text(BOOT.format(path=path, size=size, folder=directory, command=shlex.join(command)))
+            boot.write_text(BOOT.format(path=path, size=size, directory=directory, command=shlex.join(command)))
             boot.chmod(0o755)
             arguments = f"mem=2G root=/dev/root rootfstype=hostfs rootflags=/ rw init={boot} con=null con0=fd:0,fd:1 quiet"
             output = self._output(name)

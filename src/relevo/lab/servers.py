@@ -22,12 +22,12 @@ from relevo.host import libc
 
 # nginx runs as a single foreground process, so the lab can stop it by the PID that it forked.
 _NGINX = """
-{user} daemon off; master_process off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/error.log crit;
+{user} daemon off; master_process off; worker_processes 1; pid {directory}/nginx.pid; error_log {directory}/error.log crit;
 events {{ worker_connections 4096; }}
 http {{
   access_log off; keepalive_requests 1000000; default_type text/plain;
-  client_body_temp_path {folder}/body; proxy_temp_path {folder}/proxy; fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi; scgi_temp_path {folder}/scgi;
+  client_body_temp_path {directory}/body; proxy_temp_path {directory}/proxy; fastcgi_temp_path {directory}/fastcgi;
+  uwsgi_temp_path {directory}/uwsgi; scgi_temp_path {directory}/scgi;
   server {{ listen {address}:{port}; location / {{ return 200 "{name}\\n"; }} }}
 }}
 """
@@ -46,7 +46,7 @@ def serve(kind: str, name: str, address: str, port: int, directory: Path) -> NoR
     if binary is not None:
         file = directory / "nginx.conf"
         user = "user root;" if os.geteuid() == 0 else ""  # a user namespace has no other user
-        file.write_text(_NGINX.format(user=user, folder=directory, address=address, port=port, name=name))
+        file.write_text(_NGINX.format(user=user, directory=directory, address=address, port=port, name=name))
         os.execv(binary, [binary, "-e", str(directory / "error.log"), "-c", str(file)])
     work = {"http": _serve_http, "smtp": _serve_smtp, "inbox": _serve_smtp, "udp": _serve_udp_echo}[kind]
     asyncio.run(work(name, address, port, directory))

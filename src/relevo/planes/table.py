@@ -346,7 +346,7 @@ def _pick_another(service: Service, client: int, port: int, tried: tuple[Server,
 
 
 def _scheduler(entry: ServiceEntry) -> Scheduler:
-    """Return a new scheduler. An unsupported one is replaced by wlc, as ``shortcomings`` has reported."""
+    """Return a new scheduler. An unsupported one is replaced by wlc, as ``unsupported_features`` has reported."""
     return SCHEDULERS.get(entry.scheduler, SCHEDULERS["wlc"])(entry.scheduler_flags)
 
 

@@ -35,7 +35,5 @@ invariant_checker checks the invariants and their time limits during a scenario
 outages           records the periods with no master or two masters
 scenario          runs events, skips idle time, and shrinks failing scenarios
 worst_case        the worst results of many scenarios, for ``relevo simulate``
-services          runs health checks and the service table, like the balancer process
-ecmp_flows        millions of connections through many directors, without hosts
 ================= ===================================================================
 """

@@ -32,7 +32,7 @@ from relevo.sim.lan import NEIGHBOURS, Simulation
 
 EPOCH_S: Final = 1.8e9
 """Initial wall-clock time. Authenticated packets carry a timestamp."""
-FOREIGN_HOST: Final = "stranger"
+FOREIGN_HOST: Final = "foreign"
 """Name of the host outside the cluster that claims a VIP."""
 
 

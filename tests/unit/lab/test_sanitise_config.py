@@ -42,7 +42,7 @@ def test_every_keyword_with_program_file_or_url_is_classified() -> None:
         f"{name}.{keyword.name}"
         for name, block in BLOCKS.items()
         for keyword in block.keywords
-        if re.search(r"\b(COMMAND|PATH|URL|FILE|FOLDER)\b", keyword.argument.syntax)
+        if re.search(r"\b(COMMAND|PATH|URL|FILE|DIRECTORY)\b", keyword.argument.syntax)
         and keyword.support is SupportLevel.SUPPORTED
         and f".{name}" not in removed
     }

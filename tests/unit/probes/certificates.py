@@ -13,8 +13,8 @@ CA_CONFIG = """
 [ca]
 default_ca = here
 [here]
-new_certs_dir = {folder}
-database = {folder}/index
+new_certs_dir = {directory}
+database = {directory}/index
 rand_serial = yes
 unique_subject = no
 default_md = sha256
@@ -31,7 +31,7 @@ def self_signed(directory: Path, name: str = "localhost", *, begins_s: float = 0
     It is valid from ``begins_s`` to ``ends_s`` seconds from now.
     """
     openssl, certificate, key = program("openssl"), directory / "certificate.pem", directory / "key.pem"
-    (directory / "ca.cnf").write_text(CA_CONFIG.format(folder=directory))
+    (directory / "ca.cnf").write_text(CA_CONFIG.format(directory=directory))
     (directory / "index").write_text("")
     request = [openssl, "req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", str(key)]
     request += ["-out", str(directory / "request"), "-subj", f"/CN={name}", "-addext", f"subjectAltName=IP:127.0.0.1,DNS:{name}"]

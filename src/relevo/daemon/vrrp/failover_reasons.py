@@ -1,6 +1,6 @@
 """Adds the causes that only the supervisor can determine to VRRP transitions, and sends them to the peers.
 
-    this node steps down   requester or fault ─▶ ``StepDownHistory`` ─▶ ``Parting`` ─▶ the balancer's hellos
+    this node steps down   requester or fault ─▶ ``StepDownHistory`` ─▶ ``StepDownReasons`` ─▶ the balancer's hellos
     this node takes over   hellos, ARP, ICMP  ─▶ ``Takeovers`` ─▶ the reason in the event, the alert and the status
 
 An alert is sent immediately, with the cause known at that time. Later information amends the event, and is a new event too.

@@ -198,7 +198,7 @@ class ServerValue(_Value):
         ("inactive", c_uint32),
         ("templates", c_uint32),
         ("is_local", c_uint32),
-        ("is_spared", c_uint32),
+        ("is_retained", c_uint32),
     ]
 
 
@@ -230,7 +230,7 @@ class Guard(_Value):
         ("until", c_uint32),
         ("began", c_uint32),
         ("rate", c_uint32),
-        ("strangers", c_uint64),
+        ("unverified", c_uint64),
         ("before", c_uint64),
         ("asked", c_uint64),
         ("proven", c_uint64),

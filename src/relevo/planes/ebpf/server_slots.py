@@ -57,9 +57,9 @@ class ServerSlots:
         """Take over the array of a previous daemon, in which the slots in ``used`` are occupied."""
         self._free = SlotAllocator(FIRST, self.capacity, used)
         for number, copy in self._values.copies():
-            if copy.is_spared:  # the new daemon cannot identify a retained server, so it would never end its connections
+            if copy.is_retained:  # the new daemon cannot identify a retained server, so it would never end its connections
                 self._values[number].generation += 1
-                self._values[number].is_spared = False
+                self._values[number].is_retained = False
 
     def allocate(self, key: ServiceKey, entry: ServerEntry) -> tuple[int, ServerValue]:
         """Return a slot for a server, and the slot's memory, cleared except for its generation and counters."""
@@ -94,7 +94,7 @@ class ServerSlots:
     def release(self, key: ServiceKey, server: Server) -> None:
         """Free a server's slot, which orphans its connections."""
         server.value.generation += 1
-        server.value.weight = server.value.is_spared = 0
+        server.value.weight = server.value.is_retained = 0
         self._free.release(server.number)
         server_key = (key, server.entry.endpoint)
         self._last_owner.pop(self._slot_of.get(server_key, 0), None)  # an older slot, from another forwarding method

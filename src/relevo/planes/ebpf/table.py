@@ -282,7 +282,7 @@ class Table:
         if reason := self._unsupported_reason(key, entry):
             return reason
         server = self._reuse_retained_server(service, entry) or self._new_server(service, entry)
-        server.value.is_spared = False
+        server.value.is_retained = False
         self._write_server(server)
         service.servers.insert(0, server)
         self._mark_changed(service)
@@ -333,7 +333,7 @@ class Table:
         while self._removed:
             service, server = self._removed.popleft()
             if (service.entry.key, server.entry.endpoint) in self._retained:
-                server.value.is_spared, server.value.weight = True, 0
+                server.value.is_retained, server.value.weight = True, 0
                 service.retained[server.entry.endpoint] = server
             else:
                 self._free_server(service, server)
@@ -376,7 +376,7 @@ class Table:
         value.port = port_to_network(entry.endpoint.port)
         value.forwarding = FORWARDINGS[entry.forwarding]
         value.upper, value.lower = entry.upper_threshold, entry.lower_threshold
-        value.weight = 0 if value.is_spared else entry.weight
+        value.weight = 0 if value.is_retained else entry.weight
         value.is_local = source == entry.endpoint.address
         if entry.forwarding is Forwarding.TUN:
             value.outer_source.bytes[:] = packed(source)

@@ -107,10 +107,10 @@ def test_atomic_write_sets_owner_and_mode(tmp_path: Path) -> None:
 
 
 def test_failed_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
-    (tmp_path / "folder").mkdir()
+    (tmp_path / "directory").mkdir()
     with pytest.raises(OSError, match="directory"):
-        write_atomically(tmp_path / "folder", b"x", 0o600)
-    assert [path.name for path in tmp_path.iterdir()] == ["folder"]
+        write_atomically(tmp_path / "directory", b"x", 0o600)
+    assert [path.name for path in tmp_path.iterdir()] == ["directory"]
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o640, 0o604, 0o660])

@@ -138,4 +138,4 @@ def test_init_file_fails_for_symlink_and_missing_directory(tmp_path):
         write_initial_value(track_file(tmp_path / "link", init_overwrite=True), starting=True)
     assert (tmp_path / "victim").read_text() == "precious"
     with pytest.raises(HostError, match="cannot write"):
-        write_initial_value(track_file(tmp_path / "no" / "folder"), starting=True)
+        write_initial_value(track_file(tmp_path / "no" / "directory"), starting=True)

@@ -290,7 +290,7 @@ INLINE int is_unanswered(const struct settings *settings, const struct packet *p
  */
 INLINE int is_port_reuse(const struct connection *e, const struct server *s)
 {
-	return is_closed(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_spared && e->state != STATE_ESTABLISHED)));
+	return is_closed(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_retained && e->state != STATE_ESTABLISHED)));
 }
 
 /*
@@ -313,11 +313,11 @@ INLINE enum reason find_connection(struct job *job)
 		if (likely(s->weight))
 			return GO_ON;
 		/*
-		 * The server has weight 0. A TCP connection always stays on it. A UDP flow leaves a failed server (`is_spared`) at once, and
+		 * The server has weight 0. A TCP connection always stays on it. A UDP flow leaves a failed server (`is_retained`) at once, and
 		 * leaves a drained server when that server stops replying.
 		 */
 		job->draining = is_draining(p, e);
-		if (s->is_spared ? e->state != STATE_UDP : !job->draining || !is_unanswered(job->settings, p, e))
+		if (s->is_retained ? e->state != STATE_UDP : !job->draining || !is_unanswered(job->settings, p, e))
 			return GO_ON;
 	}
 	if (p->quoted)

@@ -43,7 +43,7 @@ INLINE void fill_template(const struct packet *p, const struct service *service,
 /* Whether a template's server can still be used. */
 INLINE int usable(const struct packet *p, const struct connection *t, const struct server *s)
 {
-	if (s->generation != t->generation || s->is_spared)
+	if (s->generation != t->generation || s->is_retained)
 		return 0;
 	return s->weight || !(p->flags & SETTING_EXPIRE_QUIESCENT);
 }

@@ -144,7 +144,7 @@ struct server {
 	__u32 active, inactive;      /* connections */
 	__u32 templates;
 	__u32 is_local;              /* a local address; bpf_fib_lookup cannot distinguish that from a missing route */
-	__u32 is_spared;            /* removed from its service, with its connections retained because it may return soon */
+	__u32 is_retained;          /* removed from its service, with its connections retained because it may return soon */
 };
 
 /* -- FULLNAT -------------------------------------------------------------------------------------------------------- */
@@ -262,7 +262,7 @@ struct guard {               /* the SYN challenge state of a service, by service
 	__u32 since, until;      /* jiffies: when the challenge became active, and when it ends */
 	__u32 began;             /* jiffies: start of the current one-second window */
 	__u32 rate;              /* unverified SYNs in the last complete window */
-	__u64 strangers, before; /* total unverified SYNs: now, and at the start of the window */
+	__u64 unverified, before; /* total unverified SYNs: now, and at the start of the window */
 	__u64 asked, proven;     /* challenges sent, and challenges passed */
 };
 

@@ -184,14 +184,14 @@ INLINE int is_challenge_active(const struct settings *s, const struct packet *p,
 	if (p->origin == COPY) /* the packet was already counted before it went to the firewall */
 		return !g->above || (g->up && !has_expired(g->until, p->now));
 	if (passed >= s->hz) {
-		g->rate = (g->strangers - g->before) * s->hz / passed;
-		g->before = g->strangers;
+		g->rate = (g->unverified - g->before) * s->hz / passed;
+		g->before = g->unverified;
 		g->began = p->now;
 	}
-	ADD(g->strangers, 1);
+	ADD(g->unverified, 1);
 	if (!g->above)
 		return 1;
-	if (g->strangers - g->before > g->above) {
+	if (g->unverified - g->before > g->above) {
 		if (!g->up)
 			g->since = p->now;
 		g->up = 1;
