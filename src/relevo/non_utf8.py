@@ -3,9 +3,9 @@
 Each invalid byte maps to a private-use character, U+10FE80 to U+10FEFF, because JSON and MessagePack cannot carry Python's lone
 surrogates. If a file contains these characters itself, their bytes are escaped as if they were invalid.
 
-    decode_lossless(b"B\\xfcro")                 "B\\U0010fefcro"
-    encode_lossless("B\\U0010fefcro")           b"B\\xfcro"
-    escape_unprintable("B\\U0010fefcro \\x1b[2J")     "B\\\\xfcro \\\\x1b[2J"
+    decode_lossless(b"B\\xfcro")                    "B\\U0010fefcro"
+    encode_lossless("B\\U0010fefcro")               b"B\\xfcro"
+    escape_unprintable("B\\U0010fefcro \\x1b[2J")    "B\\\\xfcro \\\\x1b[2J"
 """
 
 from __future__ import annotations
@@ -53,7 +53,6 @@ def encode_lossless(text: str) -> bytes:
 
 
 def has_invalid_bytes(text: str) -> bool:
-    """Whether ``text`` contains a character that represents an invalid byte."""
     return not text.isascii() and re.search(ESCAPED_BYTE, text) is not None
 
 

@@ -88,7 +88,6 @@ def _networks(prefixes: tuple[str, ...]) -> dict[str, Network]:
 
 
 def _host_bit_warnings(networks: dict[str, Network]) -> list[str]:
-    """Return a warning for each prefix that has host bits set."""
     return [
         f"{prefix} has host bits set and means {network} ({network.num_addresses} addresses)"
         for prefix, network in networks.items()

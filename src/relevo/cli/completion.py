@@ -24,12 +24,10 @@ TIMEOUT_S: Final = 2.0
 
 
 def instances(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
-    """Complete the name of a VRRP instance."""
     return _complete(context, incomplete, _instance_names)
 
 
 def services(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
-    """Complete the name of a virtual server, or ``all``."""
     return _complete(context, incomplete, lambda snapshot: ["all", *_service_names(snapshot)])
 
 
@@ -42,7 +40,6 @@ def servers(context: click.Context, _: click.Parameter, incomplete: str) -> list
 
 
 def any_name(context: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
-    """Complete the name of an instance, a virtual server or a real server."""
     return _complete(context, incomplete, _all_names)
 
 

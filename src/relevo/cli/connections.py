@@ -95,7 +95,6 @@ def _show(answer: schema.ConnectionList, *, drop: bool, count: bool, as_json: bo
 
 
 def listing(connections: list[Connection]) -> list[str]:
-    """Format connections as a table with a header line."""
     rows = [_TITLES, *map(_row, connections)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_TITLES))]
     return ["  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]

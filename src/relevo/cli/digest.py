@@ -81,10 +81,8 @@ def _fetch_digest(url: str, server: str, timeout: float) -> tuple[str, str]:
     if exchange.response is None:
         return "", str(result.reason)
     status = exchange.response.status
-    return (
-        exchange.response.digest,
-        "" if 200 <= status <= 299 else f"the server returned HTTP {status}; the digest is that of this response",
-    )
+    problem = "" if 200 <= status <= 299 else f"the server returned HTTP {status}; the digest is that of this response"
+    return exchange.response.digest, problem
 
 
 def _split_url(url: str) -> SplitResult:

@@ -99,7 +99,6 @@ def _proxy() -> CheckResult:
 
 
 def _unsupported_features() -> list[CheckResult]:
-    """Return the features that each data plane does not support on this host."""
     names = ("ebpf", "proxy") if ipvs.unavailable_reason() else ("ipvs", "ebpf", "proxy")
     return [CheckResult(f"{name} here", ok=False, found=text) for name in names for text in host_limitations(name)]
 

@@ -35,7 +35,6 @@ class EndpointType(click.ParamType[EndpointArg | str]):
         self._or_group = or_group
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> EndpointArg | str:
-        """Parse an endpoint."""
         if isinstance(value, EndpointArg):  # click converts the default too
             return value
         if not value.strip():  # probably an unset shell variable, which --drop must not treat as "any"

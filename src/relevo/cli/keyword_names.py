@@ -85,7 +85,6 @@ def step_in_keywords(step: Step) -> Step:
 
 
 def consequence_in_keywords(consequence: Consequence) -> Consequence:
-    """Return a consequence with keywords in its subjects."""
     return replace(consequence, subjects=tuple(map(_subject, consequence.subjects)))
 
 

@@ -22,6 +22,5 @@ def compile_or_exit(
 
 
 def exit_unreadable(error: ConfigurationError, status: int = STATUS_UNREADABLE) -> NoReturn:
-    """Print the error for a file that cannot be read or written, and exit."""
     echo(f"relevo: {error}", err=True)
     sys.exit(status)

@@ -44,7 +44,6 @@ def report(get_snapshot: Callable[[], Snapshot]) -> NoReturn:
 
 
 def exit_unknown(why: str) -> NoReturn:
-    """Print the UNKNOWN state with a reason, and exit."""
     echo(f"RELEVO UNKNOWN - {_sanitise(why)}")
     sys.exit(UNKNOWN)
 

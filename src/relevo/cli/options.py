@@ -19,7 +19,6 @@ class RenamedOption(click.Option):
         self._deprecated_flag = deprecated_flag
 
     def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
-        """Return the help row without the deprecated flag."""
         record = super().get_help_record(ctx)
         if record is None:
             return None

@@ -53,7 +53,6 @@ def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
 
 
 def rollback_unsupported() -> ControlError:
-    """Return the error for a daemon that does not support rollback."""
     message = "cannot roll back: the running daemon is an older release that does not keep the previous configuration"
     return ControlError(message, hint="nothing was changed; restart the daemon to upgrade it")
 

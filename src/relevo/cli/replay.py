@@ -154,7 +154,6 @@ class EventFields(NamedTuple):
 
 
 def events_of(moments: Iterable[ReplayEvent]) -> list[Event]:
-    """Convert moments to consecutively numbered events."""
     return [_event(moment, number) for number, moment in enumerate(moments, 1)]
 
 

@@ -56,9 +56,8 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
                 words[-1] += self._unquoted(piece, word_so_far=words[-1])
                 if piece in breaks:
                     self._fixed_prefix = words[-1]
-        self._fixed_prefix = re.sub(
-            r"^--[\w-]+=", "", self._fixed_prefix
-        )  # click completes the value of an option without its name
+        # click completes the value of an option without its name.
+        self._fixed_prefix = re.sub(r"^--[\w-]+=", "", self._fixed_prefix)
         return words[1:-1], words[-1]
 
     def _unquoted(self, piece: str, word_so_far: str) -> str:

@@ -32,7 +32,6 @@ from relevo.sim.worst_case import SEVERAL, Cost, WorstCaseReport, not_known
 TIMELINE_LINES: Final = 12
 """Number of timeline lines to show; ``--seed`` shows all."""
 WIDTH: Final = 100
-"""Columns at which paragraphs are wrapped."""
 _PERIODS: Final = {OutageKind.NONE: "without a master", OutageKind.TWO: "with two masters"}
 
 
@@ -104,9 +103,7 @@ def _names(nodes: list[tuple[str, str | None]]) -> list[str]:
 
 
 def _survey(cluster: Cluster, seeds: range, timeout_s: int, *, keep_timeline: bool) -> WorstCaseReport:
-    """Run scenarios until the timeout or Ctrl-C, and return the results. With ``keep_timeline``, keep the last scenario's
-    timeline.
-    """
+    """Run scenarios until the timeout or Ctrl-C. With ``keep_timeline``, the report keeps the last scenario's timeline."""
     survey = WorstCaseReport(list(cluster.nodes), not_known(cluster))
     # The timeout acts like Ctrl-C. Checking the clock between scenarios is not enough: one can take minutes in a large cluster.
     previous = signal.signal(signal.SIGALRM, signal.default_int_handler)

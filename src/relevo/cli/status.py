@@ -159,9 +159,8 @@ def _daemon_lines(snapshot: Snapshot) -> list[str]:
         if not worker.answered:
             lines.append(f"  {worker.role} worker (pid {worker.pid}) is not responding")
         elif worker.restarts:
-            lines.append(
-                f"  {worker.role} worker was restarted {worker.restarts} times, last {format_duration(now - worker.since_at)} ago"
-            )
+            ago = format_duration(now - worker.since_at)
+            lines.append(f"  {worker.role} worker was restarted {worker.restarts} times, last {ago} ago")
     if snapshot.mail.waiting or snapshot.mail.last_error:
         lines.append(f"  {snapshot.mail.waiting} emails queued: {snapshot.mail.last_error}")
     if snapshot.webhook.waiting or snapshot.webhook.last_error:
@@ -273,9 +272,8 @@ def _plane_lines(balancer: BalancerSnapshot) -> list[str]:
     # Packets passed to the kernel are not lost, and most of them are unrelated to load balancing.
     for reason, count in balancer.packets.items():
         if not reason.startswith("pass_"):
-            lines.append(
-                f"  {reason}: {pluralise(count, 'packet')}" + (f" ({DESCRIPTIONS[reason]})" if reason in DESCRIPTIONS else "")
-            )
+            description = f" ({DESCRIPTIONS[reason]})" if reason in DESCRIPTIONS else ""
+            lines.append(f"  {reason}: {pluralise(count, 'packet')}{description}")
     return lines
 
 

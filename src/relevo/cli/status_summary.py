@@ -16,7 +16,6 @@ from relevo.observe.snapshot import Snapshot
 EXIT_STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
 """Exit statuses; 1 means that the daemon does not respond, and 2 is a usage error."""
 MAX_PROBLEMS: Final = 10
-"""Maximum number of problems shown above the details."""
 MAX_INSTANCES: Final = 10
 """Maximum number of instances listed in a summary; beyond that, they are also counted by state."""
 
@@ -51,7 +50,6 @@ def age(problem: Condition, now: float) -> str:
 
 
 def summary_lines(snapshot: Snapshot) -> list[str]:
-    """Summarise the instances and services in a few lines."""
     now = snapshot.taken_at
     instances, services = snapshot.director.instances, snapshot.balancer.services
     out = [

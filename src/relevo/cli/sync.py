@@ -51,7 +51,6 @@ def status(as_json: bool, run_dir: str | None) -> None:
 
 
 def lines(state: SyncState, now: float) -> list[str]:
-    """Format the state, omitting values that the data plane does not provide."""
     roles = " and ".join(role.value for role in state.roles) or "no role yet"
     destinations = " ".join(f"{address}:{state.port}" for address in state.peers or (state.group,))
     out = [f"{roles} on {state.interface}, sync id {state.sync_id}, {destinations}"]

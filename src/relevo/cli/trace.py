@@ -49,7 +49,6 @@ SCHEDULER_METHODS: Final = {
     "dh": "hash of the destination address",
     "mh": "Maglev hash of the client address",
 }
-"""How each scheduler selects a server."""
 
 
 @click.command()

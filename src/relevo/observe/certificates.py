@@ -25,11 +25,9 @@ Renewal tools act when a third is left, so a quarter means that renewal has fail
 
 
 class CertificateProblem(msgspec.Struct, frozen=True):
-    """A certificate that must be replaced, with the reason and the expiry time. ``affects_clients``: it is invalid and served to
-    clients.
+    """A certificate that must be replaced. ``affects_clients`` is set if it is invalid and served to clients.
 
-    ``presented_by`` lists real servers, and is empty for a local file. ``command`` is the command that shows details or loads a
-    new file.
+    ``presented_by`` lists real servers; it is empty for a local file. ``command`` shows details or loads a new file.
     """
 
     name: str
@@ -41,8 +39,6 @@ class CertificateProblem(msgspec.Struct, frozen=True):
 
 
 class PresentedCertificate(NamedTuple):
-    """A certificate that a server presented to one of its checks."""
-
     certificate: Certificate
     server: ServerSnapshot
     check: CheckSnapshot
@@ -59,7 +55,6 @@ def format_date(at: float) -> str:
 
 
 def why_replace(certificate: Certificate, now: float) -> Why | None:
-    """Return why a certificate must be replaced, or ``None``."""
     if now >= certificate.ends_at:
         return Why.CERTIFICATE_EXPIRED
     if now < certificate.begins_at:
@@ -69,7 +64,6 @@ def why_replace(certificate: Certificate, now: float) -> Why | None:
 
 
 def server_certificates(snapshot: Snapshot) -> Iterator[PresentedCertificate]:
-    """Yield the certificates that servers presented to health checks."""
     for service in snapshot.balancer.services:
         for server in service.servers:
             for check in server.checks:

@@ -13,7 +13,6 @@ from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
 
 
 def unreachable_peers(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
-    """Return the configured peers that are unreachable."""
     return tuple(
         SilentDirectorSnapshot(address=address, name=name, since_at=since + offset)
         for address, (name, since) in sorted(balancer.cluster.peer_table.silent.items())

@@ -11,7 +11,6 @@ class LastIncrease:
         self._count: int | None = None
 
     def sample(self, count: int, now: float) -> None:
-        """Record a sample of the counter."""
         if self._count is not None and count > self._count:
             self.at = now
         self._count = count

@@ -22,7 +22,6 @@ from relevo.observe.service_names import is_substring, server_and_service
 MAX_SERVER_EVENTS: Final = 10_000
 """Maximum number of real server events. They have their own limit, so that a mass failure cannot evict other events."""
 MAX_OTHER_EVENTS: Final = 2_000
-"""Maximum number of all other events."""
 EXPLAINED: Final = "EXPLAINED"
 """Event state for a previous master whose failure cause has been found; the takeover reasons have been updated."""
 
@@ -81,15 +80,12 @@ def _matches_name(event: Event, name: str, of_service: str) -> bool:
 
 
 class History:
-    """The most recent events. Real server events are numerous, so they have a separate limit."""
-
     def __init__(self) -> None:
         self.last = 0
         self._servers: deque[Event] = deque(maxlen=MAX_SERVER_EVENTS)
         self._others: deque[Event] = deque(maxlen=MAX_OTHER_EVENTS)
 
     def add(self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> Event:
-        """Store an event and return it."""
         self.last += 1
         why = reason if isinstance(reason, Reason) else UNSET
         event = Event(number=self.last, at=at, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why)

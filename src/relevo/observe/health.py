@@ -55,7 +55,6 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def health_of(snapshot: Snapshot) -> NodeHealth:
-    """Return the health of a node."""
     raised = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
     derived = []
     for condition in derived_problems(snapshot):

@@ -32,7 +32,6 @@ COUNTERS: Final = {
 
 
 def dropped(state: InstanceSnapshot, counter: str) -> int:
-    """Return the value of one of keepalived's ``COUNTERS``."""
     return sum(state.refused.get(reason, 0) for reason in COUNTERS[counter])
 
 

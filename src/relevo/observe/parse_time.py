@@ -40,7 +40,6 @@ class Period(NamedTuple):
     until_at: float = math.inf
 
     def contains(self, at: float) -> bool:
-        """Whether a time is within the period."""
         return self.since_at <= at <= self.until_at
 
 

@@ -24,17 +24,14 @@ def format_step(step: Step) -> str:
 
 
 def summarise_steps(steps: Sequence[Step]) -> str:
-    """Summarise the first operations in one line."""
     more = [MORE.format(len(steps) - MAX_LISTED)] if len(steps) > MAX_LISTED else []
     return "; ".join([*map(format_step, steps[:MAX_LISTED]), *more])
 
 
 def format_subjects(consequence: Consequence, translate: Callable[[str], str] = str) -> str:
-    """Format the list of subjects that a consequence applies to."""
     named, more = ", ".join(consequence.subjects[:MAX_LISTED]), len(consequence.subjects) - MAX_LISTED
     return f"{named} {translate(MORE).format(more)}" if more > 0 else named
 
 
 def pluralise(number: int, noun: str) -> str:
-    """Return a number followed by the singular or plural noun."""
     return f"{number} {noun}{'s' * (number != 1)}"

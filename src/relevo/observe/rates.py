@@ -52,8 +52,7 @@ class Rates:
 
     def add(self, snapshot: Snapshot) -> None:
         """Add a sample from a snapshot, and discard the series of removed virtual servers."""
-        # A balancer that is unresponsive or cannot read the data plane reports no services or zeros, which would erase the
-        # history.
+        # A balancer that is unresponsive or cannot read the data plane reports nothing or zeros, which would erase the history.
         unresponsive = any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers)
         if unresponsive or snapshot.balancer.plane_error:
             return
@@ -66,7 +65,6 @@ class Rates:
             self._samples[name].append(Sample(snapshot.taken_at, *sums))
 
     def series(self) -> dict[str, list[Sample]]:
-        """Return all samples by virtual server; ``ALL`` contains the totals."""
         return {name: list(samples) for name, samples in self._samples.items()}
 
 

@@ -11,7 +11,6 @@ from relevo.model.secret import MASK, SECRETS
 
 
 def without_secrets(configuration: Configuration) -> Any:
-    """Return the model as plain values, with secrets masked."""
     return masked(msgspec.to_builtins(configuration))
 
 

@@ -108,7 +108,6 @@ def is_named(match: Callable[[str, str], bool], subject: str, *names: str) -> bo
 
 
 def matcher(subject: str, match: Callable[[str, str], bool] = is_same) -> Matcher:
-    """Return ``is_named`` for one subject."""
     return partial(is_named, match, subject)
 
 
@@ -154,7 +153,6 @@ def secondary_names_of_instance(router: InstanceSnapshot) -> tuple[str, ...]:
 
 
 def names_of_route(announced: BgpRouteSnapshot) -> tuple[str, ...]:
-    """Return the names of a route: its prefix, with and without the length."""
     return announced.prefix, announced.prefix.partition("/")[0]
 
 

@@ -8,7 +8,7 @@ The first step that matches anything determines the selection:
 4. problems with that subject, such as "mails"
 
 A selection includes its own problems and those of its dependencies: the data plane, the routing daemon and discovery sources.
-Everything else that ``verdict`` evaluates is cleared, so any new field that ``verdict`` reads must be added to ``_emptied``.
+Everything else that ``health_of`` evaluates is cleared, so any new field that it reads must be added to ``_emptied``.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ PLANE_KINDS: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
 
 
 def select(snapshot: Snapshot, subject: str, *, substrings: bool = True) -> Snapshot | None:
-    """Return the snapshot for ``subject``, or ``None`` if nothing matches. With ``parts``, substrings also match."""
+    """Return the snapshot for ``subject``, or ``None`` if nothing matches. With ``substrings``, partial names also match."""
     subject, of_service = server_and_service(subject)
     if of_service:
         service = select(snapshot, of_service, substrings=substrings)
@@ -76,7 +76,7 @@ def names_in_events(snapshot: Snapshot, subject: str) -> list[str]:
 
 
 def _emptied(snapshot: Snapshot) -> Snapshot:
-    """Return a snapshot with everything that ``verdict`` evaluates removed; every selection starts from this."""
+    """Return a snapshot with everything that ``health_of`` evaluates removed; every selection starts from this."""
     return replace(
         snapshot,
         reload_error="",
@@ -166,7 +166,7 @@ def _by_problems(snapshot: Snapshot, matches: Matcher) -> Snapshot | None:
 
 
 def _responsive_workers(snapshot: Snapshot) -> tuple[WorkerSnapshot, ...]:
-    """A selection without instances, services or routes needs workers, or ``verdict`` reports that nothing is configured."""
+    """A selection without instances, services or routes needs workers, or ``health_of`` reports that nothing is configured."""
     return tuple(worker for worker in snapshot.workers if worker.answered)
 
 
@@ -177,7 +177,7 @@ def _has_anything(snapshot: Snapshot) -> bool:
 
 
 def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[Condition, ...]:
-    """Return the problems that affect the selection but that ``verdict`` cannot derive from it."""
+    """Return the problems that affect the selection but that ``health_of`` cannot derive from it."""
     derived = {(condition.kind, condition.subject) for condition in derived_problems(selected)}
     # A service is evaluated on the selected servers only. Other problems may depend on state outside the selection.
     hidden = [

@@ -31,7 +31,6 @@ class StepDownHistory:
         self._step_downs |= {name: _StepDown(router_id, why, now) for name, router_id in instances}
 
     def reason_of(self, instance: str) -> Reason | None:
-        """Return why this node stepped down in an instance."""
         return self._step_downs[instance].why if instance in self._step_downs else None
 
     def forget(self, instance: str) -> bool:

@@ -32,7 +32,6 @@ _STATE_STYLES: Final = {
 
 
 def style_of(state: str) -> Style:
-    """Return the style for the state of an instance or of a server."""
     return _STATE_STYLES.get(state, Style.PLAIN)
 
 

@@ -57,9 +57,8 @@ def rows_of(snapshot: Snapshot, previous: Snapshot) -> list[Row]:
     seconds = max(0.001, snapshot.taken_at - previous.taken_at)  # the clock may have been set back
 
     def rate(count: int, previous_count: int) -> float:
-        return (
-            max(0, count - previous_count) / seconds
-        )  # a counter restarts at 0 when the server is added to the data plane again
+        # A counter restarts at 0 when the server is added to the data plane again.
+        return max(0, count - previous_count) / seconds
 
     rows = []
     for service in snapshot.balancer.services:
@@ -83,7 +82,6 @@ class Column(NamedTuple):
     right_aligned: bool = False
 
     def cell(self, text: str) -> str:
-        """Fit a text to this column's width."""
         return fit(text, self.width, right_aligned=self.right_aligned) if self.width else text
 
 
@@ -101,9 +99,8 @@ def _size(count: float) -> str:
 
 VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: title(row.service))
 REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, sort_key=lambda row: row.server.endpoint)
-STATE: Final = Column(
-    "s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state)
-)  # UP comes last
+# UP is sorted last.
+STATE: Final = Column("s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
 WEIGHT: Final = _numeric_column("w", "weight", 7, lambda row: row.server.weight)
 ACTIVE: Final = _numeric_column("a", "active", 7, lambda row: row.server.active)
 NEW: Final = _numeric_column("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
@@ -129,7 +126,6 @@ def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
 
 
 def _narrowed(column: Column, rows: Sequence[Row]) -> Column:
-    """Return a column that is no wider than its longest text needs."""
     longest = max((len(column.text(row)) for row in rows), default=0)
     title_with_arrow = len(column.title) + 1
     return column._replace(width=min(column.width, max(longest, title_with_arrow)))

@@ -98,7 +98,6 @@ def _poll(run_dir: Path, delay: float, updates: UpdateQueue) -> None:
 
 
 def _send(run_dir: Path, request: schema.Server, updates: UpdateQueue) -> None:
-    """Send an override in a thread, and queue its result."""
     try:
         answer = send_request(run_dir, request)
     except ControlError as error:
@@ -138,7 +137,6 @@ def _run(window: curses.window, run_dir: Path, updates: UpdateQueue) -> None:
 
 
 def _attributes() -> dict[Style, int]:
-    """Return the curses attribute of each style on this terminal."""
     attributes = {Style.HEADER: curses.A_BOLD, Style.CURSOR: curses.A_REVERSE, Style.DIM: curses.A_DIM}
     if curses.has_colors() and not os.environ.get("NO_COLOR"):
         curses.use_default_colors()

@@ -42,7 +42,6 @@ MAX_INSTANCES: Final = 8
 MIN_TEXT_WIDTH: Final = 20
 """Minimum width for wrapping text; a narrower terminal truncates the lines."""
 MODES: Final = {"d": ServerMode.DRAIN, "u": ServerMode.READY}
-"""The override that each key sets."""
 STEPS: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -(10**9), "end": 10**9}
 """How many rows a key moves the cursor. The cursor stops at the ends of the table."""
 HELP: Final = (
@@ -86,7 +85,6 @@ class Screen:
     # -- updates from the daemon -----------------------------------------------------------------------------------
 
     def show(self, snapshot: Snapshot) -> None:
-        """Use the newest snapshot."""
         self.table.replace_rows(rows_of(snapshot, previous=self._snapshot or snapshot))
         self._snapshot, self._error = snapshot, ""
         if self._prompt is not None and self.table.find(self._prompt.row_name) is None:
@@ -185,20 +183,13 @@ class Screen:
         return [truncate(line, width) for line in (*header, *body, *padding, footer)][:height]
 
     def _header(self, width: int, now: float) -> list[Line]:
-        """Return the header: the node, its problems and its VRRP instances, followed by a blank line."""
         snapshot = self._snapshot
         if snapshot is None:
             return [[(self._error, Style.BAD) if self._error else ("waiting for the daemon …", Style.DIM)]]
         lines = [_node_line(snapshot)]
         if self._error:
-            lines.append(
-                [
-                    (
-                        f"no response for {format_duration(now - self._error_since)}, the data below is stale: {self._error}",
-                        Style.BAD,
-                    )
-                ]
-            )
+            duration = format_duration(now - self._error_since)
+            lines.append([(f"no response for {duration}, the data below is stale: {self._error}", Style.BAD)])
         return [*lines, *_problem_lines(snapshot, width), *_instance_lines(snapshot), []]
 
     def _body(self, width: int, height: int) -> list[Line]:

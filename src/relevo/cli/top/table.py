@@ -44,7 +44,6 @@ class Table:
         self._cursor = max(0, min(self._cursor + steps, last))
 
     def search_for(self, text: str) -> None:
-        """Show only the rows with this text, from the top."""
         self.search = text
         self._cursor = self._first_shown = 0
 

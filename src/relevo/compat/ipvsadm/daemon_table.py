@@ -242,9 +242,7 @@ class DaemonTable:
             self._request(schema.Table(operations=removals, show=False))
 
     def start_daemon(self, daemon: Daemon) -> None:
-        """Fail: only the configuration can start connection sync."""
         raise OSError(errno.EOPNOTSUPP, "add lvs_sync_daemon to the configuration")
 
     def stop_daemon(self, daemon: Daemon) -> None:
-        """Fail: only the configuration can stop connection sync."""
         raise OSError(errno.EOPNOTSUPP, "remove lvs_sync_daemon from the configuration")

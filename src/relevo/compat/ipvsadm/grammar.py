@@ -60,7 +60,6 @@ class Request(msgspec.Struct):
     timeouts: Timeouts | None = None
 
     def has(self, name: str) -> bool:
-        """Whether an option was given."""
         return name in self.given
 
     @property
@@ -112,7 +111,6 @@ class _Parser:
         return states[role]
 
     def _timeouts(self) -> Timeouts:
-        """Take the three values of ``--set`` from the positional arguments."""
         words = self._words.positional
         seconds = [_seconds(word, minimum=0) for word in words[:3]]
         if len(seconds) < 3:

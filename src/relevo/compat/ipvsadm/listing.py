@@ -45,7 +45,7 @@ _METHODS: dict[int, str] = {
     Method.BYPASS: "Bypass",
     FULLNAT: "FullNat",
 }
-# Ipvsadm has no name for the third, and prints ().
+# ipvsadm has no name for the third flag of these schedulers, and prints ().
 _FLAG_NAMES = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}
 _OTHER_FLAGS = ("flag-1", "flag-2", "flag-3")
 _CHECKSUMS = {wire.TUNNEL_CHECKSUM: "+c", wire.TUNNEL_REMOTE_CHECKSUM: "r+c"}
@@ -77,7 +77,6 @@ class NameFormatter(msgspec.Struct, frozen=True):
 
 
 def header(info: Info) -> str:
-    """Return the first line of a whole listing."""
     _, major, minor, patch = info.version.to_bytes(4, "big")
     return f"IP Virtual Server version {major}.{minor}.{patch} (size={info.table_size})\n"
 
@@ -286,7 +285,6 @@ def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: NameF
 
 
 def timeouts(current: Timeouts) -> str:
-    """Return the line of timeouts."""
     return f"Timeout (tcp tcpfin udp): {current.tcp_s} {current.tcp_fin_s} {current.udp_s}\n"
 
 

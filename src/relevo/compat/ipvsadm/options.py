@@ -19,8 +19,6 @@ MAX_INT: Final = 2**31 - 1
 
 
 class Argument(enum.Enum):
-    """Whether an option takes an argument."""
-
     NONE = enum.auto()
     REQUIRED = enum.auto()
     OPTIONAL = enum.auto()
@@ -156,9 +154,7 @@ class UsageError(Exception):
 
 
 def check(command: str, options: Collection[str]) -> None:
-    """Check the required and allowed options of a command, in the order of ``NAMES``. Raise ``UsageError`` for the first
-    error.
-    """
+    """Check a command's required and allowed options in the order of ``NAMES``; raise ``UsageError`` for the first error."""
     _, required, allowed = COMMANDS[command]
     kind = ""
     for name in NAMES:

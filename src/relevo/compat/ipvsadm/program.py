@@ -109,7 +109,6 @@ class Program:
         """Whether this run has removed all services."""
 
     def run(self, words: Sequence[str]) -> int:
-        """Run a command line; return the exit status."""
         try:
             if not words or words[0] not in _WITHOUT_TABLE:
                 self._open()  # like ipvsadm, before parsing the command line
@@ -323,7 +322,6 @@ _ERRORS = {
 
 
 def error_message(command: str, error_number: int) -> str:
-    """Return the message for a command that has failed with this number."""
     if error_number == errno.EPERM:
         return "Permission denied (you must be root)"
     if error_number == errno.EINVAL:
@@ -380,7 +378,6 @@ def find_host(name: str) -> str | None:
 
 
 def find_port(name: str, protocol: str) -> int | None:
-    """Return the port of a named service; ``None`` when there is none."""
     try:
         return socket.getservbyname(name, protocol)
     except OSError:
@@ -389,7 +386,6 @@ def find_port(name: str, protocol: str) -> int | None:
 
 @cache
 def host_name(address: str) -> str:
-    """Return the name of a host, or its address if it has no name."""
     try:
         return socket.gethostbyaddr(address)[0]
     except (OSError, UnicodeError):
@@ -398,7 +394,6 @@ def host_name(address: str) -> str:
 
 @cache
 def port_name(port: int, protocol: str) -> str:
-    """Return the name of a port, or its number if it has no name."""
     try:
         return socket.getservbyport(port, protocol)
     except OSError:

@@ -41,7 +41,6 @@ class ParsedOptions(msgspec.Struct):
     """Its address, and its port if one is written."""
 
     def service(self) -> Service:
-        """Return the service that is added or edited."""
         assert self.identity is not None
         identity = self.identity
         scheduler = self.options.get("scheduler") or DEFAULT_SCHEDULER
@@ -78,7 +77,6 @@ class ParsedOptions(msgspec.Struct):
         return flags
 
     def destination(self, command: str) -> Destination:
-        """Return the real server that is added, edited or deleted."""
         assert self.identity is not None
         identity, method = self.identity, self.method
         address, port = self.real_server
@@ -128,7 +126,6 @@ class ParsedOptions(msgspec.Struct):
         return _CHECKSUM_FLAGS.get(chosen, 0)
 
     def daemon(self, command: str, state: int) -> Daemon:
-        """Return the sync daemon to start or stop."""
         default_interface = "eth0" if command == "start-daemon" else ""
         return Daemon(
             state=state,

@@ -21,7 +21,6 @@ _CHECKSUM_SWITCHES = {wire.TUNNEL_CHECKSUM: "--tun-csum", wire.TUNNEL_REMOTE_CHE
 
 
 def command_lines(table: Services, request: Request, naming: NameFormatter) -> str:
-    """Return the command lines that recreate the table."""
     lines = []
     for service, servers in in_order(table, request):
         address = _address_switches(service.identity, naming)

@@ -100,7 +100,6 @@ class KernelTable:
         return 0
 
     def connections(self) -> Iterable[ConnectionLine]:
-        """Read ``/proc/net/ip_vs_conn``."""
         with open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file:
             yield from read_connections(file)
 

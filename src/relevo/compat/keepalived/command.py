@@ -52,7 +52,7 @@ def main() -> None:
     except BadOption as error:
         _fail(str(error))
     if not any(map(arguments.has, WITHOUT_DAEMON)):
-        fork_parser("keepalived")  # returns in the child; the parent waits for ``hand_over``, and then becomes the daemon
+        fork_parser("keepalived")  # returns in the child; the parent waits for ``send_to_daemon``, and then becomes the daemon
     try:
         sys.exit(run(arguments))
     except RelevoError as error:
@@ -94,7 +94,7 @@ def run(arguments: Arguments) -> int:
 
 def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     """Check a file like ``keepalived -t``: write the diagnostics to ``out``, and return the exit status of the most severe."""
-    # Imported late: the daemon loads this module but must not load the compiler, which `read_apart` runs in another process.
+    # Imported late: the daemon loads this module but not the compiler, which ``load_in_child`` runs in another process.
     from relevo.config import STATUS_UNREADABLE, PositionIndex, Severity, exit_status, render
     from relevo.config.text.includes import INCLUDES
     from relevo.daemon.config.compile_file import compile_file
@@ -248,7 +248,7 @@ def pid_files_of(arguments: Arguments, processes: Processes) -> dict[str, Path]:
 def running_daemon(pid_file: Path) -> int | None:
     """Return the PID in a PID file, if that process is another daemon.
 
-    The file may be stale, above all in a container: its PID may belong to another program by now, or to this one.
+    The file may be stale, especially in a container: its PID may belong to another program by now, or to this one.
     """
     try:
         pid = int(pid_file.read_text())

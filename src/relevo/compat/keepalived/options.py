@@ -75,7 +75,6 @@ OPTIONS: Final = {
     "debug": Option(value=Value.OPTIONAL, no_effect_reason="there are no debugging options"),
     "address-monitoring": Option("a", no_effect_reason="address changes are always logged"),
 }
-"""The options by their long names."""
 _LONG_NAMES: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
 SIGNALS: Final = {
     "STOP": signal.SIGTERM,
@@ -128,11 +127,9 @@ class Arguments(msgspec.Struct):
     rest: list[str] = []
 
     def has(self, name: str) -> bool:
-        """Whether an option was given."""
         return name in self.given
 
     def value(self, name: str, default: str = "") -> str:
-        """Return the value of an option, or ``default`` if the option was not given."""
         return self.given.get(name, default)
 
     def without_effect(self) -> list[tuple[str, str]]:

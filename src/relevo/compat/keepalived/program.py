@@ -4,7 +4,6 @@ from relevo.host.processes import early_signals
 
 
 def main() -> None:
-    """Run keepalived's command line."""
     early_signals.defer()
     from relevo.compat.keepalived import command
 

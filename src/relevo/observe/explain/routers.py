@@ -106,7 +106,6 @@ def _tracked(tracker: TrackerSnapshot) -> Sentence:
 
 
 def route(announced: BgpRouteSnapshot, now: float) -> Iterator[Sentence]:
-    """Explain why a route is announced or withheld."""
     state = "ANNOUNCED" if announced.announced else "WITHHELD"
     yield Sentence("{state} for {time}.", state=state, time=format_duration(now - announced.since_at))
     if not announced.announced:

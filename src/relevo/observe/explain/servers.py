@@ -18,7 +18,6 @@ from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot
 
 
 def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
-    """Explain the state of a real server."""
     yield Sentence("{state} for {time}.", state="UP" if real.up else "DOWN", time=format_duration(now - real.since_at))
     if real.source:
         yield Sentence("It was discovered through {source}.", source=real.source)

@@ -22,14 +22,12 @@ MAX_LISTED: Final = 5
 
 
 def state_of_service(virtual: ServiceSnapshot) -> str:
-    """Return the state of a virtual server as one word."""
     if virtual.up:
         return "UP"
     return "SORRY" if virtual.uses_sorry_server else "DOWN"
 
 
 def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) -> Iterator[Sentence]:
-    """Explain the state of a virtual server."""
     yield Sentence(
         "{state} for {time}: total server weight {weight}, quorum {quorum}.",
         state="UP" if virtual.up else "DOWN",

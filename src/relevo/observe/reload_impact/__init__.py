@@ -25,7 +25,6 @@ from relevo.observe.reload_impact.rules import FILE_RULES, RULES
 
 
 def settings_impact(situation: ReloadContext) -> Iterator[Consequence]:
-    """Yield the consequences of every setting that differs."""
     for rule, change in _changes(situation.previous, situation.new, "", ()):
         yield from rule(change, situation)
 

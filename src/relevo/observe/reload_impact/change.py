@@ -34,11 +34,9 @@ class Change(NamedTuple):
     within: tuple[msgspec.Struct, ...]
 
     def enclosing(self, kind: type[T]) -> T:
-        """Return the enclosing block of this type."""
         return next(declaration for declaration in self.within if isinstance(declaration, kind))
 
     def impact(self, certainty: Certainty, why: Why, *values: str | Reason) -> list[Consequence]:
-        """Return one consequence of this change."""
         return [Consequence(certainty, (self.subject,), Reason(why, values))]
 
 

@@ -3,8 +3,8 @@
 The configuration does not show whether a server will pass a new check, so the check is run once before the reload:
 
     changed_checks   finds the checks whose previous results no longer apply
-    to_ask           selects those that may be run; the caller runs them, because this module does no I/O
-    answered         derives the impact on each server and its service from the results
+    select_trials    selects those that may be run; the caller runs them, because this module does no I/O
+    trial_impact     derives the impact on each server and its service from the results
 """
 
 from __future__ import annotations
@@ -26,8 +26,6 @@ MAX_TRIALS: Final = 64
 
 
 class ChangedCheck(NamedTuple):
-    """A check that was added or changed."""
-
     service: VirtualServer
     server: RealServer
     check: Check

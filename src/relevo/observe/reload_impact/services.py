@@ -35,7 +35,6 @@ def table_only(change: Change, context: ReloadContext) -> list[Consequence]:
 
 
 def scheduler(change: Change, context: ReloadContext) -> list[Consequence]:
-    """Assess ``lb_algo``."""
     return moves_clients(change, context) if {change.before, change.after} & _BY_ADDRESS else table_only(change, context)
 
 
@@ -45,7 +44,6 @@ def moves_clients(change: Change, _: ReloadContext) -> list[Consequence]:
 
 
 def weight(change: Change, context: ReloadContext) -> list[Consequence]:
-    """Assess the weight of a real server."""
     if not change.before:  # with weight 0 it had no clients, so it is as untested as a new server
         return forwarding(change, context)
     if change.enclosing(VirtualServer).scheduler not in _BY_ADDRESS:
@@ -79,14 +77,12 @@ def inherited(_: Change, __: ReloadContext) -> list[Consequence]:
 
 
 def server_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
-    """Assess an added or removed real server."""
     if change.after is None:
         return change.impact(Certainty.HAPPENS, Why.SERVER_LEAVES)
     return _requirements(change, change.after.forwarding, context)
 
 
 def service_added_or_removed(change: Change, context: ReloadContext) -> list[Consequence]:
-    """Assess an added or removed virtual server."""
     if change.after is None:
         return change.impact(Certainty.HAPPENS, Why.SERVICE_ENDS)
     kinds = dict.fromkeys(server.forwarding for server in change.after.possible_servers) or [change.after.forwarding]
