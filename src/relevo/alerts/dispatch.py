@@ -33,8 +33,6 @@ from relevo.observe.service_names import display_name
 
 
 class Outbox(Protocol):
-    """The interface for sending alerts."""
-
     def configure(self, mail: Mail, router_id: str) -> None:
         """Use these recipients and this server from now on."""
 
@@ -111,7 +109,6 @@ class Dispatcher:
 
     @receive.register
     def _on_instance_changed(self, event: InstanceChanged) -> None:
-        """Send the alerts for a state transition of a VRRP instance."""
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
         if not self._record_state(INSTANCE, name, state):
             return
@@ -136,7 +133,6 @@ class Dispatcher:
 
     @receive.register
     def _on_address_conflict(self, event: InstanceContested) -> None:
-        """Send the alerts for a VIP conflict with another host."""
         self._record(EventKind.INSTANCE, event.name, "CONTESTED", event.reason, "")
         instance = self._instances.get(event.name)
         if instance is not None:
@@ -144,7 +140,6 @@ class Dispatcher:
 
     @receive.register
     def _on_group_changed(self, event: GroupChanged) -> None:
-        """Send the alerts for a state transition of a sync group."""
         name, state = event.name, event.state
         group = self._groups.get(name)
         if group is not None and self._record_state(GROUP, name, state):
@@ -227,17 +222,15 @@ class Dispatcher:
                 self._on_server_changed(ServerChanged(name, server, up=False, transition=True, check="shutdown", reason=reason))
             self._on_quorum_changed(QuorumChanged(name, up=False, weight=0), stopping=True)
 
-    # -- peers and BGP ----------- ------------------------------------------------------------------------------
+    # -- peers and BGP ------------------------------------------------------------------------------------------
 
     @receive.register
     def _on_peer_changed(self, event: PeerChanged) -> None:
-        """Send the alerts for a peer that has gone down or come back."""
         name = f"{event.name} ({event.address})" if event.name else event.address
         self._record(EventKind.DIRECTOR, name, "HEARD" if event.heard else "SILENT", event.reason or "", "")
         self._outbox.send(peer_alert(name, event.heard, str(event.reason or "")))
 
     def route_changed(self, prefix: str, reason: str, *, announced: bool) -> None:
-        """Send the alerts for a route that is announced or withdrawn."""
         state = "ANNOUNCED" if announced else "WITHDRAWN"
         self._record(EventKind.ROUTE, prefix, state, reason, "")
         self._fifos.write_service(f"ROUTE {prefix} {state}")

@@ -87,7 +87,6 @@ class Journal:
 
     @property
     def is_dropping_lines(self) -> bool:
-        """Whether the queue has overflowed, so that lines are being dropped."""
         return bool(self._dropped)
 
     def flush(self) -> bool:

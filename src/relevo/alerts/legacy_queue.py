@@ -18,7 +18,6 @@ _LABEL = re.compile(r"\[[^]]*\] ")
 
 
 def convert_eml(mail: bytes) -> bytes:
-    """Convert an ``.eml`` message to the current storage format."""
     message = BytesParser(policy=default).parsebytes(mail)
     try:
         at = parsedate_to_datetime(str(message["Date"])).timestamp()

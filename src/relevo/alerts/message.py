@@ -65,8 +65,7 @@ _PROBLEM_SUBJECTS: Final = {
     "notify_failed": "has a script that failed",
     "pipe_fails": "gets no events to its reader",
 }
-"""The published email subjects by problem kind. Mail filters match them, so they stay fixed when ``Kind.sentence`` is reworded.
-"""
+"""The published email subjects by problem kind. Mail filters match them, so they do not follow ``Kind.sentence``."""
 
 
 class Alert(msgspec.Struct, frozen=True):
@@ -95,7 +94,6 @@ class StoredAlert(msgspec.Struct, frozen=True):
 
     @property
     def reason(self) -> str:
-        """The reason in the body, if there is one."""
         return next((line.removeprefix("Reason: ") for line in self.body.splitlines() if line.startswith("Reason: ")), "")
 
 
@@ -110,12 +108,10 @@ def vrrp_alert(kind: str, name: str, state: str, reason: str = "") -> Alert:
 
 
 def address_conflict_alert(name: str, reason: str) -> Alert:
-    """Return the alert for a VIP conflict with another host."""
     return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host is using the VRRP VIPs", reason))
 
 
 def server_alert(service: str, server: str, up: bool, check: str, reason: str) -> Alert:
-    """Return the alert for a real server."""
     if check in _ADMIN_CAUSES:  # no check has failed or succeeded
         sentence = f"{_ADMIN_CAUSES[check]} has {'put it into' if up else 'taken it out of'} service"
     else:
@@ -133,21 +129,18 @@ def quorum_alert(service: str, up: bool, quorum: int, hysteresis: int, weight: i
 
 
 def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
-    """Return the alert for a route that is announced or withdrawn."""
     if announced:
         return Alert(f"BGP route {prefix} - ANNOUNCED", _body("This node may receive traffic for the prefix"))
     return Alert(f"BGP route {prefix} - WITHDRAWN", _body("This node no longer attracts traffic for the prefix", reason))
 
 
 def peer_alert(name: str, up: bool, reason: str) -> Alert:
-    """Return the alert for a peer that has gone down or come back."""
     if up:
         return Alert(f"Director {name} - HEARD", _body("The peer is reachable and can take over again", reason))
     return Alert(f"Director {name} - SILENT", _body("The peer is unreachable and may not take over if this node fails", reason))
 
 
 def condition_alert(condition: Condition, *, raised: bool) -> Alert:
-    """Return the alert for a problem that was raised or cleared."""
     problem = f"{condition.subject} {_PROBLEM_SUBJECTS.get(condition.kind, condition.kind.sentence)}"
     if not raised:
         return Alert(f"Problem OVER - {problem}", _body(f"Problem cleared: {condition}"))
@@ -157,5 +150,4 @@ def condition_alert(condition: Condition, *, raised: bool) -> Alert:
 
 
 def stopping_alert(service: str) -> Alert:
-    """Return the alert for a virtual server that goes down because the daemon stops."""
     return Alert(f"Virtualserver {service} - DOWN", _body("Shutting down"))

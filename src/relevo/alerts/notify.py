@@ -1,7 +1,7 @@
 """Runs notify scripts. Each *subject* (an instance, group, server or route) has a queue, so its scripts run in order.
 
     notifier.begin_state("VI_1")          # VI_1 has entered a new state
-    notifier.run("VI_1", script)    # a script for that state
+    notifier.run("VI_1", script)          # a script for that state
 
 A failed script is reported as a problem until its subject changes state again, because the script may have been needed to bring
 clients to this node.
@@ -56,7 +56,6 @@ class Notifier:
 
     @property
     def has_failures(self) -> bool:
-        """Whether any subject has a failed script."""
         return bool(self._failures)
 
     def prune_failures(self, scripts: Collection[Script]) -> None:

@@ -1,8 +1,8 @@
 """The base class of the email and webhook queues. It stores alerts on disk, delivers them in order, and retries after failures.
 
-    send ─▶ spool, the disk ─▶ machine ─── Deliver ──▶ deliver, a mail or a request
-                                  ▲  ▲                   │
-                             timer   └── Sent, Failed ───┘
+    send ─▶ spool (on disk) ─▶ machine ─── Deliver ──▶ deliver (an email or an HTTP request)
+                                ▲  ▲                      │
+                           timer┘  └──── Sent, Failed ────┘
 
 ``MailQueueMachine`` decides when to send and what to batch, and refers to alerts by their numbers in the ``Spool``. ``Outbox``
 executes its effects on the event loop. A subclass implements ``deliver`` and ``is_configured``.
@@ -112,7 +112,6 @@ class Outbox(ABC):
         self.enqueue([StoredAlert(at, alert.subject, alert.body, _new_message_id(host)) for alert, at in alerts])
 
     def enqueue(self, alerts: Sequence[StoredAlert]) -> None:
-        """Write alerts to the spool, and queue them."""
         numbers = self.spool.add_all([msgspec.json.encode(alert) for alert in alerts])
         self._report_disk_error()
         if self._syncing is None:
@@ -213,7 +212,6 @@ class Outbox(ABC):
             self._report(ClearProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
-        """Read alerts from the spool, deliver them, and pass the outcome to the state machine."""
         first = numbers[0]
         try:
             alerts = [_decode_alert(text, number) for number in numbers if (text := self.spool.read(number)) is not None]

@@ -51,7 +51,6 @@ class WebhookOutbox(Outbox):
 
     @property
     def is_configured(self) -> bool:
-        """Whether a webhook URL is configured."""
         return bool(self.mail.webhook)
 
     async def deliver(self, number: int, alerts: Sequence[StoredAlert]) -> Input:

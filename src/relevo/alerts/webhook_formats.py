@@ -26,12 +26,9 @@ _ENTITIES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
 
 
 class Receiver(enum.Enum):
-    """The type of service behind a webhook URL."""
-
     GENERIC = enum.auto()
     """Mattermost, a Slack workflow, or any other program."""
     SLACK = enum.auto()
-    """A Slack incoming webhook."""
     TEAMS_WORKFLOW = enum.auto()
     """A Microsoft Teams workflow, or any other Power Automate or Logic Apps workflow: their URLs look the same."""
     TEAMS_CONNECTOR = enum.auto()
@@ -54,7 +51,6 @@ def receiver_of(url: str) -> Receiver:
 
 
 def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: str) -> bytes:
-    """Return the JSON body of a request."""
     match receiver:
         case Receiver.GENERIC:
             fields = _for_generic(alerts, router_id)

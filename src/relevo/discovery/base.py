@@ -26,9 +26,7 @@ from relevo.node.discovery.found_servers import MAX_DISCOVERED, normalise, too_m
 REQUEST_TIMEOUT_S: Final = 10.0
 """Timeout of a request that is not a watch, in seconds."""
 DEFAULT_INTERVAL_S: Final = 10.0
-"""The default polling interval in seconds."""
 RETRY_S: Final = 2.0
-"""Seconds before a failed request is retried."""
 AUTH_BACKOFF_S: Final = (5.0, 55.0, 300.0)
 """Backoff in seconds after an authentication error: four attempts in ten minutes, where fail2ban allows five."""
 MAX_TEXT: Final = 300
@@ -75,7 +73,6 @@ async def poll(source: Source, token: Token, fetch: Callable[[], Awaitable[Answe
 
 
 def poll_interval(source: Source) -> float:
-    """Return the polling interval of a source in seconds."""
     return source.every_s or DEFAULT_INTERVAL_S
 
 
@@ -87,7 +84,6 @@ class Backoff:
         self._auth_failures = 0
 
     def reset(self) -> None:
-        """Reset the backoff after a successful request."""
         self._auth_failures = 0
 
     async def wait(self, error: BaseException) -> None:

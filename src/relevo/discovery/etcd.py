@@ -88,7 +88,6 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
 
 
 def _apply(events: list[dict[str, Any]], values: Values) -> None:
-    """Update ``values`` from the events of a watch."""
     for event in events:
         if not event:  # the watch has started
             continue

@@ -20,7 +20,6 @@ def bearer(token: str) -> dict[str, str]:
 
 
 def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-    """Poll the URL every ``every_s`` seconds."""
 
     async def fetch() -> Answer:
         credential = token()

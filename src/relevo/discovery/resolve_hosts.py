@@ -50,7 +50,6 @@ async def with_addresses(answers: AsyncIterator[Answer]) -> AsyncIterator[Answer
 
 
 def host_names_in(answer: Answer) -> tuple[str, ...]:
-    """Return the host names in a result."""
     servers = answer.servers if isinstance(answer, PartialAnswer) else answer
     addresses = (server.address for server in servers) if isinstance(servers, tuple) else ()
     return tuple(dict.fromkeys(address for address in addresses if isinstance(address, str) and is_host_name(address)))

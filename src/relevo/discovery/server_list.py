@@ -25,7 +25,6 @@ from relevo.model.endpoint import Endpoint
 
 MAX_WEIGHT: Final = 65_535
 NAME_CACHE_SIZE: Final = 16_384
-"""The size of the cache of ``is_host_name``."""
 MAX_LISTED: Final = 3
 """Number of invalid entries that a message lists. Further ones are only counted."""
 WELL_KNOWN_PORTS: Final = frozenset((21, 22, 25, 53, 80, 88, 110, 143, 389, 443, 465, 587, 636, 853, 993, 995))
@@ -142,7 +141,6 @@ class ServerCollector:
         self.problems: list[str] = []
 
     def add_problem(self, position: str, problem: object) -> None:
-        """Record the problem of the entry at ``position``."""
         self.problems.append(f"{position}: {problem}" if position else str(problem))
 
     def result(self) -> Answer:

@@ -38,7 +38,7 @@ async def stream_documents(
     authority: str = "",
     duration_s: float = RELIST_INTERVAL_S,
 ) -> AsyncIterator[dict[str, Any]]:
-    """Yield an empty document when the response has begun, then each of its documents, for ``lasts_s`` at most.
+    """Yield an empty document when the response has begun, then each of its documents, for ``duration_s`` at most.
 
     ``ValueError`` for an error status, or for a line that is not a JSON object.
     """

@@ -4,11 +4,11 @@ A table maps (state, symbol) to a rule. A state machine classifies each input in
 action::
 
     class Door:
-        def _close_gate(self, now): ...
+        def _close(self, now): ...
 
         TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Door, float], list[Effect]]]] = {
-            (State.OPEN, Symbol.PUSH): Rule(_shut, (State.SHUT,)),
-            **ignored(State.SHUT, Symbol.PUSH),
+            (State.OPEN, Symbol.PUSH): Rule(_close, (State.CLOSED,)),
+            **ignored(State.CLOSED, Symbol.PUSH),
         }
 
 A pair that is missing from the table is impossible, and raises an exception. A pair without any effect is listed with
@@ -75,13 +75,11 @@ class Timers(Generic[T]):
         self._due: dict[T, float] = {}
 
     def copy(self) -> Timers[T]:
-        """Return a copy with the same deadlines."""
         clone: Timers[T] = Timers()
         clone._due = dict(self._due)
         return clone
 
     def set(self, timer: T, at: float) -> None:
-        """Set ``timer`` to expire at ``at``."""
         self._due[timer] = at
 
     def cancel(self, *timers: T) -> None:
@@ -90,22 +88,19 @@ class Timers(Generic[T]):
             self._due.pop(timer, None)
 
     def clear(self) -> None:
-        """Cancel all timers."""
         self._due.clear()
 
     def get(self, timer: T) -> float | None:
-        """Return when ``timer`` expires, ``None`` if it is not set."""
         return self._due.get(timer)
 
     def deadline(self) -> float | None:
-        """Return the earliest deadline, ``None`` without timers."""
         return min(self._due.values(), default=None)
 
     def pop_due(self, now: float) -> T | None:
         """Remove and return the timer with the earliest deadline, ``None`` if none is due."""
         if not self._due:
             return None
-        timer = min(self._due, key=self._due.__getitem__)  # if several are due, the one with the earliest deadline
+        timer = min(self._due, key=self._due.__getitem__)
         if self._due[timer] > now:
             return None
         del self._due[timer]

@@ -59,8 +59,6 @@ ADMIN_DOWN, DOWN, INIT, UP = SessionState
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send this packet to the neighbour."""
-
     packet: ControlPacket
 
 
@@ -75,9 +73,7 @@ Effect = Send | SessionStatus
 
 
 class BfdMachine:
-    """One end of a session. ``discriminator`` is its id in packets; ``random_fraction`` returns random numbers in [0, 1) for the
-    jitter.
-    """
+    """One end of a session. ``discriminator`` is its ID in packets; ``random_fraction``, in [0, 1), sets the jitter."""
 
     def __init__(self, session: BfdSession, discriminator: int, random_fraction: Callable[[], float], now: float) -> None:
         self.session = session
@@ -105,7 +101,6 @@ class BfdMachine:
     # -- common state machine interface ------------------------------------------------------------------------
 
     def receive(self, packet: ControlPacket, now: float) -> list[Effect]:
-        """Process a packet of this session; return the effects, in order."""
         self.remote_discriminator = packet.my_discriminator
         old_interval_s = max(self._tx_s, self._remote_min_rx_s)
         self._remote_min_rx_s = packet.required_min_rx_s
@@ -128,11 +123,9 @@ class BfdMachine:
         return effects
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return self._timers.deadline()
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         effects: list[Effect] = []
         while (timer := self._timers.pop_due(now)) is not None:
             effects += self._step(timer, now)
@@ -204,7 +197,7 @@ class BfdMachine:
     def _detection_timeout(self, now: float) -> list[Effect]:
         self._diagnostic = Diagnostic.EXPIRED
         reason = f"no packet from {self.session.neighbour} for {self.detection_s:.3g} s"
-        # §6.8.1: the neighbour may come back with a new one, and would drop packets with the old one
+        # §6.8.1: the neighbour may come back with a new discriminator, and would drop packets with the old one.
         self.remote_discriminator = 0
         return self._leave(reason, now)
 
@@ -292,4 +285,3 @@ class BfdMachine:
         # ADMIN_DOWN: stopped, without timers. The neighbour's packets may still arrive.
         **ignored(ADMIN_DOWN, *_BY_STATE.values(), Symbol.STOP),
     }
-    """(state, symbol) → action and possible next states."""

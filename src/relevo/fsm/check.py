@@ -87,8 +87,6 @@ class Weight(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The result of a probe."""
-
     failure: Failure | None = None
     """``None`` if the probe passed."""
     detail: str | Reason = ""
@@ -107,12 +105,10 @@ class Result(msgspec.Struct, frozen=True):
 
     @property
     def passed(self) -> bool:
-        """Whether the server passed the check."""
         return self.failure is None
 
     @property
     def reason(self) -> Reason | None:
-        """The failure; ``None`` if the probe passed."""
         if self.failure is None:
             return None
         failure = Reason(self.failure.value)
@@ -158,24 +154,19 @@ class CheckMachine:
         self.failures = 0
         self.last: Result | None = None
         self.last_at: float | None = None
-        self.not_run_result: Result | None = (
-            None  # the last result, if that probe was not run; ``last`` is then an earlier result
-        )
+        self.not_run_result: Result | None = None  # set if the latest probe was not run; ``last`` is then an earlier result
         self.since = first_at
         self._due: float | None = first_at
 
     @property
     def up(self) -> bool:
-        """Whether the server is considered up."""
         return self.state in _IN_SERVICE
 
     @property
     def is_unproven(self) -> bool:
-        """Whether the check has no result yet."""
         return self.state in (UNPROVEN_UP, UNPROVEN_DOWN)
 
     def copy(self) -> CheckMachine:
-        """Return a copy in the same state."""
         return copy(self)
 
     def reconfigure(self, timing: CheckTiming, next_at: float) -> None:
@@ -184,7 +175,6 @@ class CheckMachine:
         self._due = next_at if self._due is None else min(self._due, next_at)
 
     def receive(self, result: Result, now: float) -> list[Effect]:
-        """Process the result of the last probe."""
         self.not_run_result = None if result.asked else result
         if not result.asked:
             return self._step(Symbol.NOT_RUN, now)
@@ -196,7 +186,6 @@ class CheckMachine:
         return self._due
 
     def expire(self, now: float) -> list[Effect]:
-        """Start a probe when it is due."""
         if self._due is None or self._due > now:
             return []
         self._due = None

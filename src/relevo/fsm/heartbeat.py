@@ -40,7 +40,6 @@ DISCOVERY_INTERVAL_S: Final = 1.0
 OVERDUE_S: Final = 0.12
 """Seconds after a peer's heartbeat at which its next one is overdue."""
 POLL_INTERVAL_S: Final = 0.01
-"""Seconds between polls."""
 DOUBTED_AFTER: Final = 8
 LOST_AFTER: Final = 28
 """Numbers of unanswered polls. A peer that pauses for 0.25 s, just before a heartbeat is due, leaves 23 unanswered."""
@@ -53,8 +52,8 @@ DRIFT: Final = 0.001
 ORIGIN_RANGE_S: Final = 1e12
 """The range of a clock's random origin. A float of this size still resolves milliseconds."""
 BLOCKED_AFTER_S: Final = 2.5
-"""Seconds for which heartbeats must fail while hellos arrive before a problem is raised. The problem also lasts this long after
-the last hello. Hellos are sent every second.
+"""Seconds for which heartbeats must fail while hellos arrive (one a second) before a problem is raised, and for which it
+lasts after the last hello.
 """
 _LAG_S: Final = 0.005
 """Extra delay for a node that sends in step with a peer, so that the peer's heartbeat arrives first."""
@@ -92,15 +91,11 @@ class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard"):
 
 
 class SendHeartbeat(msgspec.Struct, frozen=True):
-    """Send a datagram to the peer at ``address``."""
-
     address: str
     payload: bytes
 
 
 class _Peer(msgspec.Struct):
-    """The timers and clocks for one peer."""
-
     status: PeerLiveness  # the state last reported to the node
 
     # Sending.
@@ -144,11 +139,9 @@ class HeartbeatMachine:
             peer.heartbeat_at = now
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return min((min(peer.heartbeat_at, peer.poll_at) for peer in self._peers.values()), default=None)
 
     def expire(self, now: float) -> list[SendHeartbeat | PeerLiveness]:
-        """Send the heartbeats and polls that are due."""
         effects: list[SendHeartbeat | PeerLiveness] = []
         for peer in self._peers.values():
             if peer.poll_at <= now:
@@ -217,9 +210,7 @@ class HeartbeatMachine:
         # An older reading may have drifted further. The age is capped, or a sender could make any echo pass by claiming more.
         age_s = min(message.echo_age_s, now - self._started_at)
         is_fresh = abs(self._origin + now - message.echo) <= ECHO_TOLERANCE_S + DRIFT * age_s
-        return is_fresh and (
-            message.statuses == previous.stances or heartbeat.are_valid(message.statuses)
-        )  # only changes are parsed
+        return is_fresh and (message.statuses == previous.stances or heartbeat.are_valid(message.statuses))  # parse only changes
 
     def _accept(self, peer: _Peer, message: HeartbeatMessage, now: float) -> None:
         peer.status = PeerLiveness(peer.status.address, Liveness.HEARD, message.receives_peer, message.statuses)

@@ -29,8 +29,8 @@ FIRST_RETRY_S: Final = 2.0
 MAX_RETRY_S: Final = 60.0
 """The maximum backoff, and so the longest delay after the mail server comes back."""
 MAX_QUEUED: Final = 25_000
-"""Maximum number of queued alerts: enough for ten thousand servers that go down and come back, with their services. Further
-alerts are dropped and counted, so that a flapping cluster cannot fill the disk.
+"""Enough for ten thousand servers that go down and come back, with their services. Further alerts are dropped and counted, so
+that a flapping cluster cannot fill the disk.
 """
 BATCH_THRESHOLD: Final = 10
 """If more alerts than this are queued, they are batched."""
@@ -49,8 +49,6 @@ class State(enum.StrEnum):
 
 
 class Symbol(enum.StrEnum):
-    """Inputs and the timer."""
-
     QUEUED = "queued"
     SENT = "sent"
     FAILED = "failed"
@@ -102,8 +100,6 @@ class Postponed(msgspec.Struct, frozen=True):
 
 
 class BatchPause(msgspec.Struct, frozen=True):
-    """The queue pauses for ``delay_s`` after a batch."""
-
     delay_s: float
 
 
@@ -133,7 +129,6 @@ class MailQueueMachine:
         return len(self._waiting)
 
     def receive(self, event: Input, now: float) -> list[Effect]:
-        """Process an input; return effects in order."""
         match event:
             case Queued(number=number):
                 if len(self._waiting) >= MAX_QUEUED:
@@ -148,11 +143,9 @@ class MailQueueMachine:
                 return self._step(Symbol.REJECTED if permanent else Symbol.FAILED, now)
 
     def deadline(self) -> float | None:
-        """When the next attempt is due."""
         return self._timers.deadline()
 
     def expire(self, now: float) -> list[Effect]:
-        """Retry if that is due."""
         timer = self._timers.pop_due(now)
         return [] if timer is None else self._step(timer, now)
 

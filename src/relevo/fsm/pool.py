@@ -123,7 +123,6 @@ class PoolMachine:
     # -- health checks and overrides ---------------------------------------------------------------------------
 
     def receive(self, result: CheckUpdate | CheckWeight, now: float) -> list[Effect]:
-        """Process the result of a health check; return the effects, in order."""
         self._desired = None
         return self._apply_weight(result, now) if isinstance(result, CheckWeight) else self._apply_status(result, now)
 
@@ -296,14 +295,11 @@ class PoolMachine:
     # -- slow starts -------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when the next step of a ``slow_start`` is due. The steps of all servers are batched, once in
-        ``SLOW_START_TICK_S``.
-        """
+        """Return when the next ``slow_start`` step is due. The steps of all servers are batched per ``SLOW_START_TICK_S``."""
         due = earliest(health.next_step_at() for health in self._slow_starting.values())
         return None if due is None else max(due, self._last_step_at + SLOW_START_TICK_S)
 
     def expire(self, now: float) -> list[Effect]:
-        """Apply the slow start steps that are due."""
         due = self.deadline()
         if due is None or due > now:
             return []
@@ -319,7 +315,6 @@ class PoolMachine:
     # -- queries -----------------------------------------------------------------------------------------------
 
     def live_weight(self) -> int:
-        """Return the sum of the weights of the servers that are up."""
         return self._live_weight
 
     @property
@@ -384,7 +379,6 @@ class PoolMachine:
     # -- the quorum --------------------------------------------------------------------------------------------
 
     def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
-        """Compare the live weight with the quorum, and apply ``TRANSITIONS``."""
         rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
         effects = rule.action(self, now)
         assert self.state in rule.targets

@@ -5,7 +5,7 @@
     a one-off error, such as a VIP that had to be restored       ``Incident``
     normal operation, such as "Entering MASTER STATE"            ``Log``
 
-They serve both as node effects and as worker messages. The supervisor processes them in ``daemon.component.Daemon.say``.
+They serve both as node effects and as worker messages. The supervisor processes them in ``daemon.component.Daemon.report``.
 """
 
 from __future__ import annotations
@@ -35,10 +35,9 @@ class Incident(Log, frozen=True, tag=True, kw_only=True):
 
 
 class RaiseProblem(msgspec.Struct, frozen=True, tag=True):
-    """Raise or renew a problem. It lasts until its ``ClearProblem``, or until its worker dies and the replacement does not raise
-    it.
+    """Raise or renew a problem. It lasts until its ``ClearProblem``, or until a restarted worker does not raise it again.
 
-    Some problems have no observable end: their symptoms just stop. These expire ``lasts_s`` seconds after the last
+    Some problems have no observable end: their symptoms just stop. These expire ``expires_after_s`` seconds after the last
     ``RaiseProblem``. ``ask`` is a command that gives the administrator more details.
     """
 

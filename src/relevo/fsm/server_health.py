@@ -42,7 +42,6 @@ class ServerHealth(msgspec.Struct):
 
     @property
     def passes(self) -> bool:
-        """Whether no check fails."""
         return not self.failing
 
     @property
@@ -90,7 +89,6 @@ class ServerHealth(msgspec.Struct):
         self.step = previous.step if self.server.slow_start_s else SLOW_START_STEPS
 
     def next_step_at(self) -> float | None:
-        """Return when the next step of a slow start is due."""
         if self.step == SLOW_START_STEPS or not self.up:
             return None
         return self.since + self.server.slow_start_s * self.step / SLOW_START_STEPS

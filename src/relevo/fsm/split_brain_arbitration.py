@@ -34,19 +34,15 @@ class Precedence(enum.Enum):
 
 
 def precedence(ours: InstanceStatus, theirs: InstanceStatus, *, peer_receives_us: bool) -> Precedence:
-    """Return which node is master; ``hears_us`` is whether the peer receives this node's heartbeats."""
+    """Return which node is master; ``peer_receives_us`` is whether the peer receives this node's heartbeats."""
     ours, theirs = _relative_to(ours, theirs), _relative_to(theirs, ours)
     if not peer_receives_us:
         return _one_way_precedence(ours, theirs)
-    if (
-        ours.counterpart_reachable or theirs.counterpart_reachable
-    ):  # one reply is enough: it proves connectivity in both directions
+    if ours.counterpart_reachable or theirs.counterpart_reachable:  # one reply proves connectivity in both directions
         return Precedence.BY_PRIORITY
     if ours.reach is None or theirs.reach is None or ours.counterpart_reachable is None or theirs.counterpart_reachable is None:
         return Precedence.PENDING
-    if (
-        max(ours.reach, theirs.reach) < Reachability.NEIGHBOUR
-    ):  # choosing by priority could lose clients that plain VRRP would serve
+    if max(ours.reach, theirs.reach) < Reachability.NEIGHBOUR:  # choosing by priority could lose clients that plain VRRP serves
         return Precedence.BOTH
     if ours.reach is theirs.reach:
         return Precedence.BY_PRIORITY

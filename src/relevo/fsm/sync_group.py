@@ -52,8 +52,6 @@ class SetMemberState(msgspec.Struct, frozen=True):
 
 
 class GroupTransition(msgspec.Struct, frozen=True):
-    """The group as a whole changed state."""
-
     before: State
     after: State
 
@@ -73,7 +71,6 @@ class SyncGroupMachine:
         self.requesting: set[str] = set()  # members whose master has timed out; a member withdraws when adverts resume
 
     def receive(self, report: MemberReport, now: float) -> list[Effect]:
-        """Process a report; return the effects."""
         if report.symbol is Symbol.REQUEST:
             self.requesting.add(report.name)
         elif report.symbol in (Symbol.BACKUP, Symbol.WITHDRAW):
@@ -100,11 +97,9 @@ class SyncGroupMachine:
         return self._enter(BACKUP)
 
     def deadline(self) -> float | None:
-        """Return ``None``: a group has no timers."""
         return None
 
     def expire(self, now: float) -> list[Effect]:
-        """Return nothing."""
         return []
 
     # Every action takes the reporting member, because the table calls them all with the same signature.

@@ -93,7 +93,6 @@ class SyncPeers:
     # -- inputs and timers -------------------------------------------------------------------------------------
 
     def receive(self, event: Input, now: float) -> list[Effect]:
-        """Process an input; return the effects, in order."""
         match event:
             case MessageReceived():
                 return self._receive_message(event, now)
@@ -123,7 +122,6 @@ class SyncPeers:
         return effects + self._update_in_sync()
 
     def deadline(self) -> float:
-        """When ``expire`` must be called next."""
         return self._hello_at
 
     def expire(self, now: float) -> list[Effect]:
@@ -216,7 +214,6 @@ class SyncPeers:
         return [self._send(RetransmitRequest(peer.session, numbers))] if numbers else []
 
     def _step(self, peer: Peer, symbol: Symbol, body: Body | None, now: float) -> list[Effect]:
-        """Run the action of ``TRANSITIONS`` for the peer's state and the symbol."""
         rule = find_rule(self.TRANSITIONS, peer.state, symbol, peer.source)
         effects = rule.action(self, peer, body, now)
         assert peer.state in rule.targets, f"{symbol} led to {peer.state}"
@@ -409,7 +406,6 @@ class SyncPeers:
         (SYNCED, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),  # earlier batches were not imported
         **ignored(SYNCED, Symbol.HELLO_CURRENT, Symbol.RESYNC_GAP),
     }
-    """(peer state, symbol) → action and possible next states."""
 
 
 class Peer(msgspec.Struct):

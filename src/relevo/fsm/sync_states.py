@@ -69,8 +69,6 @@ class SetRoles(msgspec.Struct, frozen=True):
 
 
 class SendEntries(msgspec.Struct, frozen=True):
-    """Send an IPVS sync message."""
-
     ipvs_message: bytes
 
 
@@ -124,8 +122,6 @@ class InSync(msgspec.Struct, frozen=True):
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """A message was rejected."""
-
     reason: PeerRefusal
 
 

@@ -32,7 +32,6 @@ class ProcessMachine:
         self._due = None
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return self._due
 
     def receive(self, count: int, now: float) -> bool:

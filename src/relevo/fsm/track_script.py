@@ -30,8 +30,6 @@ class State(enum.StrEnum):
 
 
 class Symbol(enum.StrEnum):
-    """Results of a run."""
-
     PASSED = "passed"
     FAILED = "failed"
 
@@ -65,8 +63,7 @@ class ScriptMachine:
         return None if self.state is UNKNOWN else self.state is UP
 
     def reconfigure(self, script: VrrpScript, now: float) -> None:
-        """Apply a reload. As in keepalived, the command is due immediately, because the state that it checks may have changed
-        too.
+        """Apply a reload. As in keepalived, the command is due immediately, because what it checks may have changed too.
 
         The status is kept until the next result. If the command has changed, that result applies without ``rise`` or ``fall``.
         """
@@ -79,7 +76,6 @@ class ScriptMachine:
         return None if self.running else self.due
 
     def start(self, now: float) -> None:
-        """Record that a run starts."""
         self.running = True
         self.due = now + self.script.interval_s
 

@@ -57,9 +57,7 @@ class TrackerEffect(msgspec.Struct, frozen=True):
 
     @property
     def fails(self) -> bool:
-        """Whether the tracker is known to lower the priority. A file has no best value, so it fails while its weight is
-        negative.
-        """
+        """Whether the tracker is known to lower the priority. A file has no best value, so any negative weight fails."""
         best = 0 if self.tracked.kind is TrackerKind.FILE else max(0, _signed(self.tracked))
         return self.value is not None and self.weight < best
 
@@ -73,7 +71,6 @@ class TrackingResult(msgspec.Struct, frozen=True):
 
 
 def tracker_effect(tracked: Tracked, value: int | None) -> TrackerEffect:
-    """Return the effect of a tracker with this value."""
     if value is None:  # an unknown value does not affect the priority
         return TrackerEffect(tracked, value)
     if tracked.kind is TrackerKind.FILE:

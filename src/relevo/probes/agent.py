@@ -35,11 +35,9 @@ class AgentExchange(Exchange[AgentCheck]):
         self._buffer = b""
 
     def opened(self) -> Step:
-        """Send the configured string."""
         return f"{self.check.send}\n".encode() if self.check.send else b""
 
     def received(self, data: bytes) -> Step:
-        """Process the next part of the line."""
         self._buffer += data
         # The first CR or LF ends the line, as for HAProxy.
         line, end, _ = self._buffer.replace(b"\r", b"\n").lstrip(b"\n").partition(b"\n")

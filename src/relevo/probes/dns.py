@@ -21,11 +21,9 @@ class DnsExchange(Exchange[DnsCheck]):
         self._identifier = secrets.randbelow(1 << 16)  # unpredictable, to prevent spoofed responses (RFC 5452 §4.3)
 
     def opened(self) -> Step:
-        """Send the query."""
         return dns.query(self._identifier, self.check.domain, self.check.record_type)
 
     def received(self, data: bytes) -> Step:
-        """Process a datagram."""
         code = dns.response_code(data, self._identifier)
         if code is None:
             return b""

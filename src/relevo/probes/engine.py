@@ -75,7 +75,6 @@ class Engine(Generic[K]):
             self._release(probe)
 
     def close(self) -> None:
-        """Cancel all probes, and close the epoll set."""
         for key in list(self._running):
             self.cancel(key)
         self._waiting.clear()
@@ -201,7 +200,6 @@ class Engine(Generic[K]):
 
 
 async def run_probe(check: NetworkCheck, tls: TlsContexts | None = None) -> Result:
-    """Run ``check`` once, over TLS with the settings of ``tls``."""
     return await run_exchange(create_exchange(check), tls)
 
 

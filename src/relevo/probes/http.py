@@ -77,7 +77,6 @@ class HttpExchange(Exchange[HttpCheck]):
 
     @property
     def socket_options(self) -> SocketOptions:
-        """Whether to use TLS, and with which server name."""
         check = self.check
         if not check.tls:
             return self.default_options
@@ -86,7 +85,6 @@ class HttpExchange(Exchange[HttpCheck]):
         return SocketOptions(tls=True, server_name=name, verify=check.verify)
 
     def opened(self) -> Step:
-        """Return the request."""
         return _request(self.check, self._url, self._host)
 
     def received(self, data: bytes) -> Step:
@@ -103,7 +101,6 @@ class HttpExchange(Exchange[HttpCheck]):
         return result
 
     def closed(self) -> Step:
-        """Process the end of the connection."""
         return self.received(b"")
 
     def _read(self, data: bytes) -> ProbeResponse | None:
@@ -186,7 +183,6 @@ class _Body:
             self._kept += data[: MAX_SEARCHED - len(self._kept)]
 
     def complete(self, status: int) -> ProbeResponse:
-        """Return the finished response."""
         return ProbeResponse(status, self._md5.hexdigest(), bytes(self._kept or b""))
 
 

@@ -31,11 +31,9 @@ class PingExchange(Exchange[PingCheck]):
         self._payload = secrets.token_bytes(PAYLOAD)
 
     def opened(self) -> Step:
-        """Send the echo request."""
         return _HEADER.pack(_REQUEST[self._version], 0, 0, 0, 1) + self._payload
 
     def received(self, data: bytes) -> Step:
-        """Process an ICMP message."""
         if len(data) >= _HEADER.size and data[0] == _REPLY[self._version] and data[_HEADER.size :] == self._payload:
             return Result()
         return b""

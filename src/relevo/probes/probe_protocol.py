@@ -31,8 +31,6 @@ C = TypeVar("C", bound=NetworkCheck)
 
 
 class Transport(enum.Enum):
-    """The kinds of sockets."""
-
     STREAM = "TCP"
     DATAGRAM = "UDP"
     ECHO = "ICMP echo"
@@ -65,7 +63,6 @@ class Exchange(Generic[C]):
 
     @property
     def socket_options(self) -> SocketOptions:
-        """Return the socket that this exchange needs."""
         return self.default_options
 
     def opened(self) -> Step:
@@ -108,5 +105,4 @@ def create_exchange(check: NetworkCheck) -> Exchange[Any]:
 
 
 def supported_checks() -> frozenset[type]:
-    """Return the types of the checks that have an exchange."""
     return frozenset(_EXCHANGES)

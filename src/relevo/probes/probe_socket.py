@@ -251,7 +251,6 @@ _UNREACHABLE: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, er
 
 
 def connection_error_result(error: OSError) -> Result:
-    """Return the result of a connection that failed."""
     match error:  # Python picks the subclass by errno: OSError(ECONNREFUSED, …) is a ConnectionRefusedError
         case ConnectionRefusedError():
             return Result(Failure.REFUSED)

@@ -28,11 +28,9 @@ class SmtpExchange(Exchange[SmtpCheck]):
         self._steps = [("the greeting", b"220", f"HELO {check.helo_name}\r\n"), ("HELO", b"250", "QUIT\r\n"), ("QUIT", b"", "")]
 
     def opened(self) -> Step:
-        """Wait for the greeting."""
         return b""
 
     def received(self, data: bytes) -> Step:
-        """Process the next part of a reply."""
         self._buffer += data
         reply = _REPLY.match(self._buffer)
         if reply is None:

@@ -34,7 +34,7 @@ class TlsContexts:
     def __init__(self, files: TlsFiles = NO_FILES) -> None:
         self.problems = list(files.problems)
         self._files = files
-        self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, named)
+        self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, check_name)
         self._can_verify = bool(files.ca_certificates)
         if files != NO_FILES:
             self.context(verify=True, check_name=True)  # so that problems are known before a check needs it

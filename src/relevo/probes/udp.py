@@ -17,7 +17,6 @@ class UdpExchange(Exchange[UdpCheck]):
     default_options = SocketOptions(Transport.DATAGRAM)
 
     def opened(self) -> Step:
-        """Send the payload."""
         return self.check.payload
 
     def received(self, data: bytes) -> Step:
@@ -33,5 +32,4 @@ class UdpExchange(Exchange[UdpCheck]):
         return Result()
 
     def expired(self) -> Result:
-        """Pass on timeout, unless a reply is required."""
         return super().expired() if self.check.require_reply else Result(detail="not refused")

@@ -26,9 +26,7 @@ class Speaker(Protocol):
     """Reply lines that could not be parsed and were ignored. The caller collects them by assigning an empty set."""
 
     def prepare(self, routes: Collection[BgpRoute]) -> None:
-        """Declare routes that may be announced later, so that a speaker that needs preparation can announce them without
-        delay.
-        """
+        """Declare routes that may be announced later, so that the speaker can then announce them without delay."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
         """Announce exactly these routes for Relevo. The administrator's routes are not changed.
@@ -43,9 +41,7 @@ class Speaker(Protocol):
         """Return whether each neighbour is connected, and the neighbours to which each of these routes is exported."""
 
     async def wait_for_change(self) -> None:
-        """Wait until another program may have changed the announced routes, so that the caller can reconcile before its next
-        poll.
-        """
+        """Wait until another program may have changed the routes, so that the caller can reconcile before its next poll."""
 
     async def close(self) -> None:
         """Close the connection. The routes stay."""

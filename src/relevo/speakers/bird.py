@@ -65,7 +65,6 @@ class Bird:
         self._declared |= {route.prefix: route for route in routes}
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Make BIRD announce exactly these routes."""
         await self._detect_rollback()
         previous = self._written
         file = self._written = bird.render_file(self._declared.values(), routes, self._interface, self._file)
@@ -170,7 +169,6 @@ class Bird:
         return frozenset(route for route in routes if bird.off_switch(route.prefix) not in enabled)
 
     async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Return whether each BGP neighbour is up, and the neighbours to which each of our prefixes is exported."""
         protocols = await self._control.protocols()
         neighbours = {name: protocol.up for name, protocol in protocols.items() if protocol.kind == "BGP"}
         connected = [neighbour for neighbour, up in neighbours.items() if up]
@@ -241,7 +239,6 @@ class ControlClient:
         return bird.load_time_of(reply)
 
     async def wait_for_change(self) -> None:
-        """Wait until BIRD has loaded another configuration."""
         try:
             async with _connect(self._path) as connection:
                 previous = ""

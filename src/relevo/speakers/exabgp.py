@@ -113,7 +113,6 @@ class ExaBgp:
         return frozenset(routes - incomplete)
 
     async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Return whether each neighbour is connected, and the connected neighbours that get each of our prefixes."""
         peers, table = await self._request(exabgp.SHOW_NEIGHBOURS, exabgp.SHOW_ROUTES)
         neighbours = exabgp.peers_of(peers)
         our_routes = frozenset(routes)

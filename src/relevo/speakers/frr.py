@@ -39,7 +39,6 @@ class Frr:
         """Do nothing: FRR needs no preparation."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Make FRR announce exactly these routes."""
         self._announced = None
         running = await self._running_config("bgpd")
         entries = frr.entries_in(running)
@@ -94,7 +93,6 @@ class Frr:
         return frozenset(routes)
 
     async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Return whether each neighbour is connected, and the neighbours that get each of our prefixes."""
         # Query by prefix, not by neighbour: a neighbour may get the full Internet routing table.
         summary, *replies = await self._request("bgpd", "show bgp summary json", *map(frr.show_bgp_route, routes))
         exported = {route.prefix: frr.advertised_to(reply) for route, reply in zip(routes, replies, strict=True)}

@@ -134,7 +134,6 @@ class Actions:
     # -- timers ------------------------------------------------------------------------------------------------
 
     def skew_s(self) -> float:
-        """Return the skew time for the current priority and interval."""
         return timers.skew_s(self.instance.version, self.priority, self.master_interval_s)
 
     def master_down_s(self) -> float:
@@ -381,10 +380,8 @@ class Actions:
     def step_down_by_heartbeat(self, master: PreferredMaster, now: float) -> list[Effect]:
         """Step down for a master that has precedence according to heartbeats. This also completes a planned failover."""
         self.preemption.suppressed = self.state is State.HANDING_OVER
-        effects: list[Effect] = [
-            Log(f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {master.reason}")
-        ]
-        effects += self._become_backup(now, master.reason)
+        text = f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {master.reason}"
+        effects: list[Effect] = [Log(text), *self._become_backup(now, master.reason)]
         return effects + self._defer(master.source, master.priority, now)
 
     # -- taking over -------------------------------------------------------------------------------------------
@@ -475,10 +472,8 @@ class Actions:
         clients.
         """
         instance = self.instance
-        was_missed = stall.seconds > min(
-            (instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s
-        )
-        if was_missed and self._timers.get(Symbol.GARP_TIMER) is None:
+        shortest_missed_s = min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s)
+        if stall.seconds > shortest_missed_s and self._timers.get(Symbol.GARP_TIMER) is None:
             self._garp_count = instance.garp.repeat
             self._timers.set(Symbol.GARP_TIMER, now + LISTEN_INTERVALS * instance.advert_interval_s)
         return []

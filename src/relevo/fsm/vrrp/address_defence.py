@@ -17,7 +17,6 @@ class AddressDefence:
 
     MIN_DELAY_S: Final = 1.0
     MAX_DELAY_S: Final = 600.0
-    """The minimum and maximum delay between announcements."""
     RESET_AFTER_S: Final = 60.0
     """Seconds without a claim after which the next claim begins a new conflict."""
     MAX_COUNTER_ANNOUNCEMENTS: Final = 2
@@ -35,11 +34,8 @@ class AddressDefence:
     @property
     def yields_until(self) -> float:
         """The time before which this master must announce nothing."""
-        return (
-            self._last_conflict_at + self.CONFLICT_TIMEOUT_S
-            if self._counter_announcements >= self.MAX_COUNTER_ANNOUNCEMENTS
-            else -math.inf
-        )
+        has_given_up = self._counter_announcements >= self.MAX_COUNTER_ANNOUNCEMENTS
+        return self._last_conflict_at + self.CONFLICT_TIMEOUT_S if has_given_up else -math.inf
 
     def record_takeover(self, now: float, *, after_timeout: bool) -> None:
         """Record a takeover. A timed-out master that counters is alive and has the connections, so it wins immediately."""
@@ -56,7 +52,6 @@ class AddressDefence:
         return max(now + interval_s, self._pause_ends_at)
 
     def record_announcement(self, now: float) -> None:
-        """Record that this master has announced the VIPs again."""
         self._announced_last = True
         self._pause_ends_at = now + self._pause_s
         self._pause_s = min(2 * self._pause_s, self.MAX_DELAY_S)

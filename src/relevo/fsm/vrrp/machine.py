@@ -17,10 +17,10 @@ Two states are not in the RFC:
   one advert interval. The RFC and keepalived remove the VIPs first, so no router serves them during the skew time.
 * **HANDING_OVER.** The same for a planned failover. It ends in BACKUP, or in MASTER if no other router takes over.
 
-The inputs are adverts that passed ``wire.vrrp.admit``, faults, the effective priority, sync group commands, and time. Each is
-classified into one symbol. An advert with priority 0 and one with a lower priority are different symbols, so no action compares
-priorities. ``has_addresses`` is true while the node must hold the VIPs; the node configures them on interfaces, runs scripts and
-sends email.
+The inputs are adverts that passed ``wire.vrrp.check_advert``, faults, the effective priority, sync group commands, and time. Each
+is classified into one symbol. An advert with priority 0 and one with a lower priority are different symbols, so no action
+compares priorities. ``has_addresses`` is true while the node must hold the VIPs; the node configures them on interfaces, runs
+scripts and sends email.
 """
 
 from __future__ import annotations
@@ -107,9 +107,7 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.CLAIM): Rule(Actions.on_master_announcement, (BACKUP,)),
         (BACKUP, Symbol.GROUP_MASTER): Rule(Actions.take_over_with_group, (MASTER,)),
         (BACKUP, Symbol.GROUP_BACKUP): Rule(Actions.wait_again, (BACKUP,)),
-        (BACKUP, Symbol.PLANNED_FAILOVER): Rule(
-            Actions.suppress_preemption, (BACKUP,)
-        ),  # do not preempt the target of a failover
+        (BACKUP, Symbol.PLANNED_FAILOVER): Rule(Actions.suppress_preemption, (BACKUP,)),  # do not preempt the failover target
         (BACKUP, Symbol.ALLOW_PREEMPTION): Rule(Actions.allow_preemption, (BACKUP,)),
         (BACKUP, Symbol.RECONFIGURE): Rule(Actions.retime_backup, (BACKUP,)),
         (BACKUP, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
@@ -201,16 +199,13 @@ class VrrpMachine(Actions):
     # -- common state machine interface ------------------------------------------------------------------------
 
     def receive(self, event: Input, now: float) -> list[Effect]:
-        """Process an input; return effects in order."""
         symbol = self._classify(event)
         return [] if symbol is None else self._step(symbol, event, now)
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return self._timers.deadline()
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         effects: list[Effect] = []
         while (timer := self._timers.pop_due(now)) is not None:
             effects += self._step(timer, None, now)

@@ -91,7 +91,7 @@ class AdvertReceived(msgspec.Struct, frozen=True):
 
 
 class VipClaimed(msgspec.Struct, frozen=True):
-    """Another host, with MAC address ``hardware_address``, used or ``announced`` the VIP ``address``."""
+    """Another host, with MAC address ``mac``, used or ``announced`` the VIP ``address``."""
 
     address: str
     mac: bytes
@@ -196,8 +196,6 @@ Input = (
 
 
 class SendAdvert(msgspec.Struct, frozen=True):
-    """Send an advert with this priority."""
-
     priority: int
 
 
