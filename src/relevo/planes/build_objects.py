@@ -22,7 +22,6 @@ class Target(NamedTuple):
     commands: Callable[[Path], Sequence[Command]]
 
     def is_stale(self) -> bool:
-        """Whether the object is missing or older than a source."""
         return not self.path.exists() or any(source.stat().st_mtime > self.path.stat().st_mtime for source in self.sources)
 
     def make(self) -> str:

@@ -45,7 +45,6 @@ def host_limitations(
 
 
 def _nat_versions(configuration: Configuration | None) -> set[int]:
-    """Return the IP versions of the servers that are reached by NAT."""
     if configuration is None:
         return {4}  # most hosts do not forward IPv6, and do not need to
     servers = (server for server in configuration.possible_servers() if server.forwarding is Forwarding.NAT)

@@ -101,7 +101,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class PlaneEvent(msgspec.Struct, frozen=True):
-    """A log message or, if ``subject`` names a subject, a problem. ``affects_traffic`` is set if the problem affects traffic.
+    """A log message or, if ``subject`` is set, a problem. ``affects_traffic`` is set if the problem affects traffic.
 
     A problem is reported again after each ``observe`` for as long as it lasts.
     """

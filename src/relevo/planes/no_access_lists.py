@@ -10,17 +10,13 @@ class NoAccessLists:
     """Mixin without access lists. ``relevo check`` reports the keywords that have no effect."""
 
     async def change_access(self, change: AccessChange, limit: int) -> AccessListSummary:
-        """Raise ``PlaneError``."""
         raise PlaneError("deny and allow lists require the ebpf data plane", hint="use the host's firewall instead")
 
     async def read_access(self, chunk: AccessPart) -> ListRead:
-        """Do nothing."""
         return ListRead()
 
     def access_counts(self) -> tuple[int, int]:
-        """Return zeros."""
         return 0, 0
 
     def fully_denied_families(self) -> tuple[str, ...]:
-        """Return no IP version."""
         return ()

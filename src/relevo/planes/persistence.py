@@ -29,7 +29,6 @@ class Template(msgspec.Struct):
     """Number of open connections. The template does not expire while there are any."""
 
     def is_live(self, now: float) -> bool:
-        """Whether the template is still in effect."""
         # IPVS also keeps a template with connections, but extends it a minute at a time (ip_vs_conn_expire).
         return self.controlled > 0 or self.expires_at > now
 
@@ -59,20 +58,17 @@ class Templates(dict[int, Template]):
         self.pop(network).server.templates -= 1
 
     def clear(self) -> None:
-        """Remove all templates."""
         for template in self.values():
             template.server.templates -= 1
         super().clear()
 
     def expire(self, now: float) -> None:
-        """Remove the templates that have expired."""
         # ``is_live`` is inlined: for a million templates, the calls would stall every connection for a tenth of a second.
         expired = [network for network, template in self.items() if template.expires_at <= now and not template.controlled]
         for network in expired:
             self.remove(network)
 
     def forget(self, server: Server) -> None:
-        """Remove the templates of a server."""
         if server.templates:
             for network in [network for network, template in self.items() if template.server is server]:
                 self.remove(network)
@@ -85,7 +81,6 @@ def network_of(client: int, service: ServiceEntry) -> int:
 
 
 def to_connection(service: ServiceEntry, network: int, template: Template, now: float) -> Connection:
-    """Return a template as it appears in the list of connections."""
     return Connection(
         protocol=service.key.protocol,
         client=Endpoint(client_address(network, service.key), 0),

@@ -296,7 +296,6 @@ class ServiceTable:
             server.update_overload()
 
     def expire(self, now: float) -> None:
-        """Remove persistence templates that have expired."""
         for service in self.services.values():
             service.templates.expire(now)
 

@@ -50,9 +50,8 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     if service.scheduler not in capabilities.schedulers:
         message = f"{name}: {plane} does not support scheduler '{service.scheduler}': wlc is used"
         yield UnsupportedFeature("lb_algo", message, f"supported schedulers: {' '.join(sorted(capabilities.schedulers))}")
-    if not capabilities.any_port and any(
-        key.endpoint.port == 0 and not key.mark for key in service.keys
-    ):  # a mark has port 0 too
+    # A firewall mark has port 0 too.
+    if not capabilities.any_port and any(key.endpoint.port == 0 and not key.mark for key in service.keys):
         yield UnsupportedFeature("virtual_server", f"{name}: {plane} does not support wildcard ports", "specify a port")
     if not capabilities.marks and any(key.mark for key in service.keys):
         yield UnsupportedFeature(
@@ -88,9 +87,8 @@ def _check_one_packet(service: VirtualServer, capabilities: Capabilities) -> Ite
 
 def _check_forwarding(service: VirtualServer, capabilities: Capabilities) -> Iterator[UnsupportedFeature]:
     name, plane = service.name, f"data plane '{capabilities.name}'"
-    for tunnel in sorted(
-        {_tunnel_of(server) for server in service.possible_servers if not _supports_tunnel(capabilities, server)}
-    ):
+    unsupported = {_tunnel_of(server) for server in service.possible_servers if not _supports_tunnel(capabilities, server)}
+    for tunnel in sorted(unsupported):
         kinds = " ".join(sorted(capabilities.tunnels))
         message = f"{name}: {plane} does not support tunnel type {tunnel}: its servers are ignored"
         yield UnsupportedFeature("lb_kind", message, f"supported types: {kinds}, without checksums" if kinds else "use NAT or DR")

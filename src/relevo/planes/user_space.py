@@ -43,19 +43,15 @@ class UserSpacePlane(NoAccessLists):
         return ""
 
     async def complete_sync(self) -> int:
-        """Return 0: there is nothing to send."""
         return 0
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        """Return ``None``: there is no connection sync."""
         return None
 
     async def settings(self) -> PlaneSettings:
-        """Return zeros: there is no table size and no timeout."""
         return PlaneSettings()
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Reject any timeout."""
         return "this data plane has no configurable timeouts" if timeouts != PlaneTimeouts() else ""
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
@@ -63,7 +59,6 @@ class UserSpacePlane(NoAccessLists):
         return []
 
     def attachments(self) -> tuple[str, ...]:
-        """Return nothing: the data plane attaches to no interface."""
         return ()
 
     def drop_counters(self) -> dict[str, int]:

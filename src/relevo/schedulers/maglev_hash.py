@@ -21,7 +21,6 @@ class MaglevHash(Scheduler):
         self._table: list[int] = []
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Rebuild the table if servers or weights have changed."""
         remaining = [server for server in servers if server is not removed]
         weights = {id(server): server.weight or self._last_weights.get(id(server), 0) for server in remaining}
         if remaining == self._servers and weights == self._last_weights:
@@ -30,7 +29,6 @@ class MaglevHash(Scheduler):
         self._table = maglev.fill([server.hash_key for server in remaining], list(weights.values()), self.size)
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        """Look up the client's slot."""
         if not self._servers or self._table[0] < 0:
             return None
         size = len(self._table)

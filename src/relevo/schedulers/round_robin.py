@@ -24,7 +24,6 @@ class RoundRobin(Scheduler):
             self._last = servers[index - 1] if index > 0 else None
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        """Walk the list once, from the server after the last pick."""
         index, count = self._index, len(servers)
         if not 0 <= index < count or servers[index] is not self._last:
             index = _index(servers, self._last)

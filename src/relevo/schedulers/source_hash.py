@@ -44,12 +44,10 @@ class SourceHash(Scheduler):
         self._buckets: list[Candidate] = []
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Rebuild the table."""
         remaining = [server for server in servers if server is not removed]
         self._buckets = [remaining[index] for index in fill([server.weight for server in remaining])]
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        """Look up the client's bucket."""
         if not self._buckets:
             return None
         offset = port if "sh-port" in self.flags else 0

@@ -161,9 +161,7 @@ class AccessLists:
             return _summary(part, partial_file.tally)
 
     def _replace(self, access: Access, unwritten: set[bytes]) -> None:
-        """Update the map to match a file. ``unwritten`` starts as the file's keys; keys that need no write are removed from
-        it.
-        """
+        """Update the map to match a file. ``unwritten`` starts as the file's keys, and loses those that need no write."""
         counts: Counter[int] = Counter()  # counts the entries that stay
         # These are deleted after the loop, because the kernel continues an iteration from the last key that it returned.
         stale = []  # no longer in the file

@@ -37,12 +37,10 @@ class Allocator:
         self._free[index : index + 1] = [remainder for remainder in remainders if remainder]
 
     def free(self, first: int, count: int) -> None:
-        """Free a range; it becomes available at the next ``reclaim``."""
         if count:
             self._pending.append(range(first, first + count))
 
     def reclaim(self) -> None:
-        """Make freed ranges available, merged with adjacent ones."""
         merged: list[range] = []
         for free in sorted(self._free + self._pending, key=lambda entries: entries.start):
             if merged and merged[-1].stop == free.start:

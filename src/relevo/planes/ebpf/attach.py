@@ -231,7 +231,6 @@ class Attacher:
                 self._redirect_targets.update(_u32(device.index), _u32(device.index))
 
     def detach(self) -> None:
-        """Detach the programs from every interface."""
         for attachment in self._attachments.values():
             if Hook.TC in attachment.hooks:
                 remove_filter(attachment.index)
@@ -281,12 +280,10 @@ PRIORITY: Final = traffic_control.PRIORITY
 
 
 def filter_priorities(index: int) -> set[int]:
-    """Return the priorities of an interface's ingress filters."""
     return {traffic_control.priority_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index)}
 
 
 def filter_program_ids(index: int) -> set[int]:
-    """Return the IDs of the programs that an interface's ingress filters run."""
     return {traffic_control.program_of(reply) for reply in request_once(ROUTE, traffic_control.list_filters, index)} - {0}
 
 
@@ -301,7 +298,7 @@ def add_filter(index: int, program: int) -> None:
     try:
         request_once(ROUTE, traffic_control.add_clsact, index)
     except NetlinkError as error:
-        if error.errno != errno.EEXIST:  # the qdisc already exists
+        if error.errno != errno.EEXIST:
             raise OSError(error.errno, f"cannot add the clsact qdisc: {error.strerror}") from error
     try:
         request_once(ROUTE, traffic_control.replace_filter, index, PRIORITY, program, "relevo")

@@ -31,7 +31,6 @@ FLAGS: Final = (
 
 
 def _zig() -> Path | None:
-    """Return the directory of the ``ziglang`` wheel, ``None`` if it is not installed."""
     spec = importlib.util.find_spec("ziglang")
     return Path(spec.submodule_search_locations[0]) if spec is not None and spec.submodule_search_locations else None
 
@@ -61,7 +60,6 @@ def _commands(program: str, target: Path) -> list[list[str]]:
 
 
 def main() -> int:
-    """Build the programs that are stale; return 0, or 1 after a message when one cannot be built."""
     sources = tuple(SOURCES.iterdir())
     return build(Target(object_file(program), sources, partial(_commands, program)) for program in PROGRAMS)
 

@@ -13,7 +13,6 @@ from typing import Final
 from relevo.planes.ebpf.layout import Address, Connection
 
 ETHERNET: Final = 14
-"""Bytes of an Ethernet header."""
 INSERT_MAX: Final = 32
 """Maximum connections per request. A request must fit in one page."""
 
@@ -46,8 +45,6 @@ class Outcome(enum.IntEnum):
 
 
 class InsertItem(LittleEndianStructure):
-    """A connection to insert, and its result."""
-
     _fields_ = [("connection", Connection), ("place", c_uint32), ("outcome", c_uint32)]
 
 

@@ -34,8 +34,6 @@ NO_XDP: Final = frozenset(
 
 
 class Device(msgspec.Struct, frozen=True):
-    """An interface that may carry balanced traffic."""
-
     name: str
     index: int
     kind: str

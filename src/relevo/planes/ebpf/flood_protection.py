@@ -1,7 +1,7 @@
 """Configures and reads the flood protection of the eBPF data plane. Each service has two optional mechanisms:
 
-    guard    ``syn_challenge``: during a SYN flood, new clients must verify their address   (``bpf/syn_challenge.h``)
-    limit    ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix             (``bpf/source_limit.h``)
+    guards   ``syn_challenge``: during a SYN flood, new clients must verify their address   (``bpf/syn_challenge.h``)
+    limits   ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix             (``bpf/source_limit.h``)
 
 The eBPF programs activate and deactivate the SYN challenge themselves, so it also works while no daemon runs. This module only
 writes their settings into memory-mapped maps and reads their counters. Times in the maps are 32-bit jiffies, which wrap around.
@@ -74,7 +74,6 @@ class FloodProtections:
         self.rotate_keys()
 
     def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
-        """Read a service's flood protection settings back from the maps."""
         syn_proof = int(self._challenges[number].above) if flags & ServiceFlag.SYN_PROOF else None
         if not flags & ServiceFlag.LIMITED:
             return Shield(syn_proof=syn_proof)
@@ -124,7 +123,6 @@ class FloodProtections:
         )
 
     def refused_recently(self, number: int, flags: int) -> bool:
-        """Whether a service has refused a source within ``RECENT_S``."""
         if not flags & ServiceFlag.LIMITED:
             return False
         limit = self._limits[number]

@@ -2,7 +2,7 @@
 
     attach             attaches the programs to every interface
     netfilter          lets the firewall filter new connections
-    ``IpsecPolicies``       sends packets to IPsec-protected networks through the kernel's stack
+    IpsecPolicies      sends packets to IPsec-protected networks through the kernel's stack
     loopback_sysctls   sets the sysctls of ``lo`` that the programs need
     local_ports        gives FULLNAT source ports that the kernel does not use
 
@@ -39,7 +39,7 @@ ADDRESS_CHANGES: Final = 0x10 | 0x40 | 0x100 | 0x400  # RTMGRP_IPV4_IFADDR, IPV4
 
 
 class HostIntegration:
-    """The host setup of an instance. Callers of ``refresh`` and ``follow`` hold the lock ``lock``. Events go to ``report``."""
+    """The host setup of an instance. Callers of ``refresh`` and ``configure`` hold ``lock``. Events go to ``report``."""
 
     def __init__(
         self, instance: Instance, table: Table, hooks: str, lock: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
@@ -47,7 +47,7 @@ class HostIntegration:
         self._table = table
         self._lock = lock
         self._report = report
-        self._last_events: list[PlaneEvent] = []  # from the last ``follow``
+        self._last_events: list[PlaneEvent] = []  # from the last ``configure``
         self.attacher = Attacher(instance, hooks)
         self._netfilter = NetfilterProgram(instance)
         self._policies = IpsecPolicies(instance.maps["policies"], instance.maps["neighbours"])
@@ -165,7 +165,6 @@ class IpsecPolicies:
         self._changes = NetlinkMonitor(XFRM, xfrm.POLICY_CHANGES, self._read)
 
     def monitor(self) -> None:
-        """Monitor the policies on the running event loop."""
         self._changes.subscribe()
 
     def _read(self) -> None:
@@ -184,7 +183,6 @@ class IpsecPolicies:
                 self._neighbours.update(index.to_bytes(4, "little"), bytes(self._neighbours.value_size))
 
     def close(self) -> None:
-        """Stop monitoring the policies."""
         self._changes.close()
 
 

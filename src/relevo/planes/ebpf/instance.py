@@ -65,8 +65,6 @@ INVERTED_SYSCTL: Final = "expire_nodest_conn"
 
 @dataclass(slots=True)
 class Instance:
-    """The open maps and programs of one pin directory."""
-
     path: Path
     maps: dict[str, Map]
     programs: dict[str, int]
@@ -131,7 +129,6 @@ class Instance:
         return reached if reached < buckets else None
 
     def trace(self, request: TraceRequest) -> TraceRequest:
-        """Run a trace request; return it with the result fields filled in."""
         data = syscall.test_run(self.programs["relevo_trace"], bytes(request)).data
         return TraceRequest.from_buffer_copy(data)
 
@@ -165,7 +162,6 @@ class Instance:
                 self.settings.timeout[state] = jiffies_of(seconds, self.settings.hz)
 
     def timeouts(self) -> PlaneTimeouts:
-        """Return the current timeouts."""
         states = (TcpState.ESTABLISHED, TcpState.FIN_WAIT, TcpState.UDP)
         return PlaneTimeouts(*(self.settings.timeout[state] // self.settings.hz for state in states))
 

@@ -336,8 +336,6 @@ class SettingFlag(enum.IntFlag):
 
 
 class Settings(_Value):
-    """Settings of the whole instance."""
-
     _fields_ = [
         ("version", c_uint32),
         ("flags", c_uint32),
@@ -374,7 +372,7 @@ def signed(jiffies: int) -> int:
 
 
 def port_to_network(port: int) -> int:
-    """Return a port with its two bytes swapped (network order on a little-endian machine)."""
+    """Swap a port's two bytes, which gives network order on a little-endian machine."""
     return port >> 8 | (port & 0xFF) << 8
 
 

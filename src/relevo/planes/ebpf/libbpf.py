@@ -79,8 +79,6 @@ def require_programs() -> None:
 
 
 class Object:
-    """An open object file; ``size`` and ``reuse`` configure its maps before ``load``."""
-
     def __init__(self, path: Path) -> None:
         self._library = library()
         self._path = path
@@ -104,7 +102,6 @@ class Object:
         return self._handles("bpf_object__next_map", "bpf_map__name")
 
     def size(self, sizes: Mapping[str, int]) -> None:
-        """Set the number of entries of maps, by name."""
         maps = self._maps()
         for name, entries in sizes.items():
             if name in maps:

@@ -184,7 +184,6 @@ def measure_hz(instance: Instance) -> int:
 
 
 def _update_links(links: Path, programs: Mapping[str, int]) -> None:
-    """Update existing links to the current programs."""
     for file in links.glob("*"):
         program = programs.get(f"relevo_{file.name.split('-')[0]}")
         if program is None:

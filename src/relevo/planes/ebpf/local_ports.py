@@ -16,7 +16,6 @@ RANGE: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 RESERVED: Final = Path("/proc/sys/net/ipv4/ip_local_reserved_ports")
 FIRST, LAST = 1024, 65_535
 DEFAULT_RANGE: Final = (32_768, 60_999)
-"""The kernel's default ephemeral port range."""
 MIN_PORTS: Final = 8192
 """Minimum number of ports, which is the number of clients that can be connected to one server at a time."""
 DYNAMIC_PORTS: Final = range(49_152, LAST + 1)
@@ -29,8 +28,6 @@ def choose(low: int, high: int) -> range:
 
 
 class LocalPorts:
-    """FULLNAT's source ports on this host."""
-
     def __init__(self) -> None:
         self._reserved = Sysctl(RESERVED)
 
@@ -58,5 +55,4 @@ class LocalPorts:
         return DYNAMIC_PORTS, PlaneEvent(f"ebpf: {shortage}; reserved {reservation} in net.ipv4.ip_local_reserved_ports")
 
     def restore(self) -> None:
-        """Release the reserved ports."""
         self._reserved.restore()

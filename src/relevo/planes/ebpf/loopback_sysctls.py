@@ -51,13 +51,11 @@ class SourceValidation:
         """Turn ``accept_local`` on, and loosen a strict ``rp_filter``."""
         with contextlib.suppress(OSError):  # if the sysctls are read-only, only packets sent through the stack are lost
             self._accept_local.change("1")
-            if (
-                max(_read(_sysctl_path(4, "all", "rp_filter")), self._rp_filter.read()) == STRICT
-            ):  # the kernel uses the larger value
+            all_interfaces = _read(_sysctl_path(4, "all", "rp_filter"))
+            if max(all_interfaces, self._rp_filter.read()) == STRICT:  # the kernel uses the larger value
                 self._rp_filter.change(LOOSE)
 
     def restore(self) -> None:
-        """Restore the previous values."""
         self._accept_local.restore()
         self._rp_filter.restore()
 
@@ -86,9 +84,7 @@ def _enable_forwarding(family: int) -> str:
 
 
 def interface_with_ra_route() -> str:
-    """Return an interface with a route from a router advertisement and ``accept_ra`` below 2, or an empty string. The kernel
-    deletes such routes when any interface begins to forward IPv6.
-    """
+    """Return an interface whose RA routes the kernel would delete if any interface forwarded IPv6, or an empty string."""
     for route in _ROUTES.read_bytes().splitlines():  # the name of an interface may be in any encoding
         *_, flags, interface = route.split()
         is_advertised = int(flags, 16) & (RTF_DEFAULT | RTF_ADDRCONF)

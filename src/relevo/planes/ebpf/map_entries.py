@@ -39,7 +39,6 @@ FORWARDING_OF: Final = {number: forwarding for forwarding, number in FORWARDINGS
 TUNNELS: Final = {kind: TunnelNumber[kind.name] for kind in TUNNEL_KINDS}
 TUNNEL_OF: Final = {number: kind for kind, number in TUNNELS.items()}
 HASH_SCHEDULERS: Final = frozenset((SchedulerNumber.SH, SchedulerNumber.DH, SchedulerNumber.MH))
-"""Schedulers that read a hash table."""
 
 _COUNTERS: Final = struct.Struct("<5Q")
 COUNTER_NAMES: Final = ("connections", "packets_in", "packets_out", "bytes_in", "bytes_out")
@@ -51,8 +50,6 @@ def known_scheduler(name: str) -> SchedulerNumber:
 
 
 class Server(msgspec.Struct, eq=False):
-    """A server of a service."""
-
     entry: ServerEntry
     number: int
     """Its slot in ``servers``."""
@@ -93,7 +90,6 @@ class AddressFilter:
         self._references: Counter[int] = Counter()  # the number of addresses that share each bit
 
     def add(self, address: str) -> None:
-        """Set the bit of an address."""
         bit = filter_bit(packed(address))
         self._references[bit] += 1
         self._bits[bit >> 3] |= 1 << (bit & 7)
@@ -147,7 +143,6 @@ def is_ipv6(value: ServiceValue) -> bool:
 
 
 def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
-    """Read a service back from its slot."""
     address = address_text(bytes(value.address.bytes))
     prefix_length = int.from_bytes(bytes(value.mask.bytes), "big").bit_count()
     scheduler = {SchedulerNumber.SH: "sh", SchedulerNumber.MH: "mh"}.get(value.scheduler, "")
@@ -173,7 +168,6 @@ def service_entry(value: ServiceValue, hz: int, shield: Shield) -> ServiceEntry:
 
 
 def server_entry(value: ServerValue, local_addresses: tuple[str, ...]) -> ServerEntry:
-    """Read a server back from its slot."""
     return ServerEntry(
         endpoint=Endpoint(address_text(bytes(value.address.bytes)), port_from_network(value.port)),
         weight=value.weight,

@@ -21,8 +21,6 @@ LOAD_FACTOR: Final = 0.5
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """The capacity of an instance."""
-
     connections: int = 524_288
     services: int = 4096
     servers: int = 16_384  # total for all services

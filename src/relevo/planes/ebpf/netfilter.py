@@ -44,8 +44,6 @@ DEFRAGMENT: Final = 1
 
 
 class NetfilterProgram:
-    """The netfilter program of one instance, which runs after the host's firewall."""
-
     def __init__(self, instance: Instance) -> None:
         self._instance = instance
         self._links = instance.path / LINKS
@@ -86,7 +84,7 @@ class NetfilterProgram:
         self._instance.set_flag(SettingFlag.LATE_MARKS, on=marks)
 
     def _on_ruleset_change(self) -> None:
-        """Enable firewall checks at once, in case this is a ban. If not, new connections are 10 % slower until ``follow``."""
+        """Enable firewall checks at once, in case this is a ban. If not, new connections are 10 % slower until ``update``."""
         self._firewall.chains_changed = True
         self._instance.set_flag(SettingFlag.FILTERS, on=True)
 

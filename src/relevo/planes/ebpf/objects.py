@@ -14,5 +14,4 @@ PROGRAMS: Final = (*REQUIRED, "filters")
 
 
 def object_file(program: str) -> Path:
-    """Return the path of a program's object file."""
     return OBJECTS / f"{program}.bpf.o"

@@ -75,11 +75,9 @@ class RingBuffer:
         return mmap.mmap(self.descriptor, length, mmap.MAP_SHARED, mmap.PROT_READ, offset=offset)
 
     def discard_all(self) -> None:
-        """Discard all records in the ring."""
         self._consumed[0] = self._produced[0]
 
     def close(self) -> None:
-        """Unmap the ring."""
         self._consumed.release()  # an mmap cannot be closed while views of it exist
         self._produced.release()
         for memory in (self._consumer_page, self._producer_page, self._data):

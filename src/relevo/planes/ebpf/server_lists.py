@@ -50,7 +50,6 @@ class ServerLists:
         service.written = self._read(service.value.server_list)
 
     def reclaim(self) -> None:
-        """Reuse the ranges that were freed before this call."""
         self._allocator.reclaim()
 
     def publish(self, service: Service) -> None:
@@ -112,9 +111,7 @@ class ServerLists:
     # -- memory ------------------------------------------------------------------------------------------------
 
     def _store(self, numbers: Sequence[int], description: str) -> int:
-        """Write server indices to a free range; return the word that describes it. ``MemoryError`` if ``description`` does not
-        fit.
-        """
+        """Write server indices to a free range; return the word that describes it. ``MemoryError`` if they do not fit."""
         if not numbers:
             return 0
         first = self._allocator.allocate(len(numbers))

@@ -33,8 +33,6 @@ _ServerKey = tuple[ServiceKey, Endpoint]
 
 
 class ServerSlots:
-    """The array ``servers`` of an instance."""
-
     def __init__(self, instance: Instance) -> None:
         self._maps = instance.maps
         self._values = MmapArray(instance.maps["servers"], ServerValue)

@@ -16,8 +16,6 @@ ADDRESS_BYTES: Final = 16
 
 
 class SnatAddresses:
-    """The array ``snat_addresses`` of an instance."""
-
     def __init__(self, array: Map) -> None:
         self.capacity = array.max_entries
         self._memory = array.mapped()
@@ -38,6 +36,5 @@ class SnatAddresses:
         return used
 
     def read_range(self, first: int, count: int) -> tuple[str, ...]:
-        """Return the addresses in a range."""
         offsets = range(first * ADDRESS_BYTES, (first + count) * ADDRESS_BYTES, ADDRESS_BYTES)
         return tuple(address_text(self._memory[begin : begin + ADDRESS_BYTES]) for begin in offsets)

@@ -270,7 +270,6 @@ class SyncDaemon:
             self._schedule_peers(self._peers)
 
     def _drop_peers(self) -> None:
-        """Discard all peer state, and cancel any sync in progress."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

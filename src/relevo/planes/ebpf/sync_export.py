@@ -54,7 +54,6 @@ class Exporter:
         self.is_enabled, self._left_over = on, False
 
     def close(self) -> None:
-        """Send the entries left in the ring, and stop."""
         self.set_enabled(on=False)
         self._ring.close()
 

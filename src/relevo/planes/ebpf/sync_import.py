@@ -68,7 +68,6 @@ class Target(msgspec.Struct):
     """The bytes of the struct from the virtual port on."""
 
     def connection(self, client: bytes, port: int) -> bytes:
-        """Return the complete struct for a client."""
         return b"".join((client if len(client) == 16 else MAPPED + client, self.virtual, port.to_bytes(2, "big"), self.tail))
 
 
@@ -153,7 +152,6 @@ class SyncImport(msgspec.Struct):
     # -- lookup -----------------------------------------------------------------------------------------------
 
     def _target(self, entry: Entry) -> Target | None:
-        """Return the cached target of an entry, or look it up."""
         key = _target_key(entry)
         target = self._targets.get(key)
         if target is not None and target.server.value.generation == target.generation:

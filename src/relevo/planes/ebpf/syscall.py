@@ -125,7 +125,6 @@ def get(path: str) -> int:
 
 @contextlib.contextmanager
 def opened(path: Path) -> Iterator[int]:
-    """Open a pinned object for the duration of the context."""
     descriptor = get(str(path))
     try:
         yield descriptor
@@ -194,7 +193,6 @@ class Map:
 
     @classmethod
     def open(cls, path: str) -> Map:
-        """Open a pinned map."""
         return cls(get(path))
 
     def close(self) -> None:
@@ -211,7 +209,6 @@ class Map:
             return self._value.raw
 
     def per_cpu(self, key: bytes) -> list[bytes]:
-        """Return each CPU's value at ``key``."""
         values = self.lookup(key) or bytes(len(self._value))
         return [values[begin : begin + self.value_size] for begin in range(0, len(values), self._stride)]
 
@@ -223,7 +220,7 @@ class Map:
             bpf(Command.MAP_UPDATE_ELEM, self._element, "map update")
 
     def delete(self, key: bytes) -> bool:
-        """Remove ``key``; False when it was not there."""
+        """Remove ``key``; return whether it existed."""
         with self._lock:
             self._key.raw = key.ljust(len(self._key), b"\0")
             try:
@@ -269,7 +266,6 @@ class Map:
             attr.in_batch = attr.out_batch
 
     def update_many(self, keys: bytes, values: bytes, count: int) -> None:
-        """Set the values at ``count`` keys."""
         self._change_many(Command.MAP_UPDATE_BATCH, keys, values, count)
 
     def delete_many(self, keys: bytes, count: int) -> None:
@@ -322,7 +318,6 @@ class _ProgramInfo(Structure):
 
 
 def program_id(program: int) -> int:
-    """Return a program's kernel ID."""
     info = _ProgramInfo()
     read_info(program, info, "program info")
     return int(info.id)

@@ -354,7 +354,6 @@ class Table:
         self._slots.release(service.entry.key, server)
 
     def _unsupported_reason(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
-        """Return why this data plane cannot forward to a server as configured, or ``None``."""
         if entry.forwarding is Forwarding.TUN:
             if entry.tunnel.kind not in TUNNELS:
                 return Refusal(Kind.NO_TUNNEL, entry.tunnel.kind)
@@ -425,18 +424,15 @@ class Table:
             self._write_service(service)
 
     def use_local_ports(self, ports: range) -> None:
-        """Set FULLNAT's source port range."""
         settings = self._instance.settings
         settings.local_port_first, settings.local_port_count = ports.start, len(ports)
 
     @property
     def has_marks(self) -> bool:
-        """Whether any service has a firewall mark."""
         return any(key.mark for key in self.services)
 
     @property
     def uses_fullnat(self) -> bool:
-        """Whether any server uses FULLNAT."""
         return any(server.entry.forwarding is Forwarding.FULLNAT for server in self._servers())
 
     def families(self) -> set[int]:
@@ -455,9 +451,8 @@ class Table:
     def observe(self) -> list[ServiceState]:
         """Return the whole table; servers in the order in which they were added, oldest first."""
         self._flood_protection.rotate_keys()
-        if any(
-            self._flood_protection.refused_recently(service.number, service.value.flags) for service in self.services.values()
-        ):
+        services = self.services.values()
+        if any(self._flood_protection.refused_recently(service.number, service.value.flags) for service in services):
             self._flood_protection.find_offenders()
         return [self._service_state(service) for service in self.services.values()]
 
@@ -500,7 +495,6 @@ class Table:
     # -- adoption ----------------------------------------------------------------------------------------------
 
     def _adopt(self) -> None:
-        """Read the services and servers of a previous daemon."""
         for number, copy in self._service_values.copies():  # the memory of free slots need not be mapped
             if copy.flags & ServiceFlag.USED:
                 self._adopt_service(number, self._service_values[number])

@@ -48,7 +48,6 @@ _CHECKSUM_OF: Final = {number: checksum for checksum, number in CHECKSUMS.items(
 
 
 def identity_of(key: ServiceKey) -> ServiceId:
-    """Return the kernel's identity of a service."""
     family = wire.AF_INET6 if key.is_ipv6 else wire.AF_INET
     if key.mark:
         return ServiceId(key.mark, family)
@@ -56,7 +55,6 @@ def identity_of(key: ServiceKey) -> ServiceId:
 
 
 def service_of(entry: ServiceEntry) -> Service:
-    """Return the kernel's record of a service."""
     # A set, because two names may map to the same bit.
     flags = sum({FLAGS[name] for name in entry.scheduler_flags if name in FLAGS})
     flags |= wire.PERSISTENT if entry.persistence_timeout_s else 0
@@ -102,7 +100,6 @@ def key_of(identity: ServiceId) -> ServiceKey | None:
 
 
 def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
-    """Convert a kernel service record to an entry."""
     names = flag_names(service.scheduler)
     flags = tuple(name for name, bit in zip(names, wire.SCHEDULER_FLAGS, strict=True) if service.flags & bit)
     length = service.netmask if key.is_ipv6 else service.netmask.bit_count()
@@ -117,7 +114,6 @@ def entry_of(service: Service, key: ServiceKey) -> ServiceEntry:
 
 
 def server_of(destination: Destination) -> ServerEntry:
-    """Convert a kernel destination record to an entry."""
     tunnel = Tunnel()
     if destination.method == Method.TUNNEL:
         kind = _TUNNEL_OF.get(destination.tunnel_type, TunnelKind.IPIP)
@@ -133,7 +129,6 @@ def server_of(destination: Destination) -> ServerEntry:
 
 
 def traffic_of(counters: Counters) -> Traffic:
-    """Convert the kernel's counters to the model's."""
     return Traffic(
         connections=counters.connections,
         packets_in=counters.packets_in,

@@ -46,14 +46,12 @@ class KernelIpvs:
         return [wire.read_destination(body, identity.family) for body in bodies]
 
     def daemons(self) -> list[Daemon]:
-        """Return the running sync daemons."""
         return [wire.read_daemon(body) for body in self._netlink.dump(Command.GET_DAEMON)]
 
     def timeouts(self) -> Timeouts:
         return wire.read_timeouts(self._query(Command.GET_CONFIG))
 
     def info(self) -> Info:
-        """Return version and table size."""
         return wire.read_info(self._query(Command.GET_INFO))
 
     def change(self, requests: Sequence[tuple[int, bytes]]) -> list[int]:
@@ -88,7 +86,6 @@ class KernelIpvs:
         self._netlink.request(Command.ZERO, b"" if identity is None else wire.encode_service_key(identity))
 
     def flush(self) -> None:
-        """Remove every service."""
         self._netlink.request(Command.FLUSH)
 
     def close(self) -> None:

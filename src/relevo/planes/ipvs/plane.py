@@ -67,7 +67,6 @@ Result = TypeVar("Result")
 
 
 def ipvs_capabilities() -> Capabilities:
-    """Return the features of the kernel's IPVS."""
     return Capabilities(
         name="ipvs",
         transports=frozenset(Protocol),
@@ -174,7 +173,6 @@ class IpvsPlane(NoAccessLists):
                 (errors[index],) = kernel.change([command_of(operation)])
 
     def _remember(self, operation: Operation) -> None:
-        """Keep the declared entry of an operation that succeeded."""
         match operation:
             case AddService(service=entry) | EditService(service=entry):
                 self._declared[entry.key] = entry
@@ -194,11 +192,9 @@ class IpvsPlane(NoAccessLists):
     # -- connections -------------------------------------------------------------------------------------------
 
     async def connections(self) -> list[Connection]:
-        """Return the connections and templates of ``/proc/net/ip_vs_conn``."""
         return await self._with_kernel(lambda kernel: list(_read_connections()))
 
     async def trace(self, flow: Flow) -> Trace:
-        """Predict from the table and the connections what the kernel would do with a packet."""
         return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
 
     def _trace(self, kernel: KernelIpvs, flow: Flow) -> Trace:
@@ -206,7 +202,6 @@ class IpvsPlane(NoAccessLists):
         return trace(flow, self._observe(kernel), list(_read_connections()), keeps_quiesced=keeps_quiesced)
 
     async def drop(self, selection: ConnectionFilter) -> int:
-        """Raise ``PlaneError``: IPVS has no such command."""
         raise PlaneError(
             "the kernel's IPVS cannot drop connections",
             hint="set their server's weight to 0, or set net.ipv4.vs.expire_nodest_conn and remove the server",
@@ -232,7 +227,6 @@ class IpvsPlane(NoAccessLists):
         return await self._with_kernel(lambda kernel: sync.send_connections(task))
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        """Return the state of the kernel's sync daemons, and how many connections were received by sync."""
         return await self._with_kernel(lambda kernel: sync.state(kernel, self._task, self._sync_problem, counted=counted))
 
     # -- settings and shutdown ---------------------------------------------------------------------------------
@@ -241,7 +235,6 @@ class IpvsPlane(NoAccessLists):
         """Do nothing: the kernel serves the packets that reach this node."""
 
     async def settings(self) -> PlaneSettings:
-        """Return the size of the kernel's connection table, and its timeouts."""
         return await self._with_kernel(_settings)
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
@@ -251,7 +244,6 @@ class IpvsPlane(NoAccessLists):
         return ""
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
-        """Set these sysctls, and restore those that were set earlier but are not listed now; return the errors."""
         # Through ``_with_kernel``, because the files exist only after opening the socket has loaded the module.
         return await self._with_kernel(lambda kernel: self._set_sysctls(sysctls))
 
@@ -280,7 +272,6 @@ class IpvsPlane(NoAccessLists):
         return {}
 
     async def close(self) -> None:
-        """Close the netlink socket; the table stays."""
         if self._kernel is not None:
             self._kernel.close()
             self._kernel = None
@@ -368,7 +359,6 @@ _SERVER_REFUSALS: Final = {
 
 
 def command_of(operation: Operation) -> tuple[Command, bytes]:
-    """Return the command for an operation, and its attributes."""
     match operation:
         case AddService(service=entry):
             return Command.NEW_SERVICE, wire.encode_service(convert.service_of(entry))
@@ -385,7 +375,6 @@ def command_of(operation: Operation) -> tuple[Command, bytes]:
 
 
 def refusal_of(operation: Operation, error: int) -> Refusal:
-    """Translate a kernel error number for this operation."""
     # The service is missing, and so is the server. Report the server, as the other data planes do.
     if isinstance(operation, EditServer | DeleteServer) and error == errno.ESRCH:
         return Refusal(Kind.NO_DESTINATION)

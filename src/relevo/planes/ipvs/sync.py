@@ -96,7 +96,6 @@ def _daemon(task: SyncTask, number: int) -> Daemon:
 
 
 def _matches(running: Daemon, desired: Daemon) -> bool:
-    """Whether a running daemon has the desired settings."""
     if desired.max_length and running.max_length != desired.max_length:  # for 0, the kernel reports the length that it chose
         return False
     return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))

@@ -40,11 +40,9 @@ class MemoryPlane(UserSpacePlane):
         return self.table.apply(operations, retained)
 
     async def connections(self) -> list[Connection]:
-        """Return the connections that ``connect`` opened, and the templates."""
         return [*map(_to_connection, self._open.values()), *self.table.templates(self._clock())]
 
     async def drop(self, selection: ConnectionFilter) -> int:
-        """Close connections and remove templates that match; return how many."""
         matches = selection.predicate()
         handles = [handle for handle, opened in self._open.items() if matches(_to_connection(opened))]
         return sum(map(self.disconnect, handles)) + self.table.drop_templates(matches, self._clock())

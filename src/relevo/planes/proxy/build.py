@@ -29,7 +29,6 @@ def _commands(machine: str, target: Path) -> list[list[str]]:
 
 
 def main() -> int:
-    """Build the stale objects; return 0, or print the error and return 1."""
     return build(Target(object_file(machine), (SOURCE,), partial(_commands, machine)) for machine in ARCHITECTURES)
 
 

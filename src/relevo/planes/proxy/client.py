@@ -77,11 +77,9 @@ class ProxyPlane(UserSpacePlane):
         return [Refused(operations[index], reason) for index, reason in reply.refused.items()]
 
     async def connections(self) -> list[Connection]:
-        """Return open connections, datagram sessions and templates."""
         return (await self._request(ListConnections())).connections
 
     async def drop(self, selection: ConnectionFilter) -> int:
-        """Reset connections, drop sessions and templates that match; return how many."""
         return (await self._request(DropConnections(selection))).dropped
 
     async def trace(self, flow: Flow) -> Trace:
@@ -92,21 +90,17 @@ class ProxyPlane(UserSpacePlane):
         return trace
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
-        """Send the proxy process the VIPs that are on this node."""
         await self._request(SetLocal(local, floating - local))
 
     async def settings(self) -> PlaneSettings:
-        """Return the timeouts; there is no table size."""
         return PlaneSettings(timeouts=self._timeouts)
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Set the timeouts that are not 0."""
         self._timeouts = _merge_timeouts(timeouts, self._timeouts)
         await self._request(SetTimeouts(self._timeouts))
         return ""
 
     def events(self) -> list[PlaneEvent]:
-        """Return the resource exhaustion events that ``observe`` has received."""
         events, self._events = self._events, []
         return events
 

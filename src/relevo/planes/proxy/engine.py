@@ -2,11 +2,10 @@
 
 The event loop is in ``loop``; ``relay`` and ``udp`` forward the data. A TCP connection passes through these methods::
 
-    accepted ─▶ _connect ─▶ half_closed ─▶ forget
-                  ▲   │
-                  │   ▼
-               _retry ◀─ connect_failed          after MAX_TRIES it is rejected; without a source port it may wait in
-               ``PortQueue``
+    accepted ─▶ _connect ─▶ half_closed ─▶ relay_closed
+                 ▲   │
+                 │   ▼
+            _retry ◀─ connect_failed     rejected after MAX_TRIES; without a source port it may wait in ``PortQueue``
 """
 
 from __future__ import annotations
@@ -43,9 +42,7 @@ CONNECT_TIMEOUT_S: Final = 5.0
 CONNECT_SCAN_S: Final = 0.1
 """Minimum interval between two scans for such connections."""
 MOVED_VIP_IDLE_S: Final = 30.0
-"""Idle timeout of connections whose VIP has moved to another node. That node resets any that a client uses; the idle ones can
-continue if the VIP returns in time.
-"""
+"""Idle timeout after the VIP has moved. The new master resets connections in use; idle ones continue if the VIP returns."""
 SWEEP_S: Final = 5.0
 """Seconds between two scans for idle connections and expired persistence templates."""
 SPARE_DESCRIPTORS: Final = 256
@@ -65,9 +62,8 @@ class Engine(Loop):
         self.table = ServiceTable(self._reset_server)
         self.pipes = PipePool()
         self.sessions = Sessions(self, self.table)
-        self.on_unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: (
-            None
-        )  # called for datagrams with no server
+        # Called for datagrams that get no server.
+        self.on_unserved: Callable[[Address, Endpoint], None] = lambda client, virtual: None
         self.exhaustion = ExhaustionLog()
         self._ports = PortQueue()
         self._keepalives = Keepalives()
@@ -118,7 +114,6 @@ class Engine(Loop):
         return self.table.observe()
 
     def connections(self) -> list[Connection]:
-        """Return open connections, datagram sessions and templates."""
         return [*self._open_connections(), *self.table.templates(self.clock())]
 
     def _open_connections(self) -> Iterator[Connection]:
@@ -129,11 +124,9 @@ class Engine(Loop):
                 yield from listener.connections()
 
     def trace(self, flow: Flow) -> Trace:
-        """Return where a connection would go; nothing changes."""
         return self.table.trace(flow, self._open_connections(), self.clock())
 
     def drop(self, selection: ConnectionFilter) -> int:
-        """Reset connections, drop sessions and templates; return how many."""
         self.backend.update_counters()
         matches = selection.predicate()
         chosen = [relay for relay in self._relays if matches(self._to_connection(relay))]
@@ -349,16 +342,14 @@ class Engine(Loop):
         return self.table.services.get(service.entry.key) is service
 
     def reject(self, service: Service, reason: RejectReason, endpoint: Endpoint) -> None:
-        """Count a client that gets no server. ``at`` is the server or service where the reason arose."""
+        """Count a client that gets no server. ``endpoint`` is the server or service where the reason arose."""
         service.refused[reason] += 1
         self.exhaustion.record(reason, endpoint, refused=True)
 
     def half_closed(self, relay: Relay) -> None:
-        """Count a relay as inactive: one direction has ended."""
         self.table.half_close(relay.assignment)
 
     def relay_closed(self, relay: Relay) -> None:
-        """Remove a relay from the engine and from its server's counts."""
         server = relay.assignment.server
         server.connections.discard(relay)
         server.ended_at = self.now

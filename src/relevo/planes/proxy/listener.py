@@ -77,11 +77,9 @@ class TcpListener:
             self.socket = None
 
     def on_event(self, mask: int) -> None:
-        """Accept pending connections, at the end of the batch."""
         self.loop.defer(self.accept)
 
     def accept(self) -> None:
-        """Accept a bounded number of connections."""
         if self.socket is None:
             return  # closed after the event, in the same batch
         capacity = self.acceptor.free_connections()

@@ -83,5 +83,4 @@ class Loop:
         """Run the timers that are due at ``now``; called after every batch."""
 
     def close(self) -> None:
-        """Close the loop's own descriptor."""
         self._epoll.close()

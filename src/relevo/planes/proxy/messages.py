@@ -12,8 +12,6 @@ from relevo.wire.framing import decoder, frame
 
 
 class Apply(msgspec.Struct, frozen=True, tag=True):
-    """Apply operations."""
-
     operations: tuple[Operation, ...]
     retained: RetainedServers | None = None
 
@@ -33,8 +31,6 @@ class DropConnections(msgspec.Struct, frozen=True, tag=True):
 
 
 class TraceFlow(msgspec.Struct, frozen=True, tag=True):
-    """Return where a connection would go."""
-
     flow: Flow
 
 

@@ -5,7 +5,7 @@ So that one call of the library serves many connections, the two sides exchange 
 
     clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
     requests  Python ─▶ C   the server to which ``relevo_connect`` connects each client
-    reports   C ─▶ Python   the state of relays that have changed or that ``count`` queries, and the bytes moved
+    reports   C ─▶ Python   the state of relays that have changed or that were queried, and the bytes moved
 
 A function that fills a buffer returns the number of records. Both sides identify a relay by its client's descriptor.
 """
@@ -28,9 +28,7 @@ from relevo.planes.table import Assignment
 # The records, and how many of each the buffers hold. These and the states must agree with relay.c.
 _CLIENT: Final = struct.Struct("@iIQQ")  # descriptor, port, the two halves of the address
 _MAX_CLIENTS: Final = 64
-_CONNECT_REQUEST: Final = struct.Struct(
-    "@i28s??110p"
-)  # descriptor, server's address, delays ACKs, eager, preface with its length
+_CONNECT_REQUEST: Final = struct.Struct("@i28s??110p")  # descriptor, server address, delays ACKs, eager, preface with length
 _REPORT: Final = struct.Struct("@iB?HQQd")  # descriptor, state, needs ACK, detail, bytes up, bytes down, time of the last data
 _MAX_REPORTS: Final = 1024
 
@@ -69,8 +67,6 @@ def load() -> ctypes.CDLL:
 
 
 class NativeRelay:
-    """A client, and its connection to a server."""
-
     __slots__ = ("address", "assignment", "client", "closed", "connect_by", "connected", "mover", "port", "seen", "tried")
 
     assignment: Assignment
@@ -136,13 +132,10 @@ class NativeBackend:
         return [NativeRelay(self, client, high << 64 | low if high else low, port, now) for client, port, high, low in clients]
 
     def flush(self) -> None:
-        """Start the queued connections."""
         while self.connect_requests:
-            connect_requests, self.connect_requests = (
-                self.connect_requests[:_MAX_REPORTS],
-                self.connect_requests[_MAX_REPORTS:],
-            )  # each may have a report
-            self.read_reports(self.library.relevo_connect(self.handle, b"".join(connect_requests), len(connect_requests)))
+            batch = self.connect_requests[:_MAX_REPORTS]  # each may have a report
+            self.connect_requests = self.connect_requests[_MAX_REPORTS:]
+            self.read_reports(self.library.relevo_connect(self.handle, b"".join(batch), len(batch)))
 
     def wait(self, timeout_s: float) -> list[tuple[int, int]]:
         """Let the library copy data until it has something to report; return the events of Python's descriptors."""

@@ -13,5 +13,4 @@ ARCHITECTURES: Final = ("x86_64", "aarch64")
 
 
 def object_file(machine: str) -> Path:
-    """Return the path of the object for an architecture."""
     return OBJECTS / f"relay-{machine}.elf"

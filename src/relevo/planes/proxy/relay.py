@@ -277,7 +277,6 @@ class Relay:
         return self.client.fileno(), self.server.fileno()
 
     def reject(self) -> None:
-        """Reset a client that has no server."""
         self.closed = True
         self.owner.closing(self.client.fileno())
         self.client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
@@ -335,7 +334,6 @@ class Relay:
     # -- closing -----------------------------------------------------------------------------------------------
 
     def abort(self) -> None:
-        """Reset both sides."""
         if not self.closed:
             for side in (self.client, self.server):
                 try:
@@ -366,8 +364,6 @@ class Relay:
 
 
 class PythonBackend:
-    """The relay backend that copies data in Python."""
-
     def __init__(
         self, owner: Owner, relays: Iterable[relay_interface.Relay], poll: Callable[[float], Sequence[tuple[int, int]]]
     ) -> None:
@@ -392,11 +388,9 @@ class PythonBackend:
         """Do nothing: a relay connects at once."""
 
     def update_counters(self) -> None:
-        """Bring the counters of the servers up to date."""
         for relay in self._relays:
             assert isinstance(relay, Relay)
             relay.update_counters()
 
     def close(self) -> None:
-        """Close the idle pipes."""
         self._owner.pipes.close()

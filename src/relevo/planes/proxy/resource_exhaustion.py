@@ -45,11 +45,9 @@ class ExhaustionLog:
         for reason, (endpoint, refused) in self._exhausted.items():
             cause, remedy = _MESSAGES[reason]
             outcome = "are rejected" if refused else "are queued or sent to another server"
-            impact = (
-                "datagrams are dropped"
-                if reason is RejectReason.TOO_BUSY
-                else f"new connections {outcome}, existing ones stay open"
-            )
+            impact = f"new connections {outcome}, existing ones stay open"
+            if reason is RejectReason.TOO_BUSY:
+                impact = "datagrams are dropped"
             events.append(PlaneEvent(f"{cause} {endpoint}: {impact}; {remedy}", subject=reason.value, affects_traffic=refused))
         self._exhausted.clear()
         return events

@@ -16,8 +16,6 @@ Pipe = tuple[int, int]
 
 
 class PipePool:
-    """Idle pipes."""
-
     def __init__(self) -> None:
         self._idle: list[Pipe] = []
 
@@ -43,7 +41,6 @@ class PipePool:
             _close(pipe)
 
     def close(self) -> None:
-        """Close the idle pipes."""
         for pipe in self._idle:
             _close(pipe)
         self._idle.clear()

@@ -4,8 +4,7 @@
     client ◀─ the service's socket ◀───────────── _reply ◀───────────── the session's socket ◀─ server
 
 A client keeps its server while its session lasts, as with IPVS. If a server's port turns out to be closed before its first
-reply, ``_redispatch`` resends the client's requests to another server. ``SessionOwner.on_unserved`` is called for clients with no
-server.
+reply, ``_redispatch`` resends the client's requests to another server. ``on_unserved`` is called for clients with no server.
 
 A batch of datagrams is first read, then assigned, then sent, because the interpreter is slower right after a system call.
 """
@@ -82,7 +81,6 @@ class UdpListener:
         self.loop.watch(self.socket.fileno(), select.EPOLLIN, partial(self._on_event, None))
 
     def close(self) -> None:
-        """Close the socket and every session."""
         self._sessions.close_spare()
         for session in list(self._by_client.values()):
             self._sessions.close(session)
@@ -240,7 +238,6 @@ class UdpListener:
                 self.owner.exhaustion.record(RejectReason.TOO_BUSY, self.service.entry.key.endpoint, refused=True)
 
     def connections(self) -> list[Connection]:
-        """Return the sessions as connections."""
         return [self._to_connection(session) for session in self._by_client.values()]
 
     def drop(self, matches: Callable[[Connection], bool]) -> int:

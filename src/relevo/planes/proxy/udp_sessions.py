@@ -6,8 +6,7 @@ three queues, based on its datagram counts, and ``evict`` first evicts those tha
 
     unanswered   the client has sent more datagrams than the server
     answered     the server has sent at least as many as the client
-    streams      the server has replied, one side has sent more than ``SHORT_FLOW_DATAGRAMS`` datagrams, and the service is not
-    DNS
+    streams      the server has replied, one side has exceeded ``SHORT_FLOW_DATAGRAMS``, and the service is not DNS
 
 The eBPF data plane uses the same rules.
 """
@@ -158,11 +157,9 @@ class Sessions:
         return True
 
     def expires_at(self, session: Session) -> float:
-        """Return when a session expires if it stays idle."""
         return session.seen + (min(DNS_IDLE_S, self.idle_s) if session.is_dns else self.idle_s)
 
     def expire(self, now: float) -> None:
-        """Close the sessions that were idle for too long."""
         self._update_session_limit()  # an administrator may widen the range while this runs
         self.close_spare()
         # Only the front of each queue can have expired. Scanning all sessions would delay a busy DNS service.

@@ -93,7 +93,6 @@ class ControlConnection:
         del self.unsent[:sent]
 
     def close(self) -> None:
-        """Close the connection; the engine is not affected."""
         self.engine.unwatch(self.connection.fileno())
         self.connection.close()
 
