@@ -39,7 +39,6 @@ from relevo.model.web import Web
 
 
 def configuration(root: Fields, positions: PositionIndex, environment: HostEnvironment = EMPTY_ENVIRONMENT) -> Configuration:
-    """Build the model from the evaluated blocks of ``root``."""
     defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
     positions.record(_positions(root))
     route_names = RouteBuilder(environment.tables)

@@ -3,8 +3,8 @@
 ::
 
     compiled = compile_text(path.read_text(), "relevo.conf")
-    for finding in compiled.findings.in_order():
-        print(render(finding, compiled.sources))
+    for diagnostic in compiled.diagnostics.in_order():
+        print(render(diagnostic, compiled.sources))
     start(compiled.configuration)
 """
 

@@ -23,13 +23,13 @@ from relevo.model.address_index import AddressIndex
 from relevo.model.bgp import DEFAULT_CONTROL_PATHS, Announcement, Bgp, BgpRoute, RoutingDaemon
 
 _HASH_SCHEDULERS: Final = frozenset(("mh", "sh"))
-"""The schedulers with which every director chooses the same real server for a client."""
+"""The schedulers with which every node chooses the same real server for a client."""
 
 
 def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> Bgp | None:
     """Return the model of the block; ``None`` if there is no block, or no valid announcement.
 
-    ``plane`` is the configured data plane. ``synced`` says whether the directors synchronise their connections.
+    ``plane`` is the configured data plane. ``synced`` is true if the nodes synchronise their connections.
     """
     fields: Fields | None = root.given(BGP)
     if fields is None:

@@ -33,7 +33,6 @@ from relevo.model.process import DEFAULT_REALTIME_PRIORITY, NotifyFifo, NotifyFi
 MAX_CPUS: Final = 8192
 """Maximum number of CPUs in a kernel (NR_CPUS)."""
 MAX_SCRIPT_TIMEOUT_S: Final = 1000
-"""Maximum timeout of the startup and shutdown scripts."""
 DEFAULT_RELOAD_FILE: Final = "/run/keepalived.reload"
 """The path of ``reload_file`` when none is given, as in keepalived."""
 MAX_PROCESS_NAME: Final = 15
@@ -206,7 +205,6 @@ _WORKER_FIELDS: Final = {
 
 
 def processes(root: Fields, defaults: Fields) -> Processes:
-    """Return the settings of the supervisor and its workers."""
     workers = {"director": _worker(defaults, "vrrp"), "balancer": _worker(defaults, "checker")}
     return defaults.into(Processes, **root.values_for(Processes), **workers)
 

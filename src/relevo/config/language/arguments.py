@@ -25,7 +25,7 @@ from relevo.model import Script
 T = TypeVar("T")
 
 MAX_INTERFACE_NAME: Final = 15
-"""Characters of an interface's name or an address's label: IFNAMSIZ without the terminating zero."""
+"""Maximum length of an interface name or an address label: IFNAMSIZ without the terminating zero."""
 MAX_UINT: Final = 2**32 - 1
 """Largest value of most counts in keepalived."""
 MAX_TIME_S: Final = 4294.967295
@@ -42,8 +42,6 @@ def format_value(value: object) -> str:
 
 
 class Argument(msgspec.Struct, Generic[T], frozen=True):
-    """The type of a keyword's argument."""
-
     read: Callable[[Cursor], T]
     """The parser. On invalid input it records a diagnostic and raises ``Rejected``."""
     syntax: str = ""
@@ -116,7 +114,6 @@ def whole_seconds(low: int, high: int, expected: str, *, clamp_min: int | None =
 
 
 def seconds(low: float, high: float, expected: str) -> Argument[float]:
-    """A time in decimal seconds in a range."""
     return Argument(lambda cursor: cursor.seconds(low, high, expected), "N", "s", _range(low, high))
 
 
@@ -174,7 +171,6 @@ def flag(*, value: bool = True) -> Argument[bool]:
 
 
 def address(expected: str) -> Argument[str]:
-    """An IP address literal."""
     return Argument(lambda cursor: cursor.address(expected), "ADDRESS")
 
 
@@ -244,16 +240,14 @@ def secret_file(expected: str) -> Argument[str]:
         path = cursor.word("file:PATH")
         if not path.startswith("file:/"):
             cursor.rest()
-            raise cursor.reject(
-                f"the {expected} must be in a separate file, not in the configuration", "write file:/full/path", word=1
-            )
+            message = f"the {expected} must be in a separate file, not in the configuration"
+            raise cursor.reject(message, "write file:/full/path", word=1)
         return path.removeprefix("file:")
 
     return Argument(read, "file:PATH")
 
 
 def addresses(expected: str) -> Argument[tuple[str, ...]]:
-    """One or more IP addresses."""
 
     def read(cursor: Cursor) -> tuple[str, ...]:
         listed = [cursor.as_address(cursor.word(expected), expected)]

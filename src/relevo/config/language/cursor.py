@@ -67,13 +67,11 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return Rejected()
 
     def warn(self, message: str, hint: str = "", *, word: int | None = None) -> None:
-        """Record a warning."""
         self.report(Severity.WARNING, message, hint, word=word)
 
     # -- words -------------------------------------------------------------------------------------------------
 
     def has_more(self) -> bool:
-        """Whether an argument is left."""
         return self.position < len(self.statement.args)
 
     def peek(self) -> str:
@@ -92,9 +90,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         if word in ("{", "}"):
             self.report(Severity.NOTE, "a quoted brace is an ordinary word in Relevo; keepalived treats it as a block delimiter")
         if '"' in word:  # keepalived supports escapes only in commands, and peers must use the same password
-            self.warn(
-                "a backslash does not escape a quote here: the value ends at the quote, as in keepalived", "remove the quote"
-            )
+            message = "a backslash does not escape a quote here: the value ends at the quote, as in keepalived"
+            self.warn(message, "remove the quote")
             return word.partition('"')[0]
         return str(word)
 
@@ -129,7 +126,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return self.word(expected)
 
     def rest(self) -> list[str]:
-        """Return all remaining arguments."""
+        """Consume and return all remaining arguments."""
         taken = self.statement.args[self.position :]
         self.position = len(self.statement.args)
         return taken
@@ -157,28 +154,21 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return value
 
     def seconds(self, low: float, high: float, expected: str = "seconds") -> float:
-        """Return decimal seconds in ``low``..``high``, with microseconds as in keepalived.
-
-        A word without digits is 0, if 0 is in the range, as in keepalived.
-        """
+        """Return decimal seconds in the range. As in keepalived, precision is 1 µs, and a word without digits is 0 if allowed."""
         text = self.word(expected)
         try:
             value = float(text if "_" not in text else "")  # Python would accept 1_000
         except ValueError:
             if low <= 0 and text[:1].isalpha():
-                self.report(
-                    Severity.ERROR, f"'{text}' is not a valid time: using 0, as in keepalived", "write a number of seconds"
-                )
+                message = f"'{text}' is not a valid time: using 0, as in keepalived"
+                self.report(Severity.ERROR, message, "write a number of seconds")
                 return 0.0
             raise self.reject(f"'{text}' is not a valid time", "write a number of seconds, such as 1 or 0.25") from None
         if not math.isfinite(value) or not low <= value <= high:
             raise self.reject(f"{text} is out of range", f"{expected} must be in the range {low:g}..{high:g}")
         if "e" in text.lower():
-            self.report(
-                Severity.NOTE,
-                f"keepalived does not support exponents: it would not read {text} as {value:g} s",
-                f"write {value:g}",
-            )
+            message = f"keepalived does not support exponents: it would not read {text} as {value:g} s"
+            self.report(Severity.NOTE, message, f"write {value:g}")
         return round(value, 6)
 
     def boolean(self) -> bool:
@@ -202,9 +192,8 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         if any_case and text.casefold() in folded:
             return folded[text.casefold()]
         if text.casefold() in folded:
-            raise self.reject(
-                f"'{text}' is not {expected}: values are case-sensitive, as in keepalived", f"write {folded[text.casefold()]}"
-            )
+            message = f"'{text}' is not {expected}: values are case-sensitive, as in keepalived"
+            raise self.reject(message, f"write {folded[text.casefold()]}")
         from difflib import get_close_matches  # imported late, like ipaddress below, for faster startup
 
         similar = get_close_matches(text.casefold(), folded, n=1)
@@ -258,7 +247,6 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return self.as_address(self.word(expected), expected, zone=True) if "%" in self.peek() else self.address(expected)
 
     def interface(self) -> str:
-        """Return the name of an interface."""
         return self.as_interface(self.word("an interface"))
 
     def as_interface(self, text: str) -> str:
@@ -268,7 +256,6 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         return text
 
     def port(self, low: int = 0) -> int:
-        """Return a port number."""
         return self.integer(low, 65535, "a port number")
 
     def endpoint(self, expected: str) -> Endpoint:
@@ -380,7 +367,6 @@ def canonical_address(text: str) -> str:
 
 
 def is_multicast(address: str) -> bool:
-    """Whether an address is that of a multicast group."""
     from ipaddress import ip_address
 
     return ip_address(address).is_multicast

@@ -1,12 +1,11 @@
 """Evaluates the statements of a block: looks up each keyword, parses its arguments, and stores the value in ``Fields``.
 
 An invalid line is ignored and the others still apply, as in keepalived: a node with most of its configuration is better than
-none. The order of the lines matters, because some keywords only take effect after another one, and for most repeated keywords the
-last occurrence wins.
+none. Line order matters: some keywords only take effect after another one, and for most repeated keywords the last one wins.
 
 A configuration with ten thousand servers repeats the same few lines, so ``evaluate`` has two fast paths: one for an argument that
-the keyword has parsed before, and one for a block that is only appended to a list. Every other line goes through ``_evaluate_statement``, which
-applies all rules and would give the same result in these two cases.
+the keyword has parsed before, and one for a block that is only appended to a list. Every other line goes through
+``_evaluate_statement``, which applies all rules and would give the same result in these two cases.
 """
 
 from __future__ import annotations
@@ -42,7 +41,6 @@ def grammar_of(declared: Block | None) -> Grammar:
 
 
 def read(declared: Block, cursor: Cursor) -> Fields:
-    """Read the block of the cursor's statement."""
     fields = Fields(cursor, declared)
     if declared.header is not None:
         declared.header(cursor, fields)
@@ -83,7 +81,6 @@ def evaluate(statements: list[Statement], fields: Fields) -> None:
 
 
 def _evaluate_statement(keyword: Keyword[Any], statement: Statement, fields: Fields) -> None:
-    """Evaluate one statement into ``fields``."""
     diagnostics = fields.cursor.diagnostics
     if keyword.note:
         hint = f"write '{keyword.alias_of}' instead" if keyword.alias_of else ""
@@ -160,7 +157,6 @@ def read_single_word_name(cursor: Cursor, fields: Fields) -> None:
 
 
 def name_of(fields: Fields) -> str:
-    """Return the name after the keyword of a block."""
     return str(fields["name"])
 
 
@@ -168,7 +164,6 @@ def name_of(fields: Fields) -> str:
 
 
 def _report_unsupported(keyword: Keyword[Any], cursor: Cursor) -> None:
-    """Report that a keyword has no effect, with the reason."""
     if keyword.support is SupportLevel.NO_EFFECT:
         cursor.report(Severity.NOTE, f"'{keyword.name}' has no effect in Relevo: {keyword.reason}", word=0)
     else:

@@ -3,7 +3,7 @@
 ``evaluate`` fills a ``Fields`` for each block. The model builder then links it to its enclosing blocks, and reads single values
 or whole models from it::
 
-    check.above = server.above.with_block_if_inheritable(server)
+    check.enclosing = server.enclosing.with_block_if_inheritable(server)
     check.given(RETRY)        # the value set in this block, else None
     check.effective(RETRY)    # the value set in this block, else the inherited value, else the default
     check.into(TcpCheck)      # a model with the effective value of each keyword
@@ -49,7 +49,6 @@ class Fields(BlockValues):
 
     @property
     def diagnostics(self) -> Diagnostics:
-        """The diagnostics of the whole compilation."""
         return self.cursor.diagnostics
 
     def report(self, severity: Severity, keyword: str, message: str, hint: str = "") -> None:

@@ -134,9 +134,8 @@ def plan_of(block: Block, model: type[msgspec.Struct]) -> FieldPlan:
     """Return the plan for ``model``, one of ``block.models``."""
     plan = FieldPlan()
     for keyword_def in block.keywords:
-        if (
-            keyword_def.key == keyword_def.name and block.model_of(keyword_def) is model
-        ):  # an alias stores its value under another keyword's key
+        # An alias stores its value under another keyword's key.
+        if keyword_def.key == keyword_def.name and block.model_of(keyword_def) is model:
             _add_keyword(plan, model, block, keyword_def)
     return plan
 

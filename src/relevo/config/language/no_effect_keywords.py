@@ -35,11 +35,8 @@ def _lines(cursor: Cursor) -> tuple[str, ...]:
 
 
 WORDS: Final = Argument(_rest, "[WORD …]")
-"""Any words, or none."""
 ONE_OR_MORE_WORDS: Final = Argument(_one_or_more_words, "WORD …")
-"""At least one word."""
 LINES: Final = Argument(_lines, "{ … }", takes_block=True)
-"""A block of lines."""
 BUFFER: Final = integer(1, 2**31 - 1, "a size", "bytes")
 
 

@@ -59,7 +59,6 @@ def blocks() -> Iterator[Block]:
 
 
 def entry(block: Block, keyword: Keyword[Any]) -> Entry:
-    """Describe one keyword."""
     argument = keyword.argument
     return Entry(
         block=block.name,
@@ -110,7 +109,6 @@ def _value(block: Block, keyword: Keyword[Any]) -> str:
 
 
 def _resolve(name: str) -> tuple[Block, Keyword[Any]]:
-    """Resolve ``block.keyword`` to its block and its keyword declaration."""
     block_name, _, keyword = name.partition(".")
     block = BLOCKS[block_name]
     return block, block.table[keyword]

@@ -10,7 +10,7 @@ and a ``keywords.py`` declares both words::
 
     PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the node with the highest priority becomes master")
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
-    INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", again=Again.EACH)
+    INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", repeat=Repeat.EACH)
 
 Everything else is derived from these declarations. ``evaluate`` parses lines into values, ``fields`` picks the value that
 applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
@@ -72,20 +72,16 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     help: str
     """Its description on the reference page."""
     target: str = ""
-    """The field of the model that receives the value; by default the field with the keyword's name. If the model has no such
-    field, the model builder reads the value."""
+    """The model field that receives the value, by default ``name``. Without such a field, the model builder reads the value."""
     default: T | None = None
     """The value when the keyword is absent, if neither the model nor an inherited keyword has a default: see ``defaults``."""
     default_text: str = ""
-    """The default in words, such as "the interface's address". Write no number here: ``{}`` is replaced by the default, and
-    ``{real_server.weight}`` by the default of another keyword.
-    """
+    """The default in words. Write no number: ``{}`` expands to the default, ``{real_server.weight}`` to another keyword's."""
     inherits: tuple[str, ...] = ()
     """The keywords whose value applies when this one is absent, as ``block.keyword``, the nearest first."""
     repeat: Repeat = Repeat.LAST
     resets: bool = False
-    """Whether an invalid argument restores the default, as keepalived does for a few keywords. Otherwise the line is ignored,
-    and an earlier valid line still applies."""
+    """Whether an invalid argument restores the default (a few keepalived keywords). Otherwise an earlier valid line applies."""
     sets: str = ""
     """Another keyword of the block whose value this one sets, as ``nopreempt`` sets ``preempt``."""
     alias_of: str = ""
@@ -127,7 +123,6 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def secret(self) -> bool:
-        """Whether the value is a secret."""
         return is_secret(self.name)
 
     @property

@@ -27,7 +27,6 @@ _OTHER_FILES: Final = {
 
 
 def report_unknown(block: Block, statement: Statement, diagnostics: Diagnostics) -> None:
-    """Report a statement whose keyword ``block`` does not have."""
     word = statement.keyword
     where = _describe_blocks([block.name])
     block_suffix = " with its block" if statement.block is not None else ""

@@ -48,9 +48,8 @@ class RouteBuilder:
             hops = tuple(hop if hop.gateway or hop.device else msgspec.structs.replace(hop, device=interface) for hop in hops)
             if not all(hop.gateway or hop.device for hop in hops):
                 message = f"the route to {route.destination} has no gateway or interface: ignored"
-                fields.diagnostics.add(
-                    Severity.ERROR, line.at.position(1), message, "add via ADDRESS or dev INTERFACE", keyword_def.name
-                )
+                hint = "add via ADDRESS or dev INTERFACE"
+                fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
                 continue
             if not any(hop.device for hop in route.next_hops) and "no_track" not in line.at.args:
                 message = f"the route to {route.destination} has no interface: Relevo monitors it, but keepalived does not"
@@ -60,16 +59,14 @@ class RouteBuilder:
         return tuple(routes)
 
     def rules(self, fields: Fields, keyword_def: Keyword[tuple[Located[RuleLine], ...]]) -> tuple[Rule, ...]:
-        """Return the rules of a block."""
         rules: dict[Rule, None] = {}
         for line, table in self._lines(fields, keyword_def):
             priority = line.value.priority
             if priority is None:
                 priority, self._next = self._next, self._next - 1
                 message = f"the rule has no priority: {priority} is used; keepalived may assign a different one"
-                fields.diagnostics.add(
-                    Severity.WARNING, line.at.position(1), message, f"write priority {priority}", keyword_def.name
-                )
+                hint = f"write priority {priority}"
+                fields.diagnostics.add(Severity.WARNING, line.at.position(1), message, hint, keyword_def.name)
             rules[Rule(priority=priority, table=table, **line.value.values)] = None
         return tuple(rules)
 

@@ -46,7 +46,6 @@ def as_number(word: str, maximum: int = MAX_UINT) -> int | None:
 
 
 def number(cursor: Cursor, option: str, maximum: int = MAX_UINT) -> int:
-    """Return the number after an option."""
     word = cursor.value_of(option, "a number")
     value = as_number(word, maximum)
     if value is None:
@@ -55,12 +54,10 @@ def number(cursor: Cursor, option: str, maximum: int = MAX_UINT) -> int:
 
 
 def up_to(maximum: int) -> Callable[[Cursor, str], int]:
-    """Return a parser for a number with a maximum other than the 32-bit one."""
     return lambda cursor, option: number(cursor, option, maximum)
 
 
 def device(cursor: Cursor, option: str) -> str:
-    """Return the interface after an option."""
     name = cursor.as_interface(cursor.value_of(option, "an interface"))
     if len(name) > MAX_INTERFACE_NAME:
         hint = f"an interface name has at most {MAX_INTERFACE_NAME} characters"
@@ -86,7 +83,6 @@ def skip_option(cursor: Cursor, word: str) -> None:
 def reject_option(cursor: Cursor, word: str, kind: str) -> Rejected:
     """Report an unsupported or unknown option of a route or rule, and return the exception to raise."""
     if word in _UNSUPPORTED:
-        return cursor.reject(
-            f"'{word}': {_UNSUPPORTED[word]}; the {kind} is ignored", f"remove it, or add the {kind} outside Relevo"
-        )
+        message = f"'{word}': {_UNSUPPORTED[word]}; the {kind} is ignored"
+        return cursor.reject(message, f"remove it, or add the {kind} outside Relevo")
     return cursor.reject(f"unknown {kind} option '{word}': the {kind} is ignored", "see ip-route(8) and ip-rule(8)")

@@ -123,9 +123,7 @@ class _Draft(msgspec.Struct):
         return Route(destination=self.destination, kind=self.kind, next_hops=hops, metrics=metrics, locked=locked, **self.options)
 
     def _next_hops(self) -> tuple[NextHop, ...]:
-        """Options before the first ``nexthop`` form a separate hop if they include a gateway; otherwise they apply to all
-        hops.
-        """
+        """Options before the first ``nexthop`` form a separate hop if they have a gateway; otherwise they apply to all hops."""
         hops = [hop for hop in self.hops if hop]
         if hops and "gateway" not in self.leading_hop:
             return tuple(NextHop(**(self.leading_hop | hop)) for hop in hops)

@@ -119,7 +119,6 @@ _FLAGS: Final[dict[str, tuple[str, Any]]] = {
 
 
 def read_rule(cursor: Cursor) -> RuleLine:
-    """Parse one rule."""
     values = _values(cursor)
     written_table, priority = values.pop("table", ""), values.pop("priority", None)
     if "mark" in values:  # one option sets two fields

@@ -297,17 +297,14 @@ def _quorum(fields: Fields, servers: tuple[RealServer, ...]) -> tuple[int, int]:
     needed = quorum + hysteresis  # the weight at which the service comes up
     if servers and needed > reachable:
         message = f"quorum {quorum} with hysteresis {hysteresis} requires weight {needed}, but the total weight is {total}"
-        fields.report(
-            Severity.WARNING, HYSTERESIS.key, message, "lower the quorum or the hysteresis; otherwise the quorum is never reached"
-        )
+        hint = "lower the quorum or the hysteresis; otherwise the quorum is never reached"
+        fields.report(Severity.WARNING, HYSTERESIS.key, message, hint)
     return quorum, hysteresis
 
 
 # The members of a virtual server are the addresses and firewall marks that select its packets: one address and port, one mark
-# (``fwmark 7``), or all entries of a ``virtual_server_group`` (``group web``).
-#
-# IPVS has a separate service for each IP version of a mark, so a mark needs a version, although files rarely specify it. A group
-# may mix versions only if its servers are reachable from both.
+# (``fwmark 7``), or all entries of a ``virtual_server_group``. IPVS has a separate service for each IP version of a mark, so a
+# mark needs a version, although files rarely specify it. A group may mix versions only if its servers are reachable from both.
 
 
 def members_of(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:

@@ -32,7 +32,6 @@ from relevo.model.discovery import ANY
 CHECKS: Final = "checks"
 """The key under which a server's block stores its checks of all types, in file order."""
 MAX_DELAY_S: Final = 31 * 86_400.0
-"""Maximum interval or delay of a check."""
 MIN_INTERVAL_S: Final = 0.001
 """Minimum timeout or interval of a check. keepalived accepts one microsecond, which no check can meet."""
 
@@ -151,10 +150,7 @@ def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
 
 
 class CheckType(msgspec.Struct, frozen=True):
-    """A health check type."""
-
     name: str
-    """Its keyword."""
     help: str
     block: Block
     build: Callable[[Fields, CommonSettings], Check | list[Check] | None]
@@ -171,7 +167,6 @@ CHECK_TYPES: Final[dict[str, CheckType]] = {}
 
 
 def register(kind: CheckType) -> None:
-    """Register a health check type."""
     CHECK_TYPES[kind.name] = kind
 
 

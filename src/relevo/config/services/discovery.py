@@ -23,7 +23,6 @@ from relevo.model.discovery import Source, SourceKind
 
 DNS_PORT: Final = 53
 MIN_INTERVAL_S, MAX_INTERVAL_S = 0.1, 86_400.0
-"""Minimum and maximum polling interval of a source."""
 _NAME_ARGUMENTS: Final = {
     SourceKind.CONSUL: "a service name",
     SourceKind.ETCD: "a key prefix",
@@ -37,9 +36,8 @@ def _url(cursor: Cursor, word: str) -> str:
     if not is_url(word):
         raise cursor.reject(f"invalid URL '{word}'", "write http://ADDRESS:PORT or https://…")
     if "@" in word.split("/")[2]:  # between "//" and the path
-        raise cursor.reject(
-            "the URL must not contain a user or password, which would appear in dumps", "write token file:/full/path"
-        )
+        message = "the URL must not contain a user or password, which would appear in dumps"
+        raise cursor.reject(message, "write token file:/full/path")
     return word
 
 
@@ -48,9 +46,8 @@ def _source(cursor: Cursor) -> tuple[Source, ...]:
     if kind is SourceKind.COMMAND:
         argv = cursor.command()
         if not argv or not argv[0].startswith("/"):
-            raise cursor.reject(
-                "the command must start with the absolute path of a program", 'write "/usr/local/bin/servers web"'
-            )
+            message = "the command must start with the absolute path of a program"
+            raise cursor.reject(message, 'write "/usr/local/bin/servers web"')
         return (Source(kind=kind, at=argv[0], command=Script(tuple(argv)), **_options(cursor)),)
     at = cursor.word("a name, path or URL")
     if kind in _URL_SOURCES:
@@ -59,9 +56,8 @@ def _source(cursor: Cursor) -> tuple[Source, ...]:
         raise cursor.reject(f"'{at}' is not an absolute path", "start the path with /")
     name = cursor.word(_NAME_ARGUMENTS[kind]) if kind in _NAME_ARGUMENTS else ""
     if kind is SourceKind.KUBERNETES and (name.count("/") != 1 or name.startswith("/") or name.endswith("/")):
-        raise cursor.reject(
-            f"invalid service '{name}': expected NAMESPACE/SERVICE[:PORT]", "write default/web or default/web:http"
-        )
+        message = f"invalid service '{name}': expected NAMESPACE/SERVICE[:PORT]"
+        raise cursor.reject(message, "write default/web or default/web:http")
     return (Source(kind=kind, at=at, name=name, **_options(cursor)),)
 
 

@@ -30,7 +30,6 @@ DEFAULT_CONN_RATE: Final = 200
 """The default rate: the new connections per second that such an office may sustain."""
 MAX_CONN_RATE: Final = 1_000_000
 DEFAULT_PREFIXES: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
-"""The default prefix lengths that define one source."""
 
 
 class ConnectionRate(msgspec.Struct, frozen=True):
@@ -108,7 +107,6 @@ _KEYS: Final = frozenset(keyword_def.key for keyword_def in FLOOD_PROTECTION_KEY
 
 
 def shield(fields: Fields, protocol: Protocol) -> Shield:
-    """Return the flood protection settings of a service."""
     v4, v6 = fields.effective(SRC_IPMASK)
     if _KEYS.isdisjoint(fields):  # the common case; there may be ten thousand services
         return Shield(src_prefix_v4=v4, src_prefix_v6=v6)

@@ -22,8 +22,6 @@ from relevo.model.services import DEFAULT_FORWARDING
 
 
 class Method(msgspec.Struct, frozen=True):
-    """A forwarding method with its tunnel settings."""
-
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
 

@@ -53,8 +53,6 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Group(msgspec.Struct, frozen=True):
-    """A named list."""
-
     name: str
     members: tuple[Member, ...]
 
@@ -112,7 +110,6 @@ def _expand(cursor: Cursor, word: str, first: IPv4Address | IPv6Address, count: 
 
 
 def mark(cursor: Cursor) -> int:
-    """Read a firewall mark."""
     return cursor.integer(1, MAX_MARK, "a firewall mark")
 
 
@@ -149,9 +146,8 @@ def _local_members(line: Cursor) -> Iterator[Member]:
     for address in addresses(line):
         yield Member(Endpoint(address))
     if line.has_more():
-        line.warn(
-            f"interface '{line.word()}' is ignored: the address is used on whichever interface has it", "remove the interface"
-        )
+        message = f"interface '{line.word()}' is ignored: the address is used on whichever interface has it"
+        line.warn(message, "remove the interface")
 
 
 def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Located[Group]:
@@ -164,16 +160,14 @@ def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Loc
                     line.warn(f"duplicate member {member.mark or member.endpoint}: ignored", word=1)
                 listed[member] = None
     if len(listed) > MAX_MEMBERS:
-        raise cursor.reject(
-            f"group '{name}' has {len(listed)} members: the maximum is {MAX_MEMBERS}", "use a firewall mark instead"
-        )
+        message = f"group '{name}' has {len(listed)} members: the maximum is {MAX_MEMBERS}"
+        raise cursor.reject(message, "use a firewall mark instead")
     if not listed:
         cursor.warn(f"group '{name}' is empty", "add at least one address", word=1)
     return Located(Group(name, tuple(listed)), cursor.statement)
 
 
 def named_groups(root: Fields, keyword_def: Keyword[Any]) -> dict[str, Group]:
-    """Return the groups that ``keyword_def`` declares, by name."""
     groups: dict[str, Group] = {}
     declared: list[Located[Group]] = root.given(keyword_def, [])
     for group in declared:

@@ -47,7 +47,6 @@ _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
 """The settings of a plain server. Most ``real_server`` blocks have no others."""
 _TCP_CHECKS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
 _UDP_CHECKS: Final = (UdpCheck, DnsCheck)
-"""The checks over TCP, and those over UDP."""
 
 
 def real_servers(fields: Fields, above: EnclosingBlocks, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
@@ -124,7 +123,6 @@ class _Defaults(msgspec.Struct):
 
     @classmethod
     def of(cls, service: Fields, endpoint: Endpoint, client_ports: Set[int]) -> _Defaults:
-        """Read the settings from the ``virtual_server`` block, or take the language's defaults."""
         method = service.effective(KIND)
         weight = service.given(WEIGHT, default_of(REAL_SERVER, WEIGHT))
         slow_start_s = service.given(SLOW_START, default_of(REAL_SERVER, SLOW_START))
@@ -132,7 +130,6 @@ class _Defaults(msgspec.Struct):
 
 
 def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _Defaults) -> RealServer:
-    """Build one server from its block."""
     # With DR or TUN, a server whose port differs from the service's gets a warning, so it cannot be a copy.
     is_plain = (
         fields.keys() <= _PLAIN_KEYS and bool(declared.port) and (declared.port == defaults.port or not defaults.keeps_port)
@@ -180,9 +177,8 @@ def _slow_start(fields: Fields, defaults: _Defaults) -> float:
         return slow_start_s
     # Weights are integers: there is no step between 0 and 1.
     message = "slow_start requires a weight above 1: this server gets its full weight immediately"
-    fields.report(
-        Severity.WARNING, SLOW_START.key, message, "scale up the weights of all servers of the service, for example to 100"
-    )
+    hint = "scale up the weights of all servers of the service, for example to 100"
+    fields.report(Severity.WARNING, SLOW_START.key, message, hint)
     return 0.0
 
 
@@ -191,9 +187,8 @@ def _check_agent_weight(fields: Fields, server: RealServer) -> None:
         message = (
             "AGENT_CHECK percentages require a weight above 1: this server keeps its full weight at any percentage except 0%"
         )
-        fields.report(
-            Severity.NOTE, WEIGHT.key, message, "scale up the weights of all servers of the service, for example to 100"
-        )
+        hint = "scale up the weights of all servers of the service, for example to 100"
+        fields.report(Severity.NOTE, WEIGHT.key, message, hint)
 
 
 def _with_proxy_header(server: RealServer, service: Fields, port: int) -> RealServer:

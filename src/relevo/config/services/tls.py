@@ -61,12 +61,8 @@ def tls_client(root: Fields) -> TlsClient:
     if fields is None or client.certificate or not (client.key or client.password):
         return client
     keyword_def = KEY if client.key else PASSWORD
-    fields.report(
-        Severity.WARNING,
-        keyword_def.key,
-        f"'{keyword_def.name}' requires a certificate: ignored",
-        f"write {CERTIFICATE.name} FILE",
-    )
+    message = f"'{keyword_def.name}' requires a certificate: ignored"
+    fields.report(Severity.WARNING, keyword_def.key, message, f"write {CERTIFICATE.name} FILE")
     return TlsClient(client.authorities)
 
 

@@ -50,8 +50,6 @@ _RANK: Final = list(Severity)
 
 
 class Diagnostic(msgspec.Struct, frozen=True):
-    """One message for the administrator, with position and hint."""
-
     severity: Severity
     position: Position
     message: str
@@ -84,7 +82,7 @@ class Diagnostics:
         self.added = 0
         """The number of diagnostics so far, including those that were only counted."""
         self._counts: Counter[Severity] = Counter()
-        self._first_omitted: dict[Severity, Position] = {}  # the position of the first omitted diagnostic
+        self._first_omitted: dict[Severity, Position] = {}
 
     def hide_secrets(self) -> None:
         """Mask the secrets of definitions in every diagnostic and in the lines for the excerpts."""

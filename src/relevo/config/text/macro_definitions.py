@@ -35,7 +35,7 @@ _USE: Final = r"(?a)\$(?:\{(?P<in_braces>[A-Za-z_]\w*)(?P<arguments>(?: +\w+)*) 
 _SEED: Final = r"(?m)^[ \t]*random_seed[ \t]+([0-9]{1,10})"
 
 RandomInt = Callable[[int, int], int]
-"""``draw(low, high)`` returns a random number in that range."""
+"""A function of ``(low, high)`` that returns a random number in that range."""
 
 
 class HostEnvironment(msgspec.Struct, frozen=True):
@@ -54,7 +54,7 @@ class HostEnvironment(msgspec.Struct, frozen=True):
 
 
 EMPTY_ENVIRONMENT: Final = HostEnvironment()
-"""An empty environment, for a text that is not compiled for a particular host."""
+"""The environment for a text that is not compiled for a particular host."""
 
 
 class Definition(msgspec.Struct, frozen=True):
@@ -203,5 +203,4 @@ def uses() -> re.Pattern[str]:
 
 
 def name_in(use: re.Match[str]) -> str:
-    """Return the name in a match of ``uses``."""
     return use["in_braces"] or use["bare"]

@@ -93,9 +93,8 @@ class _Budget:
     def abort(self, at: Line, why: str) -> None:
         if not self.exceeded:
             self.exceeded = True
-            self._diagnostics.add(
-                Severity.FATAL, at.position(), f"{why}: macro expansion is aborted", "check the definitions that this line uses"
-            )
+            message = f"{why}: macro expansion is aborted"
+            self._diagnostics.add(Severity.FATAL, at.position(), message, "check the definitions that this line uses")
 
 
 class Expander:
@@ -163,9 +162,9 @@ class Expander:
                 yield from self._expand_lines(further_lines, substitution.origin.deeper())
 
     def _substitute(self, text: str, origin: Origin) -> tuple[str, list[_Substitution]]:
-        """Substitute one name after the other, until the text has none left or is a loop.
+        """Substitute names until none is left or the text is a loop.
 
-        The text that is returned is empty if it was a definition, which is then stored, or if it is for another node.
+        The returned text is empty if it was a definition, which is then stored, or if it is for another node.
         """
         substitutions: list[_Substitution] = []
         scanned = 0
@@ -253,9 +252,7 @@ class Expander:
             self._diagnostics.add(Severity.ERROR, origin.line.position(), message, _LOOP_HINTS[keyword], keyword)
             return
         self.clear_templates()
-        self._budget.spend(
-            origin.line, iterations=loop.iterations
-        )  # charged in advance, so that an oversized loop fails immediately
+        self._budget.spend(origin.line, iterations=loop.iterations)  # in advance, so that an oversized loop fails at once
         # A ``~LST`` value can change the kind of a line, while a number cannot. A trial costs as much as one iteration.
         may_copy = keyword == "~SEQ" and loop.iterations > 2
         inside = origin.deeper()
@@ -320,11 +317,10 @@ class Expander:
 
 
 def _is_plain(text: str) -> bool:
-    """Whether a line is without macro, secret and include."""
+    """Whether a line has no macro, secret or include."""
     return not SPECIAL.search(text) and secret_start(text) == len(text) and "include" not in text
 
 
 @lru_cache(maxsize=64)  # a loop uses the same definitions in every iteration
 def _group_by_plainness(lines: tuple[str, ...]) -> list[tuple[bool, tuple[str, ...]]]:
-    """Group consecutive lines by whether they are plain."""
     return [(are_plain, tuple(texts)) for are_plain, texts in groupby(lines, _is_plain)]

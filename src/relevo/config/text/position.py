@@ -10,8 +10,6 @@ import msgspec
 
 
 class StepKind(enum.StrEnum):
-    """Kinds of steps that produce a line."""
-
     INCLUDED = "included from"
     EXPANDED = "with the definition at"
     BECOMES = "read as"
@@ -48,8 +46,6 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class HasPosition(Protocol):
-    """An object with source positions of its words."""
-
     def position(self, word: int) -> Position:
         """Return the position of word number ``word``."""
 

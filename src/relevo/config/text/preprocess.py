@@ -56,7 +56,6 @@ class LineRun(msgspec.Struct, frozen=True, eq=False, gc=False):
     chain: tuple[Step, ...]
 
     def line(self, number: int) -> Line:
-        """Return the line with this number."""
         return Line(self.file, number, self.texts[number - self.first], self.chain)
 
     def lines(self) -> Iterator[SplitLine]:
@@ -72,7 +71,6 @@ class GeneratedRun(LineRun, frozen=True, eq=False, gc=False):
     copied: GeneratedLines
 
     def line(self, number: int) -> Line:
-        """Return the line with this number."""
         written = self.copied.written
         return ExpandedLine(self.file, written.number, self.texts[number], self.copied.chains[number], written.text)
 
@@ -171,18 +169,15 @@ class Preprocessor:
                 f"the configuration and its includes have more than {MAX_LINES} lines: this file and all later includes are "
                 "not read"
             )
-            self._diagnostics.add(
-                Severity.FATAL, Position(file, 1, chain=chain), message, "check that this is a configuration file"
-            )
+            hint = "check that this is a configuration file"
+            self._diagnostics.add(Severity.FATAL, Position(file, 1, chain=chain), message, hint)
 
     def _reject_line(self, line: Line) -> None:
         if "\0" in line.text:
             message, hint = "line contains a NUL character: ignored", "check that this is a text file"
         else:
-            message, hint = (
-                f"line is too long ({len(line.text)} characters): ignored",
-                f"the limit is {MAX_LINE_LENGTH} characters",
-            )
+            message = f"line is too long ({len(line.text)} characters): ignored"
+            hint = f"the limit is {MAX_LINE_LENGTH} characters"
         self._diagnostics.add(Severity.ERROR, line.position(), message, hint)
 
 
@@ -207,10 +202,9 @@ def flatten(text: str, file: str, reader: Reader, environment: HostEnvironment =
     return "".join(f"{line.text}\n" for line, _ in Preprocessor(reader, Diagnostics(), environment).read(text, file))
 
 
-# Checks for misleading characters that editors and web pages leave in files.
-#
-# These are byte-order marks, no-break spaces, curly quotes, bytes of another encoding, control characters and unterminated
-# quotes. Characters are replaced one for one, so that diagnostics still point at the right columns.
+# Checks for misleading characters that editors and web pages leave in files: byte-order marks, no-break spaces, curly quotes,
+# bytes of another encoding, control characters and unterminated quotes. Characters are replaced one for one, so that diagnostics
+# still point at the right columns.
 
 
 _CURLY_QUOTES: Final = frozenset("\u201c\u201d\u201e\u2018\u2019\u201a")

@@ -56,10 +56,7 @@ _ESCAPED: Final = r"\\([#!])"
 
 
 class Line(msgspec.Struct, eq=False, gc=False):
-    """One line as the parser gets it, after includes and macros.
-
-    ``chain`` lists the includes and definitions that have produced it, the nearest first.
-    """
+    """A line after includes and macros. ``chain`` lists the includes and definitions that produced it, the nearest first."""
 
     file: str
     number: int
@@ -67,9 +64,7 @@ class Line(msgspec.Struct, eq=False, gc=False):
     chain: tuple[Step, ...] = ()
 
     def position(self, word: int | None = None) -> Position:
-        """Return the position of word ``word`` (from 0), of the line's end if there is no such word, or of the line for
-        ``None``.
-        """
+        """Return the position of ``word`` (from 0); the line's end if there is no such word, or the whole line for ``None``."""
         if word is None:
             return Position(self.file, self.number, chain=self.chain)
         spans = columns(self.text)

@@ -41,12 +41,10 @@ class Statement(msgspec.Struct, eq=False, gc=False):
 
     @property
     def source(self) -> Line:
-        """Return the line of the keyword."""
         return self.written.line(self.number) if isinstance(self.written, LineRun) else self.written
 
     @property
     def line(self) -> int:
-        """Return the line number of the keyword."""
         return self.source.number
 
     def position(self, word: int = 0) -> Position:
@@ -111,9 +109,8 @@ class _Parser:
                 self._add_line(*part)
             if self.count > MAX_STATEMENTS:
                 last = part.line(number) if isinstance(part, LineRun) else part[0]
-                self.diagnostics.add(
-                    Severity.FATAL, last.position(), f"the configuration has more than {MAX_STATEMENTS} statements"
-                )
+                message = f"the configuration has more than {MAX_STATEMENTS} statements"
+                self.diagnostics.add(Severity.FATAL, last.position(), message)
                 break
         return parsed
 
@@ -211,7 +208,7 @@ class _RepairingParser(_Parser):
         self._suspect: Statement | None = None  # the first block whose "}" is indented less than its keyword
 
     def reread(self, parts: list[LineRun | SplitLine], grammar: Grammar | None) -> None:
-        """Parse piece by piece. Without a ``grammar`` nothing is repaired, and the faults are only reported."""
+        """Parse piece by piece. Without a ``grammar`` nothing is repaired, and brace errors are only reported."""
         pieces = [piece for line, words in lines_of(parts) for piece in _pieces(line, words.all)]
         planned = {} if grammar is None else repairs([piece.keyword for piece in pieces], grammar)
         for index, piece in enumerate(pieces):
@@ -219,9 +216,8 @@ class _RepairingParser(_Parser):
 
     def _add_repaired(self, piece: Statement, planned: list[Repair]) -> None:
         if Repair.IGNORE in planned:
-            self.diagnostics.add(
-                Severity.WARNING, piece.position(), "'{' opens no block: ignored, as in keepalived", "remove the brace"
-            )
+            message = "'{' opens no block: ignored, as in keepalived"
+            self.diagnostics.add(Severity.WARNING, piece.position(), message, "remove the brace")
             return
         for _ in range(planned.count(Repair.CLOSE_BEFORE)):
             self.current, opener = self.open_blocks.pop()

@@ -43,7 +43,6 @@ class _Attempt(msgspec.Struct):
 
     repairs: dict[int, list[Repair]] = {}
     unmatched: int = 0
-    """The number of unmatched braces."""
     misplaced: int = 0
     """The number of blocks without a block keyword, and of block keywords without a block."""
 

@@ -15,7 +15,6 @@ _SCHEMA: Final = "https://json.schemastore.org/sarif-2.1.0.json"
 
 
 def diagnostic_as_dict(diagnostic: Diagnostic) -> dict[str, object]:
-    """Return a diagnostic as a dictionary, with its position and its chain of includes and expansions, nearest first."""
     position = diagnostic.position
     return {
         "severity": diagnostic.severity.value,

@@ -32,7 +32,6 @@ MAX_ADDRESSES_SHOWN: Final = 3
 
 
 def likely_mistakes(configuration: Configuration, positions: PositionIndex, plane: str) -> Iterator[ModelDiagnostic]:
-    """Yield the pitfalls of a configuration; ``plane`` is the data plane, if known."""
     for instance in configuration.vrrp_instances:
         yield from weights_with_nopreempt(instance)
         if not instance.accept:

@@ -58,10 +58,8 @@ _ROLES = {"MASTER": "BACKUP", "BACKUP": "MASTER", "PRIMARY": "SECONDARY", "SECON
 
 
 class PeerConfig(msgspec.Struct):
-    """The result of ``generate_peer``."""
-
     text: str
-    """The peer's file."""
+    """The text of the peer's file."""
     diagnostics: Diagnostics
     """The lines that the administrator has to edit or check by hand."""
     suggested_directors: str = ""

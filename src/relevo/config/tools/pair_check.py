@@ -33,7 +33,6 @@ Pairs = list[tuple[VrrpInstance, VrrpInstance]]
 
 
 def check_pair(first: Node, second: Node) -> Diagnostics:
-    """Return the mismatches between the files of two nodes."""
     pairs = _pair_instances(first, second)
     diagnostics = Diagnostics(sources={**first.compiled.diagnostics.sources, **second.compiled.diagnostics.sources})
     for diagnostic in chain(

@@ -11,8 +11,6 @@ from relevo.model import Configuration
 
 
 class Node(msgspec.Struct, frozen=True):
-    """The compiled file of one node, with the positions of its declarations."""
-
     file: str
     compiled: Compiled
     positions: PositionIndex

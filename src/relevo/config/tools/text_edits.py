@@ -3,7 +3,7 @@
 ::
 
     edits = Edits(tree.sources[file])
-    edits.word(priority, 1, "100")       # "priority 150    # the first" becomes "priority 100    # the first"
+    edits.replace_word(priority, 1, "100")    # "priority 150    # the first" becomes "priority 100    # the first"
     text = edits.apply()
 
 Edits are only collected until ``apply``, so they all refer to the lines and columns of the original text.
@@ -66,7 +66,6 @@ class Edits:
                 return
 
     def apply(self) -> str:
-        """Return the text with all edits."""
         lines = list(self._lines)
         for span, text in sorted((*self._replacements.items(), *self._insertions), reverse=True):  # so that no column moves
             old, start = lines[span.line - 1], span.column - 1

@@ -113,9 +113,7 @@ BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
 
 
 def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:
-    """Build the sessions. Of two with the same addresses only the first is used, because the neighbour cannot distinguish
-    them.
-    """
+    """Build the sessions. Of two with the same addresses only the first is used: the neighbour cannot distinguish them."""
     by_endpoints: dict[tuple[str, str, bool], BfdSession] = {}
     for name, fields in blocks.items():
         session = _session(name, fields)

@@ -103,9 +103,7 @@ def _interfaces_of_routes(fields: Fields) -> Iterator[TrackLine]:
 def _unweight_needed_interfaces(
     instance: VrrpInstance, lines: list[TrackLine], routed: list[TrackLine], fields: Fields
 ) -> list[TrackLine]:
-    """Set the weight of an interface to 0 if its failure causes FAULT anyway. A positive weight would otherwise decide
-    elections.
-    """
+    """Set an interface's weight to 0 if its failure causes FAULT anyway; a positive weight would otherwise decide elections."""
     needed = {address.device for address in (*instance.addresses, *instance.excluded_addresses) if address.tracked}
     needed |= {line.tracked.name for line in routed}
     if instance.track_primary:
@@ -162,9 +160,7 @@ def _group_lines(members: Sequence[VrrpInstance], lines: list[TrackLine], fields
 
 
 def _merged(own: Iterable[TrackLine], from_group: Iterable[TrackLine], fields: Fields) -> tuple[Tracked, ...]:
-    """Merge an instance's trackers with its group's. For a tracker in both, the group's weight wins unless the instance's is
-    0.
-    """
+    """Merge an instance's trackers with its group's. For one in both, the group's weight wins unless the instance's is 0."""
     sources = {(line.tracked.kind, line.tracked.name): line.tracked for line in own}
     for line in from_group:
         key = (line.tracked.kind, line.tracked.name)

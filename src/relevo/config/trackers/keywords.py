@@ -151,10 +151,8 @@ def _init_file(cursor: Cursor) -> InitFile:
             continue
         value = cursor.integer(-(2**31), 2**31 - 1, "a number or 'overwrite'", lenient=False)
         if abs(value) > MAX_FILE_OR_PROCESS_WEIGHT:
-            cursor.warn(
-                f"init_file value {value} is outside the useful range",
-                f"a priority changes by at most {MAX_FILE_OR_PROCESS_WEIGHT}",
-            )
+            message = f"init_file value {value} is outside the useful range"
+            cursor.warn(message, f"a priority changes by at most {MAX_FILE_OR_PROCESS_WEIGHT}")
     return InitFile(value, overwrite)
 
 

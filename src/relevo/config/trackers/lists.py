@@ -130,4 +130,3 @@ TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
         since=RELEVO_ONLY,
     ),
 }
-"""The list keyword for each kind of tracker."""

@@ -37,16 +37,15 @@ class TrackLine(msgspec.Struct, frozen=True):
     keyword: str
 
     def with_weight(self, weight: int) -> TrackLine:
-        """Return the same line with another weight."""
         return msgspec.structs.replace(self, tracked=msgspec.structs.replace(self.tracked, weight=weight))
 
     def warn(self, fields: Fields, message: str, hint: str) -> None:
-        """Record a warning at the name of the source."""
+        """Record a warning at the tracker's name."""
         fields.diagnostics.add(Severity.WARNING, self.at.position(1), message, hint, self.keyword)
 
 
 class TrackerResolver:
-    """Everything in a file that can be tracked."""
+    """Resolves references to the trackers and virtual servers of one file."""
 
     def __init__(self, declared: DeclaredTrackers, services: Sequence[VirtualServer]) -> None:
         self._declared = declared

@@ -58,7 +58,6 @@ INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
 
 
 def accepts(fields: Fields, priority: int, version: int, *, strict: bool) -> bool:
-    """Return whether a master accepts packets addressed to its VIPs."""
     if priority == PRIORITY_OWNER:
         return True
     accept = fields.given(ACCEPT, default_of(fields.block, ACCEPT) and not strict)

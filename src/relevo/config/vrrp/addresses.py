@@ -54,7 +54,6 @@ class _Options(msgspec.Struct):
 
 
 def address_lines(cursor: Cursor) -> tuple[Located[VirtualAddress], ...]:
-    """Read a block with one address per line."""
     return valid_entries(cursor, _address_line)
 
 
@@ -195,9 +194,8 @@ def _read_options(cursor: Cursor) -> _Options:
                 cursor.value_of(word, "a group")
             cursor.report(Severity.NOTE, f"'{word}' has no effect: {_NO_EFFECT[word]}")
         else:
-            cursor.warn(
-                f"unknown address option '{word}': ignored", "valid options include dev IF, label NAME, scope S and brd A"
-            )
+            message = f"unknown address option '{word}': ignored"
+            cursor.warn(message, "valid options include dev IF, label NAME, scope S and brd A")
     return _Options(**values, flags=tuple(dict.fromkeys(flags)))
 
 

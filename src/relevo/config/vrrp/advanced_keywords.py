@@ -37,11 +37,8 @@ def _backup_after_stall(cursor: Cursor) -> bool:
     """Read a flag with keepalived's optional priority argument."""
     if cursor.has_more():
         cursor.integer(1, 254, "a priority")
-        cursor.report(
-            Severity.NOTE,
-            "the priority argument has no effect in Relevo: the instance becomes backup with its normal priority",
-            "remove the argument",
-        )
+        message = "the priority argument has no effect in Relevo: the instance becomes backup with its normal priority"
+        cursor.report(Severity.NOTE, message, "remove the argument")
     return True
 
 

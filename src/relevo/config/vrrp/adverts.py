@@ -46,7 +46,6 @@ Addresses = tuple[VirtualAddress, ...]
 
 
 def is_ipv6(address: str) -> bool:
-    """Whether an address is an IPv6 address."""
     return ":" in address
 
 
@@ -112,7 +111,7 @@ def limited_to_one_advert(
 
 
 def are_ipv6(fields: Fields, advertised: Addresses) -> bool:
-    """Return whether the adverts are IPv6. The first address decides; without one, ``native_ipv6``, the source, a peer or the group."""
+    """Whether the adverts are IPv6. The first VIP decides; without one, ``native_ipv6``, the source, a peer or the group."""
     if advertised:
         ipv6 = is_ipv6(advertised[0].address)
         if fields.effective(NATIVE_IPV6) and not ipv6:
@@ -166,9 +165,8 @@ def peers(fields: Fields, *, ipv6: bool) -> tuple[str, ...]:
     for peer in declared:
         if is_ipv6(peer.value.address) != ipv6:
             message = f"peer {peer.value.address} has a different IP version than the VIPs: ignored"
-            fields.diagnostics.add(
-                Severity.ERROR, peer.at.position(1), message, "use the peer's address of the VIPs' IP version", PEERS.name
-            )
+            hint = "use the peer's address of the VIPs' IP version"
+            fields.diagnostics.add(Severity.ERROR, peer.at.position(1), message, hint, PEERS.name)
         else:
             peer_addresses[peer.value.address] = None
     if declared and not peer_addresses:

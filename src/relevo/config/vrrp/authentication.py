@@ -49,20 +49,12 @@ def authentication(fields: Fields, version: int, *, in_udp: bool) -> Authenticat
         return None
     kind, secret = block.given(AUTH_TYPE), block.given(AUTH_PASS)
     if kind is None:
-        block.report(
-            Severity.ERROR,
-            "",
-            "the authentication block has no valid auth_type: adverts are not authenticated",
-            "write auth_type PASS",
-        )
+        message = "the authentication block has no valid auth_type: adverts are not authenticated"
+        block.report(Severity.ERROR, "", message, "write auth_type PASS")
         return None
     if secret is None:
-        block.report(
-            Severity.ERROR,
-            "",
-            "the authentication block has no auth_pass: adverts are not authenticated",
-            "write auth_pass <secret>",
-        )
+        message = "the authentication block has no auth_pass: adverts are not authenticated"
+        block.report(Severity.ERROR, "", message, "write auth_pass <secret>")
         return None
     if version == 3:
         message = "VRRPv3 has no authentication: the block is ignored"
@@ -70,9 +62,8 @@ def authentication(fields: Fields, version: int, *, in_udp: bool) -> Authenticat
         return None
     if len(encode_lossless(secret)) > SECRET_LENGTH:
         message = f"only the first {SECRET_LENGTH} bytes of auth_pass are used, as in keepalived"
-        block.report(
-            Severity.WARNING, AUTH_PASS.key, message, f"shorten it to {SECRET_LENGTH} bytes, the size of the field in an advert"
-        )
+        hint = f"shorten it to {SECRET_LENGTH} bytes, the size of the field in an advert"
+        block.report(Severity.WARNING, AUTH_PASS.key, message, hint)
     if kind == AuthenticationType.AH and in_udp:
         message = "auth_type AH cannot be used with the UDP transport: the block is ignored"
         fields.report(Severity.ERROR, AUTHENTICATION.key, message, "write auth_type PASS, or remove vrrp_transport")

@@ -41,9 +41,8 @@ from relevo.model import GarpPolicy
 def _pause(cursor: Cursor) -> float:
     value = cursor.seconds(0, MAX_TIME_S, "an interval")
     if value == 0:  # keepalived's packaged configuration has such a line
-        cursor.report(
-            Severity.NOTE, "keepalived rejects an interval of 0, but also sends without a pause as a result", "remove the line"
-        )
+        message = "keepalived rejects an interval of 0, but also sends without a pause as a result"
+        cursor.report(Severity.NOTE, message, "remove the line")
     return value
 
 

@@ -85,9 +85,8 @@ class InstanceBuilder:
                 f"lvs_sync_daemon refers to the unknown vrrp_instance '{daemon.instance}': this node will never send its "
                 "connections"
             )
-            self._defaults.report(
-                Severity.ERROR, SYNC_DAEMON.key, message, "use the name of an existing instance, or omit the instance"
-            )
+            hint = "use the name of an existing instance, or omit the instance"
+            self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, hint)
         return tuple(instances.values())
 
     def _claim_destinations(self, instance: VrrpInstance, fields: Fields) -> bool:
@@ -100,9 +99,8 @@ class InstanceBuilder:
                     f"virtual_router_id {instance.virtual_router_id} is already used by '{other}' on the same interface: "
                     "this instance is ignored"
                 )
-                fields.report(
-                    Severity.ERROR, ROUTER_ID.key, message, "give each instance on an interface its own virtual_router_id"
-                )
+                hint = "give each instance on an interface its own virtual_router_id"
+                fields.report(Severity.ERROR, ROUTER_ID.key, message, hint)
                 return False
         self._senders.update(dict.fromkeys(destinations, instance.name))
         return True

@@ -47,9 +47,8 @@ from relevo.model.vrrp import PeerLimits
 def _peers(cursor: Cursor) -> tuple[Located[PeerLimits], ...]:
     if cursor.statement.block is None:
         hint = "list the peers in a block: unicast_peer { ADDRESS … }"
-        raise cursor.reject(
-            "'unicast_peer' requires a block: without peers, adverts are sent to the multicast group", hint, word=0
-        )
+        message = "'unicast_peer' requires a block: without peers, adverts are sent to the multicast group"
+        raise cursor.reject(message, hint, word=0)
     peers = valid_entries(cursor, lambda line: PeerLimits(line.address("a peer's address"), *_ttl_limits(line)))
     if not peers:
         cursor.warn("unicast_peer is empty: adverts are sent to the multicast group", "list the peers' addresses", word=0)

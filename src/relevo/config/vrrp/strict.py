@@ -62,7 +62,6 @@ def apply_strict_mode(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
 
 
 def _report_overridden(instance: VrrpInstance, fields: Fields) -> None:
-    """Warn about each setting of the instance that the RFC does not allow."""
 
     def warn(keyword: str, message: str, hint: str = "remove the line") -> None:
         fields.report(Severity.WARNING, keyword, message, hint)

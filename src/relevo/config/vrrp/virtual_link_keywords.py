@@ -55,11 +55,8 @@ def _vmac(cursor: Cursor) -> Vmac:
         if ":" in word:
             _set_once(cursor, options, "hardware_address", _mac_address(cursor, word))
         elif word == "netlink_notify_msg":
-            cursor.report(
-                Severity.NOTE,
-                "netlink_notify_msg has no effect in Relevo, which does not wait for that message",
-                "remove the option",
-            )
+            message = "netlink_notify_msg has no effect in Relevo, which does not wait for that message"
+            cursor.report(Severity.NOTE, message, "remove the option")
         elif word == "group":
             options["group"] = _group(cursor)
         else:
@@ -123,9 +120,8 @@ def _group(cursor: Cursor) -> int | None:
         return int(word)
     if word == "default":  # the only name on every host; iproute2 defines the others in a file
         return 0
-    cursor.report(
-        Severity.ERROR, f"unknown interface group '{word}': the group of the base interface is used", "use the group number"
-    )
+    message = f"unknown interface group '{word}': the group of the base interface is used"
+    cursor.report(Severity.ERROR, message, "use the group number")
     return None
 
 

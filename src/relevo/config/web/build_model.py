@@ -25,12 +25,8 @@ def web(root: Fields) -> Web | None:
     non_loopback = [endpoint for endpoint in listen if not ip_address(endpoint.address).is_loopback]
     if missing and non_loopback:
         message = f"listen {non_loopback[0]} is reachable from other hosts, which requires {missing}: ignored"
-        fields.report(
-            Severity.ERROR,
-            LISTEN.key,
-            message,
-            f"add {missing}, or listen on 127.0.0.1 behind a reverse proxy that provides TLS and authentication",
-        )
+        hint = f"add {missing}, or listen on 127.0.0.1 behind a reverse proxy that provides TLS and authentication"
+        fields.report(Severity.ERROR, LISTEN.key, message, hint)
         listen = tuple(endpoint for endpoint in listen if endpoint not in non_loopback)
     if not listen and SOCKET.key not in fields:
         return None

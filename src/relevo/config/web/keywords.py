@@ -25,7 +25,6 @@ from relevo.model import Endpoint
 from relevo.model.web import DEFAULT_PORT, Web
 
 DEFAULT_LISTEN: Final = Endpoint("127.0.0.1", DEFAULT_PORT)
-"""The default listen address."""
 
 
 def _listen(cursor: Cursor) -> tuple[Endpoint, ...]:

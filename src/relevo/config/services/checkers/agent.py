@@ -34,9 +34,8 @@ AGENT_CHECK: Final = Block(
 
 def _build(fields: Fields, common: CommonSettings) -> AgentCheck | None:
     if CONNECT_PORT.key not in fields:
-        fields.report(
-            Severity.ERROR, "", "AGENT_CHECK has no connect_port: the check is ignored", "add connect_port with the agent's port"
-        )
+        message = "AGENT_CHECK has no connect_port: the check is ignored"
+        fields.report(Severity.ERROR, "", message, "add connect_port with the agent's port")
         return None
     return fields.into(AgentCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 

@@ -73,11 +73,8 @@ def _path(cursor: Cursor) -> str:
         raise cursor.reject("the path contains spaces or control characters", "percent-encode them, for example as %20")
     if value.lower().startswith(("/", "http://", "https://")):  # servers must accept an absolute URL (RFC 9112 §3.2.2)
         return value
-    cursor.report(
-        Severity.NOTE,
-        f"the path has no leading '/': Relevo requests /{value}, whereas keepalived sends it unchanged",
-        f"write /{value}",
-    )
+    message = f"the path has no leading '/': Relevo requests /{value}, whereas keepalived sends it unchanged"
+    cursor.report(Severity.NOTE, message, f"write /{value}")
     return f"/{value}"
 
 
@@ -108,9 +105,8 @@ def _regex(cursor: Cursor) -> str:
     raw = cursor.rest()
     words = script_words(f'"{raw[0]}"') if len(raw) == 1 and isinstance(raw[0], Quoted) else script_words(" ".join(raw))
     if len(words) != 1 or not words[0]:
-        raise cursor.reject(
-            "the regular expression must be a single word: ignored, as in keepalived", 'quote it: regex "…"', word=1
-        )
+        message = "the regular expression must be a single word: ignored, as in keepalived"
+        raise cursor.reject(message, 'quote it: regex "…"', word=1)
     return words[0]
 
 
@@ -207,9 +203,8 @@ def _url(fields: Fields) -> Url | None:
     if REGEX.key not in fields:  # an empty pattern would match every page, or none with regex_no_match
         for keyword_def in (NO_MATCH, OPTIONS, MIN_OFFSET, MAX_OFFSET):
             if keyword_def.key in fields:
-                fields.report(
-                    Severity.WARNING, keyword_def.key, f"'{keyword_def.name}' requires regex: ignored", "write regex EXPRESSION"
-                )
+                message = f"'{keyword_def.name}' requires regex: ignored"
+                fields.report(Severity.WARNING, keyword_def.key, message, "write regex EXPRESSION")
         return fields.into(Url, path=path, regex_no_match=False, regex_options=(), regex_min_offset=0, regex_max_offset=0)
     first, last = fields.effective(MIN_OFFSET), fields.effective(MAX_OFFSET)
     if last and first >= last:  # a maximum of 0 means no limit

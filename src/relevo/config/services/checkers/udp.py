@@ -50,9 +50,8 @@ def _reply(cursor: Cursor) -> tuple[bytes, bytes]:
     try:
         value = bytes.fromhex(masked.replace("X", "0"))
     except ValueError:
-        raise cursor.reject(
-            f"'{digits[:40]}' is not hexadecimal", "use two hexadecimal digits per byte; X matches any digit"
-        ) from None
+        message = f"'{digits[:40]}' is not hexadecimal"
+        raise cursor.reject(message, "use two hexadecimal digits per byte; X matches any digit") from None
     ignored = bytes.fromhex("".join("F" if digit == "X" else "0" for digit in masked))
     return value, ignored if any(ignored) else b""
 
