@@ -47,9 +47,7 @@ class Changes(msgspec.Struct, frozen=True):
     mail_server: str = ""  # address and port for ``smtp_server``
     interface: str = ""  # replaces every interface name
     script_flag_directory: str = ""
-    """A directory. Each ``vrrp_script`` is replaced by a test for the file ``script_flag_name`` in it, as its target is not in
-    the lab.
-    """
+    """If set, each ``vrrp_script`` only tests for the file ``script_flag_name`` here, as its target is not in the lab."""
     routing: Mapping[str, str] = {}  # keywords of ``bgp`` for the lab's routing daemon
     proxied: bool = False
     """Use the proxy data plane, which has no connection sync: DR and TUN become NAT, and ``preempt_when_synced`` is removed."""
@@ -71,9 +69,7 @@ def shortened_timeout(timeout_s: float, speed_up: float) -> int:
 
 
 def script_flag_name(script: str) -> str:
-    """Return the name of the file that controls a script's result. It is hex-encoded, as script names may contain any
-    character.
-    """
+    """Return the name of the file that controls a script's result, in hex because script names may contain any character."""
     return script.encode().hex()
 
 

@@ -233,7 +233,6 @@ class NamespaceBackend(Backend):
         return Changes(mail_server=f"{LOCALHOST} {director.inbox.port}")
 
     def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
-        """Enter the host's namespace."""
         return self._namespaces.inside(host.name)
 
     def set_link(self, host: Host, connected: bool) -> None:
@@ -263,7 +262,6 @@ class NamespaceBackend(Backend):
         return str(CLIENTS[number + 1])
 
     def close(self) -> None:
-        """Remove the namespaces."""
         self._namespaces.close()
 
 

@@ -94,7 +94,6 @@ def read_server_name(sock: socket.socket, service: Endpoint, *, close: bool = Tr
 
 
 def still_alive(sock: socket.socket, service: Endpoint) -> bool:
-    """Whether an open connection still works."""
     try:
         if service_kind(service.port, Protocol.TCP) == "smtp":
             sock.sendall(b"NOOP\r\n")
@@ -115,9 +114,7 @@ class ProbeResults(msgspec.Struct):
     failed: int = 0
 
     def longest_gap_s(self) -> float:
-        """Return the longest time without a response. The time after the last one is included, in case the service never
-        recovers.
-        """
+        """Return the longest time without a response, including that after the last one: the service may never recover."""
         return max(later - earlier for earlier, later in pairwise((self.started_at, *self.answers, self.ended_at)))
 
 
@@ -142,7 +139,6 @@ class Prober:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[ProbeResults]:
-        """Send probes for the duration of the context."""
         self.probes.started_at = time.monotonic()
         self._thread.start()
         try:

@@ -1,6 +1,6 @@
 """Runs a topology on a lab backend. Servers and directors are processes, which are all removed on exit:
 
-    with Cluster(plan(files), choose_backend("auto")) as cluster:
+    with Cluster(plan_topology(files), choose_backend("auto")) as cluster:
         cluster.start_servers()
         cluster.start_director(cluster.topology.directors[0])
 
@@ -108,7 +108,6 @@ class Cluster(Processes):
         self.terminate(_key(host, service), signal.SIGKILL)
 
     def inbox(self, director: Host) -> list[dict[str, Any]]:
-        """Return the emails that ``director`` has sent."""
         return servers.inbox_records(self._directory(director, director.inbox)) if director.inbox else []
 
     def _directory(self, host: Host, service: Service) -> Path:
@@ -218,18 +217,16 @@ class Cluster(Processes):
         return send_request(self.run_dir(director), schema.Status(), REPLY_TIMEOUT_S)
 
     def worker_pid(self, director: Host, role: str) -> int:
-        """Process id of the worker ``role``: director, balancer or proxy."""
+        """Return the PID of the worker ``role``: director (the VRRP process), balancer or proxy."""
         return next(worker.pid for worker in self.snapshot(director).workers if worker.role == role)
 
     def run_dir(self, director: Host) -> Path:
-        """Return a director's run directory, which contains its sockets."""
         return self.directory / f"{director.name}-run"
 
     def log_file(self, director: Host) -> Path:
         return self.directory / f"{director.name}.log"
 
     def log_text(self, director: Host) -> str:
-        """Return a director's log so far."""
         try:
             return self.log_file(director).read_text(encoding="utf-8", errors="replace")
         except FileNotFoundError:
@@ -249,7 +246,6 @@ class Cluster(Processes):
         self.run_router(router)
 
     def run_router(self, router: Host) -> None:
-        """Start the BGP daemon on the router."""
         self._run_bird(router, router_bird_config(self.topology))
 
     def start_routing(self, director: Host) -> dict[str, str]:
@@ -266,7 +262,6 @@ class Cluster(Processes):
         self.run_in(host, f"{host.name}-bird", argv, self.directory / f"{host.name}-bird.log")
 
     def bird_control_socket(self, host: Host) -> Path:
-        """Return the path of BIRD's control socket on a host."""
         return self._shared_directory(host) / "bird.ctl"
 
     def next_hops(self, prefix: str) -> list[Host]:

@@ -18,14 +18,11 @@ CARRIER_TIMEOUT_S: Final = 10.0
 
 
 class NetworkNamespaces:
-    """Namespaces by name. The names exist only in this object; the kernel sees file descriptors of this process."""
-
     def __init__(self) -> None:
         self._descriptors: dict[str, int] = {}
         self._original = _open_current_namespace()
 
     def create(self, name: str) -> None:
-        """Create a network namespace."""
         try:
             libc.unshare(libc.CLONE_NEWNET)
         except OSError as error:

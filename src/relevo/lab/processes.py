@@ -37,9 +37,7 @@ class Processes:
         self._start(key, host, exec_program)
 
     def terminate(self, key: str, signal_number: int = signal.SIGTERM) -> None:
-        """Signal a process and wait until it exits. SIGKILL goes to its whole group, and follows any other signal after
-        ``EXIT_TIMEOUT_S``.
-        """
+        """Signal a process and wait until it exits. SIGKILL goes to its group; any other escalates after ``EXIT_TIMEOUT_S``."""
         pid = self._processes.pop(key, None)
         if pid is None:
             return
@@ -65,11 +63,9 @@ class Processes:
         return self._processes[key] if self.running(key) else None
 
     def all_running(self) -> set[str]:
-        """Return the keys of all running processes."""
         return set(filter(self.running, tuple(self._processes)))
 
     def running(self, key: str) -> bool:
-        """Whether a process is still running."""
         pid = self._processes.get(key)
         if pid is None:
             return False
@@ -114,7 +110,6 @@ def _kill_session(pid: int) -> None:
 
 
 def _run_child(key: str, parent: int, work: Callable[[], NoReturn]) -> NoReturn:
-    """Run ``work`` in a forked child, in a new session."""
     try:
         os.setsid()
         if os.getppid() == parent:  # otherwise the lab has already exited, and no parent-death signal would arrive

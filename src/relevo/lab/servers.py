@@ -34,7 +34,6 @@ http {{
 
 
 def nginx() -> str | None:
-    """Path of nginx, if it is installed."""
     return shutil.which("nginx", path=os.environ.get("PATH", "") + ":/usr/sbin")
 
 

@@ -57,7 +57,6 @@ class Host(msgspec.Struct):
 
     @property
     def model(self) -> Configuration:
-        """The configuration of a director."""
         assert self.configuration is not None
         return self.configuration
 
@@ -85,7 +84,6 @@ class Topology(msgspec.Struct):
         return [*self.directors, *self.servers, self.client, *([self.router] if self.router is not None else [])]
 
     def announced(self) -> list[str]:
-        """Return the prefixes that the directors announce."""
         return [route.prefix for route in _announced(self.model)]
 
     def server_at(self, address: str) -> Host:

@@ -50,7 +50,6 @@ class AuthHmac(msgspec.Struct, frozen=True):
 
     @property
     def signs(self) -> bool:
-        """Whether adverts are sent with a signature."""
         return self.mode is not HmacMode.RECEIVE_ONLY
 
     def secret(self, number: int) -> bytes:

@@ -61,15 +61,12 @@ class BgpRoute(msgspec.Struct, frozen=True, order=True):
 
     @property
     def is_ipv6(self) -> bool:
-        """Whether the prefix is IPv6."""
         return ":" in self.prefix
 
     def with_graceful_shutdown(self) -> BgpRoute:
-        """Return a copy of the route with the GRACEFUL_SHUTDOWN community added."""
         return msgspec.structs.replace(self, communities=tuple(sorted({*self.communities, GRACEFUL_SHUTDOWN})))
 
     def covers(self, address: str) -> bool:
-        """Whether an address lies in the prefix."""
         from ipaddress import ip_address, ip_network  # lazy import: every command loads this module
 
         return ip_address(address) in ip_network(self.prefix)
@@ -109,5 +106,4 @@ class Bgp(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def routes(self) -> tuple[BgpRoute, ...]:
-        """Return all routes that can be announced."""
         return tuple(announcement.route for announcement in self.announcements)

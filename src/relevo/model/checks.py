@@ -98,7 +98,6 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
 
     @property
     def target(self) -> str:
-        """The target of the check."""
         return str(self.connect)
 
 
@@ -232,7 +231,6 @@ class MiscCheck(AnyCheck, frozen=True, kw_only=True, tag="MISC_CHECK"):
 
     @property
     def target(self) -> str:
-        """The target of the check."""
         return self.script.argv[0]
 
 
@@ -256,7 +254,6 @@ class FileCheck(AnyCheck, frozen=True, kw_only=True, tag="FILE_CHECK"):
 
     @property
     def target(self) -> str:
-        """The target of the check."""
         return self.track_file
 
     @property
@@ -266,7 +263,6 @@ class FileCheck(AnyCheck, frozen=True, kw_only=True, tag="FILE_CHECK"):
 
     @property
     def timing(self) -> CheckTiming:
-        """The check is event-driven, without a timer or retries."""
         return EVENT_DRIVEN
 
 
@@ -282,7 +278,6 @@ class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
 
     @property
     def target(self) -> str:
-        """The target of the check."""
         return self.session
 
     @property
@@ -292,7 +287,6 @@ class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
 
     @property
     def timing(self) -> CheckTiming:
-        """The check is event-driven, without a timer or retries."""
         return msgspec.structs.replace(EVENT_DRIVEN, alpha=self.alpha)
 
 

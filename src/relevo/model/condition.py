@@ -63,7 +63,6 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def subjects(self) -> tuple[str, ...]:
-        """All affected subjects."""
         return (self.subject, *self.others)
 
     @property

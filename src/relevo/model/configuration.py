@@ -200,7 +200,6 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         return frozenset(virtual.address for instance in self.vrrp_instances for virtual in instance.all_addresses)
 
     def possible_servers(self) -> Iterator[RealServer]:
-        """Yield the ``possible_servers`` of all virtual servers."""
         return (server for service in self.virtual_servers for server in service.possible_servers)
 
     def key_files(self) -> tuple[str, ...]:

@@ -1,6 +1,6 @@
 """The catalogue of problem and incident kinds. Their values are a stable interface: none is removed or changes its meaning.
 
-A ``Kind`` identifies a lasting problem (``model.condition``), a ``IncidentKind`` a one-off incident. Every warning is one or the
+A ``Kind`` identifies a lasting problem (``model.condition``), an ``IncidentKind`` a one-off incident. Every warning is one or the
 other: ``python -m tests.list_warning_sites`` lists all code that logs a warning, and a test fails if one is unclassified.
 
 A new kind needs a member here and a translation in ``web/locale``. All front ends and an alert rule then include it. Its
@@ -278,7 +278,6 @@ class IncidentKind(enum.StrEnum):
     why_transient: str
 
     def __new__(cls, name: str, why_transient: str) -> IncidentKind:
-        """Create a member whose value is ``name``."""
         member = str.__new__(cls, name)
         member._value_, member.why_transient = name, why_transient
         return member

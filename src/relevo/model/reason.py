@@ -45,7 +45,7 @@ class Why(enum.StrEnum):
     NO_ADVERT = "no_advert", "elected after {} without an advert from another master"
     MASTER_TIMED_OUT = "master_silent", "master {} timed out after {}: {}"
     MASTER_STEPPED_DOWN = "master_gave_up", "master {} stepped down: {}"
-    """The last value of MASTER_SILENT and MASTER_GAVE_UP is the best known cause (``observe.failover_cause``)."""
+    """The last value of MASTER_TIMED_OUT and MASTER_STEPPED_DOWN is the best known cause (``observe.failover_cause``)."""
     MASTER_LOWER = "master_lower", "preempted {} (lower priority {})"
     MASTER_HIGHER = "master_higher", "preempted by {} (priority {})"
     BETTER_CONNECTIVITY = "reaches_more", "{} has better connectivity to the client network"
@@ -254,6 +254,5 @@ def text_reason(words: str) -> Reason:
 
 
 def join_reasons(reasons: Iterable[Reason]) -> Reason:
-    """Combine several reasons into one."""
     listed = tuple(reasons)
     return listed[0] if len(listed) == 1 else Reason(Why.EACH, listed)

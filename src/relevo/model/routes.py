@@ -56,7 +56,6 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_ipv6(self) -> bool:
-        """Whether the route is IPv6."""
         return ":" in self.destination
 
     def __str__(self) -> str:

@@ -215,9 +215,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def cannot_listen(self) -> bool:
-        """Whether listening has failed. A service without servers is not meant to listen, so that the kernel refuses its
-        clients.
-        """
+        """Whether listening has failed. A service without servers must not listen, so that the kernel refuses its clients."""
         return bool(self.listening and self.servers)
 
 

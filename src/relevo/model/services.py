@@ -87,7 +87,6 @@ class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
 
     @property
     def is_ipv6(self) -> bool:
-        """Whether the service is IPv6."""
         return ":" in self.endpoint.address
 
     @classmethod

@@ -134,7 +134,7 @@ def routers_on(node: str, link: str, routers: Iterable[VirtualRouter]) -> list[V
 def _interfaces(
     node: str, number: int, file: Configuration, routers: Collection[VirtualRouter], taken: set[str]
 ) -> dict[str, Interface]:
-    """Return a ``Interface`` for each link in a node's file. ``number`` is the host part of its generated addresses."""
+    """Return an ``Interface`` for each link in a node's file. ``number`` is the host part of its generated addresses."""
     links = sorted(link for link, is_virtual in links_to_observe(file, NetworkState()).items() if not is_virtual)
     segments = sorted({router.segment for router in routers})
     ports = {}

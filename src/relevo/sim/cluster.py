@@ -1,10 +1,10 @@
 """Describes a simulated cluster: its nodes with their links, and the virtual routers that they share.
 
-``build_cluster`` builds it from one configuration per node, and a ``Stage`` runs it on simulated hosts:
+``build_cluster`` builds it from one configuration per node, and a ``SimulatedCluster`` runs it on simulated hosts:
 
     cluster = build_cluster({"lb1": first, "lb2": second})
-    cluster.routers[0].instances["lb2"]   # lb2's instance of the first virtual router
-    cluster.nodes["lb2"].ports["eth0"]    # the segment of that link, and lb2's local addresses on it
+    cluster.routers[0].instances["lb2"]       # lb2's instance of the first virtual router
+    cluster.nodes["lb2"].interfaces["eth0"]   # the segment of that link, and lb2's local addresses on it
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ class Cluster(msgspec.Struct, frozen=True):
         return next((router for router in on_node if router.instances[node].name == instance), None)
 
     def nodes_by_address(self) -> dict[str, str]:
-        """Map each local address to the name of its node."""
         ports = [(name, port) for name, node in self.nodes.items() for port in node.interfaces.values()]
         return {address: name for name, port in ports for address, _ in port.addresses}
 

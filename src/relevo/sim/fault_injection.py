@@ -1,12 +1,11 @@
-"""Runs a cluster on simulated hosts. A ``SimulatedCluster`` injects faults and provides the ground truth for the invariant
-checker.
+"""Runs a cluster on simulated hosts, injects faults, and provides the ground truth for the invariant checker.
 
-    stage = SimulatedCluster(cluster, seed)
-    for host in stage.hosts.values():
-        stage.start(host)
-    stage.apply(Event(0.0, Trouble.CRASH, "lb1"), begins=True)
-    stage.simulation.run(until=10.0)
-    stage.masters(cluster.routers[0])                        # ["lb2"]
+    sim = SimulatedCluster(cluster, seed)
+    for host in sim.hosts.values():
+        sim.start(host)
+    sim.apply(Event(0.0, Fault.CRASH, "lb1"), begins=True)
+    sim.simulation.run(until=10.0)
+    sim.masters(cluster.routers[0])    # ["lb2"]
 
 A fault affects a node's daemon, its host, or the packets on one link; a new kind needs a case in the corresponding method.
 Reachability is derived from cables and segments, never from the state of a VRRP engine.
@@ -37,7 +36,7 @@ FOREIGN_HOST: Final = "foreign"
 
 
 class SimulatedCluster:
-    """The hosts of a cluster, not yet started. ``active_faults`` lists the active faults."""
+    """The hosts of a cluster, not yet started."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster = cluster
@@ -154,7 +153,6 @@ class SimulatedCluster:
     # -- ground truth ------------------------------------------------------------------------------------------
 
     def has_fault(self, node: str, *kinds: Fault) -> bool:
-        """Whether a node has an active fault of one of these kinds."""
         return any(event.node == node and event.trouble in kinds for event in self.active_faults)
 
     def engine(self, node: str) -> VrrpEngine | None:
@@ -165,7 +163,7 @@ class SimulatedCluster:
         return host.director
 
     def state_machine(self, node: str, router: VirtualRouter) -> VrrpMachine | None:
-        """Return a node's state machine for a router; ``None`` without a ``director``."""
+        """Return a node's state machine for a router; ``None`` if it has no ``engine``."""
         director = self.engine(node)
         return None if director is None else director.routers[router.instances[node].name].machine
 
@@ -184,7 +182,6 @@ class SimulatedCluster:
         return self._claims(node, router)
 
     def has_carrier(self, node: str, router: VirtualRouter) -> bool:
-        """Whether the link of a node's instance has a carrier."""
         return self.hosts[node].kernel.links[router.instances[node].interface].up
 
     def reaches_clients(self, node: str, router: VirtualRouter) -> bool:

@@ -4,7 +4,7 @@
     cluster = random_cluster(17)  # those files compiled, with each node's links and local addresses
     events = random_events(cluster, 17)
 
-Repeating a value in a ``draw.choice`` increases its probability. Adding a random draw changes the result of every seed.
+Repeating a value in a ``rng.choice`` increases its probability. Adding a random draw changes the result of every seed.
 """
 
 from __future__ import annotations
@@ -83,7 +83,6 @@ def _event(rng: Random, cluster: Cluster, fault: Fault, at: float, left_s: float
 
 
 def _log_uniform(rng: Random, low: float, high: float) -> float:
-    """Return a log-uniformly distributed number."""
     return math.exp(rng.uniform(math.log(low), math.log(high)))
 
 
@@ -95,7 +94,6 @@ def _conflict(one: Event, other: Event) -> bool:
 
 
 def random_cluster(seed: int, *, extensions: bool = False, heartbeats: bool = False) -> Cluster:
-    """Return the cluster of ``random_files``."""
     files = random_files(seed, extensions=extensions, heartbeats=heartbeats)
     return build_cluster({node: compile_text(text, node).configuration for node, text in files.items()})
 

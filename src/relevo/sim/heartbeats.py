@@ -3,8 +3,8 @@
 ``HeartbeatChannel`` drives a real ``HeartbeatMachine`` like ``relevo.daemon.vrrp.heartbeat_io``, but uses the simulated LAN
 instead of a socket:
 
-    _execute ── heartbeat ──▶ _receive    on the peer, which passes it to its ``HeartbeatMachine``
-    _refuse ◀──── ICMP ────── _receive    "port unreachable" if the peer is up but its daemon is not running
+    _execute ─────────── heartbeat ──▶ _receive    on the peer, which passes it to its ``HeartbeatMachine``
+    _on_port_unreachable ◀── ICMP ──── _receive    if the peer is up but its daemon is not running
 """
 
 from __future__ import annotations
@@ -75,7 +75,6 @@ class HeartbeatChannel:
             self.heartbeat.set_statuses(statuses, self._simulation.now)
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called."""
         return None if self.heartbeat is None else self.heartbeat.deadline()
 
     def expire(self) -> None:

@@ -102,8 +102,7 @@ class Host(HostNetwork):
 
         ``resume`` names the instances that were master, ``handed_over`` those in a planned failover, and ``placed`` the addresses
         that the crashed engine left on the links. No instance becomes master in the first ``hold_s`` seconds or, if
-        ``plane_ready``
-        is false, before a ``PlaneReady``.
+        ``plane_ready`` is false, before a ``PlaneReady``.
         """
         self.crash()
         self._watched = frozenset()
@@ -200,13 +199,11 @@ class Host(HostNetwork):
     # -- called by the simulation -------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called."""
         if self.director is None or self.paused_at is not None:
             return None
         return self._due if self.heartbeats.heartbeat is None else earliest((self._due, self.heartbeats.deadline()))
 
     def expire(self) -> None:
-        """Process the engine's timers that are due."""
         if self.director is None or self.paused_at is not None:
             return
         if (due := self.heartbeats.deadline()) is not None and due <= self.simulation.now:

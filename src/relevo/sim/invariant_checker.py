@@ -1,9 +1,9 @@
 """Checks the ``invariants`` during a scenario, and keeps the first violation.
 
-    before_event    a fault starts or ends     restarts the time limits, and allows state changes again
-    hear            a state changes            checks that it has a cause, and that the scripts are notified once
-    look            anything has changed       checks for two masters or none, split groups and missed notifications
-    at_rest         the cluster has settled    checks the steady state: priorities, and the neighbours' ARP caches
+    before_event      a fault starts or ends     restarts the time limits, and allows state changes again
+    on_state_change   a state changes            checks that it has a cause, and that the scripts are notified once
+    check             anything has changed       checks for two masters or none, split groups and missed notifications
+    on_settled        the cluster has settled    checks the steady state: priorities, and the neighbours' ARP caches
 
 Having two masters or none is a violation only if it lasts longer after the last event than ``Limits`` allows.
 All times are in seconds since the start of the scenario.
@@ -65,7 +65,6 @@ class InvariantChecker:
         self.violation = self.violation or Violation(invariant, now, text)
 
     def before_event(self, event: Event, now: float, *, begins: bool) -> None:
-        """Record that a fault is about to start or end."""
         self._check_limits(now)
         self._event_at = now
         if event.trouble in _ARP_FAULTS:
@@ -87,7 +86,6 @@ class InvariantChecker:
         self._record_violations(Invariant.SCRIPTS, now, invariants.misplaced_address(self._sim, node, router, change.state))
 
     def check(self, now: float) -> None:
-        """Check the cluster after a change."""
         self._check_limits(now)  # first: a breach that has just ended may have lasted too long
         sim = self._sim
         breaches = []
@@ -102,7 +100,6 @@ class InvariantChecker:
         self._breached_since = {breach: self._breached_since.get(breach, now) for breach in breaches}
 
     def on_settled(self, now: float) -> None:
-        """Check a cluster that has settled."""
         self._is_settled = True
         self._check_limits(math.inf)  # a remaining breach would last for ever
         all_neighbours_right = True
@@ -208,6 +205,5 @@ def limits_of(cluster: Cluster) -> Limits:
         two_masters_s = max(two_masters_s, _PROBING_S)
         no_master_s += _PROBING_S
     waits_s = max(instance.preempt_delay_s + instance.garp.delay_s + instance.garp.lower_prio_delay_s for instance in instances)
-    return Limits(
-        two_masters_s, no_master_s, settle_s=len(files) * (no_master_s + waits_s)
-    )  # at worst the nodes take over one after the other
+    settle_s = len(files) * (no_master_s + waits_s)  # at worst the nodes take over one after the other
+    return Limits(two_masters_s, no_master_s, settle_s)

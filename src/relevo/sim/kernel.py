@@ -38,7 +38,6 @@ class Kernel:
         self._index = 0  # of the newest link; as in Linux, indices are not reused
 
     def network_state(self) -> NetworkState:
-        """Return the current network state, as the VRRP engine sees it."""
         routes = tuple(entry for entry in self.entries if isinstance(entry, Route))
         rules = tuple(entry for entry in self.entries if isinstance(entry, Rule))
         return NetworkState(dict(self.links), tuple(self.addresses), routes, rules)
@@ -110,17 +109,14 @@ class Kernel:
                 self.links[upper.name] = replace(upper, up=up and upper.raised)
 
     def rename(self, name: str, new: str) -> None:
-        """Rename a link."""
         if name in self.links and new not in self.links:
             self.links[new] = replace(self.links.pop(name), name=new)
 
     def set_mac_address(self, name: str, address: bytes) -> None:
-        """Change the MAC address of a link."""
         if name in self.links:
             self.links[name] = replace(self.links[name], hardware_address=address)
 
     def link_at(self, index: int) -> Link | None:
-        """Return the link with an index."""
         return next((link for link in self.links.values() if link.index == index), None)
 
     def _links_on(self, base: int) -> list[Link]:
@@ -175,7 +171,6 @@ class Kernel:
         return ""
 
     def remove_route(self, entry: Route | Rule) -> None:
-        """Remove a route or rule."""
         self.entries = [present for present in self.entries if not is_same(entry, present)]
 
     def drop_routes(self) -> None:

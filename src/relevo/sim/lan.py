@@ -47,11 +47,9 @@ class Segment(msgspec.Struct):
     """The neighbours' ARP caches: for each address, the host that announced it last."""
 
     def connects(self, sender: str, receiver: str) -> bool:
-        """Whether packets from one host reach another."""
         return not (sender in self.cut or sender in self.cut_out or receiver in self.cut or receiver in self.cut_in)
 
     def carries_adverts(self, sender: str, receiver: str) -> bool:
-        """Whether adverts from one host reach another."""
         return self.connects(sender, receiver) and sender not in self.vrrp_blocked and receiver not in self.vrrp_blocked
 
 

@@ -1,8 +1,8 @@
 """Runs a scenario (a sequence of events) on a simulated cluster, and shrinks a scenario that violates an invariant.
 
     result = run(cluster, events, seed)
-    result.moments     the timeline: the events, and each state change with its reason
-    result.spells      the periods in which a VIP had no master or two masters
+    result.timeline    the events, and each state change with its reason
+    result.outages     the periods in which a VIP had no master or two masters
     result.violation   the first violated invariant, which ends the scenario
 
 **Idle time is skipped.** A cluster has settled when no random packet loss is active, its last gratuitous ARPs have been sent,

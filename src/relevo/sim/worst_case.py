@@ -1,9 +1,9 @@
 """Collects the worst results of many random scenarios for one cluster.
 
-    survey = WorstCaseReport(list(cluster.nodes), not_known(cluster))
+    report = WorstCaseReport(list(cluster.nodes), not_known(cluster))
     for seed in range(100):
-        survey.add(cluster, seed)
-    survey.costs["crash"][Masters.NONE].longest_s       # the longest time without a master after a crash
+        report.add(cluster, seed)
+    report.costs["crash"][OutageKind.NONE].longest_s    # the longest time without a master after a crash
 
 ``relevo simulate --json`` prints a ``WorstCaseReport``, so its field names, including nested ones, are a stable interface.
 """
@@ -90,9 +90,8 @@ class WorstCaseReport(msgspec.Struct):
         if result.violation is not None:
             self.violations += 1
             if self.violated is None:
-                self.violated = ViolationReport(
-                    result.violation, seed, len(events), result.timeline
-                )  # shrinking may be interrupted
+                # Record it before shrinking, which may be interrupted.
+                self.violated = ViolationReport(result.violation, seed, len(events), result.timeline)
                 self.violated = _shortest(cluster, events, seed, result.violation)
         return result
 
@@ -119,9 +118,8 @@ class WorstCaseReport(msgspec.Struct):
 def _loses_adverts(cluster: Cluster, outage: Outage) -> bool:
     causes = {event.trouble for event in outage.causes}
     are_signed = any(instance.auth_hmac for router in cluster.routers for instance in router.instances.values())
-    return not causes.isdisjoint(_ADVERT_LOSS_FAULTS) or (
-        are_signed and Fault.CLOCK in causes
-    )  # authenticated adverts carry a timestamp
+    has_bad_timestamps = are_signed and Fault.CLOCK in causes  # authenticated adverts carry a timestamp
+    return not causes.isdisjoint(_ADVERT_LOSS_FAULTS) or has_bad_timestamps
 
 
 def _shortest(cluster: Cluster, events: tuple[Event, ...], seed: int, violation: Violation) -> ViolationReport:

@@ -41,8 +41,6 @@ class Permission(enum.IntEnum):
 
 
 class Rejection(NamedTuple):
-    """The status and reason with which a request is rejected."""
-
     status: HTTPStatus
     reason: str
 
@@ -56,7 +54,6 @@ class AccessPolicy(NamedTuple):
     trusted: bool = False
 
     def permission(self, headers: Mapping[str, str]) -> Permission:
-        """Return the permission of the client that sent a request."""
         if self.trusted:
             return Permission.WRITE
         token = request_token(headers).strip().encode()  # compared in constant time, so that timing does not leak it
@@ -67,7 +64,6 @@ class AccessPolicy(NamedTuple):
         return Permission.NONE
 
     def is_valid_token(self, token: str) -> bool:
-        """Whether ``token`` matches a configured token."""
         known = filter(None, (self.read_token, self.write_token))
         return any(hmac.compare_digest(token.strip().encode(), configured.encode()) for configured in known)
 

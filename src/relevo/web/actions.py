@@ -54,7 +54,6 @@ class Actions:
         self._done: dict[str, asyncio.Task[bytes]] = {}  # by ``once``, the oldest first
 
     def routes(self) -> list[BaseRoute]:
-        """Return the routes."""
         return [Route("/change", self._confirm), Route("/do", self._apply, methods=["POST"])]
 
     async def _confirm(self, request: Request) -> Response:

@@ -1,10 +1,10 @@
 """Arguments of the HTTP API endpoints: their validation, and their conversion to daemon requests.
 
     GET /api/v1/connections?client=10.0.0.0/8&limit=5
-        ConnectionListArguments(client="10.0.0.0/8", limit=5)
-        Listed.filter()              ConnectionFilter(client="10.0.0.0/8"); ValueError (status 400) for an invalid address
+        ConnectionListArguments(client="10.0.0.0/8", limit=5).filter()
+        ConnectionFilter(client="10.0.0.0/8"); ValueError (status 400) for an invalid address
 
-Each class is also a schema in the OpenAPI document, so its name is public. A docstring below a field describes the field there
+Each class is also an OpenAPI schema with a public name (``openapi._SCHEMA_NAMES``). A docstring below a field describes it there
 and in the reference, and ``Meta`` defines the allowed values. Generated clients validate against the schema, and a test sends
 both allowed and forbidden values. Every validation in Python therefore needs an equivalent in the schema.
 """
@@ -103,7 +103,6 @@ class EventFilterArguments(Arguments, frozen=True):
 
     @property
     def has_filter(self) -> bool:
-        """Whether a name or kind filter is set."""
         return bool(self.name or self.kind)
 
     def matches(self, event: Event, other_names: Collection[str] = ()) -> bool:

@@ -121,7 +121,6 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def services(cached: CachedSnapshot, query: ServiceListArguments) -> ServiceList:
-    """Return a page of virtual servers."""
     matching = _filter_by_name(query.name, cached.services, _names_of_service)
     matching = [service for service in matching if query.state in (None, service.state)]
     page, cursor = _page(matching, query)
@@ -129,7 +128,6 @@ def services(cached: CachedSnapshot, query: ServiceListArguments) -> ServiceList
 
 
 def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
-    """Return a page of real servers."""
     matching = cached.servers
     if query.service:
         chosen = {service.name for service in _filter_by_name(query.service, cached.services, _names_of_service)}
@@ -141,7 +139,6 @@ def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
 
 
 def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
-    """Return the summary of a node."""
     health = health_of(cached.snapshot)
     routers, services = cached.snapshot.director.instances, cached.snapshot.balancer.services
     return Summary(
@@ -177,8 +174,7 @@ def _filter_by_name(subject: str, rows: list[Row], names: Callable[[Row], Iterab
 def _page(rows: Sequence[Row], query: PageArguments) -> tuple[Sequence[Row], str]:
     """Return the rows of a page, and the cursor for the next page.
 
-    A page begins after a name, even if that name no longer exists. No row is skipped or repeated when others are added or
-    removed.
+    A page begins after a name, even one that no longer exists, so adding or removing rows never skips or repeats another.
     """
     first = bisect_right(rows, natural_key(query.after), key=lambda row: natural_key(row.name)) if query.after else 0
     last = min(first + query.limit, len(rows))

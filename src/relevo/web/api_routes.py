@@ -48,8 +48,7 @@ STATE, HISTORY, CONNECTIONS, CHANGES = "State", "History", "Connections", "Chang
 
 
 class Operation(NamedTuple):
-    """An API operation. ``build_request`` builds a daemon request from the arguments, or ``from_snapshot`` reads the cached
-    snapshot.
+    """An API operation. ``build_request`` converts its arguments to a daemon request, or ``from_snapshot`` reads the cache.
 
     Event operations have neither, because they use the shared event cache. Only ``POST`` operations modify state.
     """

@@ -12,7 +12,6 @@ from starlette.responses import Response
 
 
 def compress(request: Request, response: Response, min_bytes: int, level: int = 1) -> Response:
-    """Compress the body of a response that has at least ``min_bytes``."""
     response.headers["Vary"] = "Accept-Encoding"  # also on short responses, so that caches keep the encodings apart
     if len(response.body) >= min_bytes and "gzip" in request.headers.get("accept-encoding", ""):
         response.body = gzip.compress(response.body, level, mtime=0)  # a timestamp would make equal responses differ

@@ -41,8 +41,6 @@ async def send_request(daemon: Daemon, request: _Request[A]) -> A:
 
 
 class SnapshotCache:
-    """Caches the state of the daemon for up to ``MAX_AGE_S``."""
-
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self._cached = CachedSnapshot(b"")

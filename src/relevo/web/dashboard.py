@@ -43,15 +43,15 @@ from relevo.web.request_body import read_body
 MAX_CONNECTIONS: Final = 200
 """Maximum rows on the connections page."""
 MIN_GZIP_BYTES: Final = 500
-"""Bytes up to which pages and changes are not compressed."""
+"""Minimum size in bytes of a page or live update that is compressed."""
 GZIP_LEVEL: Final = 6
-"""For changes, which come every second, and are short."""
+"""Compression level for live updates, which are short and are sent every second."""
 RELOAD_PAGE: Final = '<meta http-equiv="refresh" content="0">'
 """A fragment that makes a browser reload the page."""
 
 
 class Dashboard:
-    """Serves the pages, and what changes on them."""
+    """Serves the pages and their live updates."""
 
     def __init__(self, daemon: Daemon, cache: SnapshotCache, event_cache: EventCache) -> None:
         self._daemon = daemon
@@ -85,7 +85,7 @@ class Dashboard:
         return State(snapshot, rates, await self._event_cache.latest())
 
     async def _parts(self, view: View) -> tuple[str, dict[str, Markup]]:
-        """Return the heading of a page, and its parts by name. A whole page and its changes both come from here."""
+        """Return the heading of a page and its sections by name, for both whole pages and live updates."""
         kind, state = PAGES[view.path], await self._state()
         heading, values = kind.content(view, state)
         values["snapshot"] = state.snapshot
@@ -159,7 +159,7 @@ class Dashboard:
             problem = translate_for(request, "Invalid token.")
             return self._layout.static_page(request, "Sign in", "login", HTTPStatus.FORBIDDEN, problem=problem, back=back)
         response = RedirectResponse("/" if back.startswith("/login") else back, HTTPStatus.SEE_OTHER)
-        # The cookie is the token itself: no script may read it, and no request that another site causes carries it.
+        # The cookie is the token itself, so it is hidden from scripts and omitted from cross-site requests.
         response.set_cookie(COOKIE, token, httponly=True, samesite="strict", secure=request.url.scheme == "https")
         return response
 
@@ -178,10 +178,9 @@ class Dashboard:
 
     async def _static(self, request: Request) -> Response:
         name = request.path_params["name"]
-        if name not in self._templates.static:  # they are in memory: no name from outside ever becomes a path
+        if name not in self._templates.static:  # served from memory, so a client's input is never used as a path
             return error_response(HTTPStatus.NOT_FOUND, "file not found")
         kind = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}[name.rpartition(".")[2]]
-        cache_control = (
-            "public, max-age=31536000, immutable" if request.url.query else "no-cache"
-        )  # the query is a digest of the content
+        # The query is a digest of the content.
+        cache_control = "public, max-age=31536000, immutable" if request.url.query else "no-cache"
         return Response(self._templates.static[name], media_type=kind, headers={"Cache-Control": cache_control})

@@ -27,8 +27,6 @@ QUERY_PARAMETERS: Final = ("name", "service", "find", "page", "since", "until", 
 
 
 class Layout:
-    """Puts parts into pages."""
-
     def __init__(self, templates: Templates, cache: SnapshotCache) -> None:
         self._templates = templates
         self._cache = cache
@@ -55,12 +53,11 @@ class Layout:
         return HTMLResponse(str(html), status, {"Cache-Control": "no-store"})
 
     def static_page(self, request: Request, heading: str, template: str, status: int = HTTPStatus.OK, **values: Any) -> Response:
-        """Return a page of one part that is not kept up to date. Its heading is in English."""
+        """Return a page with one section and no live updates. ``heading`` is in English and is translated here."""
         part = self._templates.render(template, view_of(request, request.url.path, ""), values)
         return self.page(request, translate_for(request, heading), {template: part}, status=status)
 
     def error_page(self, request: Request, heading: str, status: int, problem: str, back: str = "/") -> Response:
-        """Return an error page."""
         return self.static_page(request, heading, "problem", status, problem=translate_for(request, problem), back=back)
 
     def unreachable(self, request: Request, error: ControlError) -> Response:
@@ -75,7 +72,6 @@ def language_of(request: Request) -> str:
 
 
 def translate_for(request: Request, text: str) -> str:
-    """Translate a text into the language of a request."""
     return translate(text, language_of(request))
 
 

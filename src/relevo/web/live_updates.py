@@ -21,9 +21,9 @@ from relevo.web.pages import View
 RENDER_INTERVAL_S: Final = 1.0
 """Seconds after which a page is rendered again."""
 MAX_STATES: Final = 10
-"""Recent states that are kept of each page. A browser with an older state gets the whole page."""
+"""Number of recent states that are kept per page. A browser with an older state gets the whole page."""
 MAX_VIEWS: Final = 64
-"""Pages whose states are kept; the least recently requested is dropped."""
+"""Number of pages whose states are kept; the least recently requested is dropped."""
 
 Edit = tuple[int, int, list[str]]
 """A splice: the index of the first line, the number of lines to remove, and the lines to insert."""
@@ -32,9 +32,9 @@ Lines = Mapping[str, list[str]]
 
 
 class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The answer to a poll: whole ``parts``, and ``edits`` of the others, to be applied in order (the last lines come first).
+    """The response to a poll: whole ``parts``, and ``edits`` of the others, to be applied in order (last lines first).
 
-    ``at`` names the new state. ``version`` is that of the templates: a browser that has another one reloads the page.
+    ``at`` names the new state. ``version`` is that of the templates: a browser with a different version reloads the page.
     """
 
     at: str

@@ -40,7 +40,6 @@ STATUSES: Final = {
 
 
 def daemon_error_response(error: ControlError) -> Response:
-    """Convert a daemon error to an HTTP response."""
     return error_response(STATUSES.get(type(error), HTTPStatus.CONFLICT), str(error))
 
 
@@ -51,14 +50,13 @@ def error_response(status: HTTPStatus, reason: str) -> Response:
 
 
 class AccessMiddleware:
-    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["permission"]``."""
+    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["right"]``."""
 
     def __init__(self, app: ASGIApp, access: AccessPolicy) -> None:
         self._app = app
         self._access = access
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a request."""
         if scope["type"] != "http":
             return  # WebSockets are not supported
 
@@ -85,5 +83,4 @@ def client_description(request: HTTPConnection) -> str:
 
 
 def has_permission(scope: Scope, permission: Permission) -> bool:
-    """Whether the client of a request has a permission."""
     return bool(scope["right"] >= permission)

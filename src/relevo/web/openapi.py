@@ -100,7 +100,6 @@ _ETAG: Final = {"ETag": {"description": "Identifies this version of the response
 
 @cache
 def document() -> dict[str, Any]:
-    """Return the OpenAPI document."""
     rows = (*OPERATIONS, STREAM)
     types: list[type] = [Failure, *(kind for row in rows for kind in (row.response_type, row.arguments_type))]
     types = sorted({*types}, key=lambda kind: kind.__name__)  # a fixed order keeps the ``ETag`` stable across restarts
@@ -180,9 +179,7 @@ def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any
         entry["security"] = [{"token": []}]
     if operation is STREAM:
         entry["parameters"].append(_LAST_EVENT_ID)
-    if issubclass(
-        operation.arguments_type, SummaryArguments
-    ):  # the lists and the summary, which change only when the state changes
+    if issubclass(operation.arguments_type, SummaryArguments):  # the lists and the summary change only with the state
         entry["parameters"].append(_IF_NONE_MATCH)
         entry["responses"]["200"]["headers"] = _ETAG
         entry["responses"]["304"] = {"description": "The cached response is still current.", "headers": _ETAG}

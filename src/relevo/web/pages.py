@@ -1,11 +1,11 @@
-"""What is on each page of the dashboard: its parts, which are templates, and the values that fill them. No I/O.
+"""The dashboard's pages: the section templates of each, and the values that fill them. This module does no I/O.
 
     GET /service?name=TCP+192.0.2.80%3A80
         View("/service", (("name", "TCP 192.0.2.80:80"),), "en", may_change=True)
-        KINDS["/service"].parts     service.html, find.html, servers.html, latest.html
-        KINDS["/service"].content   the heading, and what these templates show
+        PAGES["/service"].parts     service.html, find.html, servers.html, latest.html
+        PAGES["/service"].content   the heading, and the values for these templates
 
-A new page is a row of ``PAGES``, a function here, and its templates. It is kept up to date by itself.
+A new page needs a row in ``PAGES``, a function here, and its templates. It gets live updates automatically.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ def _problems_of(health: NodeHealth, limit: int) -> dict[str, Any]:
 def _service(view: View, state: State) -> Content:
     service, now = _service_of(state, view.parameter("name")), state.snapshot.taken_at
     samples, page = state.rates.get(service.title, []), view.parameter("page")
-    number = int(page) if page.isdecimal() and len(page) < 9 else 1  # Python refuses to read numbers of thousands of digits
+    number = int(page) if page.isdecimal() and len(page) < 9 else 1  # int() rejects numbers with thousands of digits
     values = {
         "service": service,
         "sentences": [
@@ -117,7 +117,7 @@ def _server(view: View, state: State) -> Content:
     server = next((server for server in service.of.servers if server.endpoint == view.parameter("name")), None)
     if server is None:
         raise NotFound(view.parameter("name"))
-    declared = (Endpoint(server.address, server.port), Endpoint(server.address))  # the second where the file names no port
+    declared = (Endpoint(server.address, server.port), Endpoint(server.address))  # the second applies if no port is configured
     names = {endpoint.formatted(Protocol(service.of.protocol)) for endpoint in declared}
     events = [event for event in reversed(state.events) if event.name == service.of.name and event.server in names]
     sentences = [*explain.server(server, now), *explain.not_master_here(state.snapshot, service.of)]
@@ -166,11 +166,8 @@ def _search_events(text: str, state: State) -> list[Event]:
 
 
 def _events(view: View, state: State) -> Content:
-    since, until, offset_minutes = (
-        view.parameter("since"),
-        view.parameter("until"),
-        view.parameter("zone"),
-    )  # minutes east of Greenwich
+    since, until = view.parameter("since"), view.parameter("until")
+    offset_minutes = view.parameter("zone")  # east of Greenwich
     zone = timezone(timedelta(minutes=int(offset_minutes))) if re.fullmatch(r"-?[0-9]{1,3}", offset_minutes) else None
     values: dict[str, Any] = {"since": since, "until": until, "mistake": "", "events": [], "incomplete": False}
     try:

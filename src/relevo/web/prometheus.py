@@ -21,7 +21,6 @@ Series = Iterable[tuple[str, float]]
 
 
 def labels(**values: object) -> str:
-    """Format labels for the text format."""
     return ",".join(f'{name}="{_escape(str(value))}"' for name, value in values.items())
 
 
@@ -41,7 +40,6 @@ class MetricsWriter:
         self._lines: list[str] = []
 
     def gauge(self, name: str, description: str, series: Series) -> None:
-        """Add a gauge."""
         self._add(name, description, "gauge", series)
 
     def counter(self, name: str, description: str, series: Series) -> None:

@@ -1,6 +1,6 @@
 """Templates and static files. They are read once at startup, because the sandboxed web process cannot open files.
 
-In a template, ``_("State")`` translates a label, and ``translate_message(…)`` translates a status message or reason. All other
+In a template, ``_("State")`` translates a label, and ``say(…)`` translates a status message or reason. All other
 values are escaped and shown unchanged.
 """
 
@@ -50,7 +50,6 @@ def _printable(value: Any) -> Any:
 
 @cache
 def load_templates() -> Templates:
-    """Return the templates; they are read at the first call."""
     return Templates()
 
 

@@ -49,7 +49,6 @@ class _Protocol(H11Protocol):
             self._timeout = self.loop.call_later(HEADER_TIMEOUT_S, self.transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Cancel the timeout."""
         self._cancel_timeout()
         super().connection_lost(exc)
 
@@ -64,7 +63,6 @@ class _Server(Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Install no signal handlers."""
         yield
 
 

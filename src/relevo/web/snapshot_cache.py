@@ -58,7 +58,6 @@ class Service(NamedTuple):
 
     @property
     def state(self) -> ServiceStatus:
-        """The state of the virtual server."""
         return ServiceStatus(state_of_service(self.snapshot))
 
 
@@ -71,7 +70,6 @@ class Server(NamedTuple):
 
     @property
     def state(self) -> ServerStatus:
-        """The state of the real server."""
         return ServerStatus(state_of_server(self.snapshot))
 
 
@@ -83,12 +81,10 @@ class CachedSnapshot:
 
     @cached_property
     def snapshot(self) -> Snapshot:
-        """The decoded snapshot."""
         return msgspec.json.decode(self.raw, type=Snapshot)
 
     @cached_property
     def services(self) -> list[Service]:
-        """All virtual servers."""
         services = [Service(title(virtual), virtual) for virtual in self.snapshot.balancer.services]
         return sorted(services, key=lambda service: natural_key(service.name))
 

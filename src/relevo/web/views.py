@@ -1,7 +1,7 @@
-"""What the templates of the dashboard show: lines of tables and plots, made of the snapshot and of the counters of an hour.
+"""Table rows and plots for the dashboard's templates, built from the snapshot and the last hour of counters.
 
-Counting, sorting and paging are done here, so that a template only lays out. A line keeps the snapshot that it was made of as
-``of``, for the fields that are shown as they are. Sentences and reasons stay values: the page puts them into its language.
+Counting, sorting and paging are done here, so that templates only do layout. A row keeps its source snapshot as ``of``, for
+fields that are shown unchanged. Sentences and reasons stay structured, so that the page can translate them.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ PER_PAGE: Final = 100
 
 
 class InstanceRow(msgspec.Struct, frozen=True):
-    """A virtual router, and what comes next."""
+    """A VRRP instance, with the sentences that explain its state."""
 
     of: InstanceSnapshot
     sentences: list[Sentence]
@@ -56,8 +56,6 @@ class NodeRow(msgspec.Struct, frozen=True):
 
 
 class ServiceRow(msgspec.Struct, frozen=True):
-    """A virtual server."""
-
     of: ServiceSnapshot
     title: str
     state: str
@@ -65,17 +63,14 @@ class ServiceRow(msgspec.Struct, frozen=True):
     total: int
     active: int
     rate: Plot | None
-    """``None`` for those of which no counters are kept."""
+    """``None`` if no counters are kept for the virtual server."""
 
     @property
     def link(self) -> str:
-        """The address of its page."""
         return f"/service?{urlencode({'name': self.title})}"
 
 
 class ServerRow(msgspec.Struct, frozen=True):
-    """A real server of a virtual server."""
-
     of: ServerSnapshot
     service: ServiceRow
     state: str
@@ -83,17 +78,15 @@ class ServerRow(msgspec.Struct, frozen=True):
 
     @property
     def address(self) -> str:
-        """Address and port."""
         return self.of.endpoint
 
     @property
     def link(self) -> str:
-        """The address of its page."""
         return f"/server?{urlencode({'service': self.service.title, 'name': self.address})}"
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Some of many real servers; ``number`` counts from 1."""
+    """One page of real servers; ``number`` counts from 1."""
 
     rows: list[ServerRow]
     number: int
@@ -148,12 +141,10 @@ def others(snapshot: Snapshot) -> dict[str, list[str]]:
 
 
 def services(snapshot: Snapshot, rates: dict[str, list[Sample]]) -> list[ServiceRow]:
-    """Return every virtual server."""
     return [service(virtual, rates.get(title(virtual), [])) for virtual in snapshot.balancer.services]
 
 
 def service(virtual: ServiceSnapshot, samples: Sequence[Sample]) -> ServiceRow:
-    """Return a line about a virtual server."""
     servers = virtual.real_servers
     return ServiceRow(
         of=virtual,
@@ -202,17 +193,17 @@ def link_to(problem: Condition) -> str:
 # -- plots ------------------------------------------------------------------------------------------------------------
 
 WIDTH, HEIGHT = 360, 48
-"""Of a plot, in the units of its ``viewBox`` (``macros.html``)."""
+"""Size of a plot, in the units of its ``viewBox`` (``macros.html``)."""
 MIN_SPAN_S: Final = 600.0
 """Minimum time span of a plot, so that the daemon's first minute is not stretched over the full width."""
 POINTS: Final = 30
-"""Of a plot in a table."""
+"""Number of points in a sparkline."""
 POINT_S, LATER_POINT_S = 20, 120
-"""Seconds of each: thirty are ten minutes, and an hour as soon as there is more."""
+"""Seconds per point. A sparkline covers ten minutes at first, and an hour once there are more samples."""
 
 
 class Plot(msgspec.Struct, frozen=True):
-    """A rate over the last hour as the path of an SVG, with its present and its highest value, a second."""
+    """A rate over the last hour as an SVG path, with its current and peak values per second."""
 
     path: str
     last: float
@@ -245,7 +236,7 @@ def sparkline(samples: Sequence[Sample]) -> Plot:
         return EMPTY_PLOT
     now, last = rates[-1]
     step = POINT_S if now - rates[0][0] <= POINTS * POINT_S else LATER_POINT_S
-    by_age: dict[int, list[float]] = {}  # in steps; that of age 0 is not complete
+    by_age: dict[int, list[float]] = {}  # by age in steps; the step of age 0 is incomplete
     for at, rate in rates:
         by_age.setdefault(int(now // step - at // step), []).append(rate)
     means = {age: sum(steps) / len(steps) for age, steps in by_age.items() if 0 < age <= POINTS}

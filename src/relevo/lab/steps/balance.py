@@ -38,7 +38,6 @@ class BalanceSteps(Steps):
         self._idle_since: dict[str, float] = {}  # by service: time of the last request of its persistent clients
 
     def steps(self) -> list[Step]:
-        """Return the distribution and persistence steps for each service."""
         steps = []
         for service in self.expectations.tested_services():
             label = self.expectations.label(service)

@@ -1,11 +1,11 @@
 """Base classes for drill steps, and the context in which they run.
 
 A step is a method of a ``Steps`` class. It changes the ``cluster`` and uses the ``Context`` to wait until the directors report
-the expected state. The time limit is derived from the configuration. Finally the step records which emails are ``expected_mail``:
+the expected state. The time limit is derived from the configuration. Finally the step records which emails are expected:
 
     self.cluster.stop_director(master)
-    took_s = self.context.wait("another director is master", has_new_master, self.files.shutdown_bound_s())
-    self.expected.transition(master, "STOP")
+    took_s = self.context.wait("another director is master", has_new_master, self.expectations.shutdown_bound_s())
+    self.expected_mail.transition(master, "STOP")
     return f"after {took_s:.1f} s"
 
 A ``Context`` reads snapshots and sends client requests. It never changes the cluster.
@@ -40,8 +40,6 @@ NO_RESPONSE: Final = ""
 
 
 class DetailedResult(NamedTuple):
-    """The result of a step with multi-line details."""
-
     measured: str
     detail: str
 
@@ -126,7 +124,6 @@ class Context:
         return master
 
     def service_snapshot(self, service: VirtualServer, snapshot: Snapshot) -> ServiceSnapshot:
-        """Find a configured service in a director's snapshot."""
         virtual = str(self.expectations.lab_endpoint(service.endpoint))
         return next(pool for pool in snapshot.balancer.services if pool.protocol == service.protocol and pool.endpoint == virtual)
 

@@ -102,7 +102,6 @@ class EcmpSteps(Steps):
         return f"route via {leaving.name} withdrawn within {took_s:.1f} s; 0 of {probes.sent} requests failed"
 
     def undo_drain(self, service: VirtualServer) -> str:
-        """Run ``relevo failover bgp --back``."""
         send_request(self.cluster.run_dir(self.expectations.directors[-1]), schema.Failover("bgp", back=True))
         took_s = self._await_next_hops(self.expectations.directors, SLACK_S)
         answers = self.context.count_responses(service, REQUESTS)

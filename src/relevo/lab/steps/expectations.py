@@ -138,7 +138,6 @@ class Expectations:
 
 
 def checks_of(service: VirtualServer) -> list[Check]:
-    """Return the checks of all real servers of a service."""
     return [check for server in service.real_servers for check in server.checks]
 
 

@@ -32,9 +32,7 @@ class ExpectedMail:
             self.mails[director.name].append(Counter(subjects))
 
     def transition(self, director: Host, state: str, together_with: Sequence[str] = ()) -> None:
-        """Expect the emails of instances that enter ``state``, or ``STOP``. The subjects in ``together_with`` join the same
-        group.
-        """
+        """Expect the emails of instances that enter ``state`` or ``STOP``, in one group with the subjects ``together_with``."""
         if state == "MASTER":
             self.were_master.add(director.name)
         self.group(director, [*self._instance_subjects(director, state), *together_with])

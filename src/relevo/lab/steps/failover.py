@@ -42,8 +42,6 @@ Action = Callable[[], None]
 
 
 class FailoverSteps(Steps):
-    """Steps that move the MASTER state from one director to another."""
-
     def steps(self) -> list[Step]:
         """Return the steps; none without VRRP or without a second director."""
         if len(self.expectations.directors) < 2 or not self.expectations.instances():
@@ -63,7 +61,6 @@ class FailoverSteps(Steps):
         return steps
 
     def _preempts(self) -> bool:
-        """Whether the preferred master preempts in all its instances."""
         return all(instance.preempt for instance in self.expectations.instances(self.expectations.preferred_master))
 
     def _script_that_causes_failover(self) -> VrrpScript | None:
@@ -185,9 +182,8 @@ class FailoverSteps(Steps):
         with Prober(self.context.client, service, PROBE_S).running() as probes:
             time.sleep(SYNC_S if is_synchronised else BEFORE_S)
             self._take_over(master, trigger, bound_s)
-        lost = OPEN_CONNECTIONS - sum(
-            still_alive(sock, service) for sock in held
-        )  # ``held`` excludes connections that never got a response
+        # Connections that never got a response also count as lost.
+        lost = OPEN_CONNECTIONS - sum(still_alive(sock, service) for sock in held)
         for sock in held:
             sock.close()
 
@@ -202,7 +198,6 @@ class FailoverSteps(Steps):
         return f"{new_master.name} is master; outage {gap_s * 1000:.0f} ms; {lost} of {OPEN_CONNECTIONS} open connections lost"
 
     def _take_over(self, master: Host, trigger: Action, bound_s: float) -> None:
-        """Call ``trigger``, and wait until another director is master."""
         trigger()
         self.context.wait("another director is master", lambda: self.context.master() not in (None, master), bound_s)
         time.sleep(AFTER_S)
@@ -254,9 +249,7 @@ class FailoverSteps(Steps):
         return self.expected_mail.server_subjects(endpoints, up=up)
 
     def _expect_from_all(self, subjects: list[str], *, changed: Host, state: str, excluding: Host | None = None) -> None:
-        """Expect ``subjects`` from every running director except ``excluding``. The ``changed`` director also reports its
-        ``state``.
-        """
+        """Expect ``subjects`` from all running directors but ``excluding``, and the transition to ``state`` from ``changed``."""
         for director in self.context.running_directors():
             if director is excluding:
                 continue

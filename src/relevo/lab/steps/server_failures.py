@@ -24,8 +24,6 @@ SAMPLE_REQUESTS: Final = 30
 
 
 class ServerFailureSteps(Steps):
-    """Steps that stop and start real servers."""
-
     def steps(self) -> list[Step]:
         """Return the steps for each service. They come in pairs: the second restarts the servers that the first has stopped."""
         steps = []

@@ -10,10 +10,7 @@ from relevo.model import Endpoint
 
 
 class StartSteps(Steps):
-    """Steps that start the cluster and check its initial state."""
-
     def steps(self) -> list[Step]:
-        """Return the start step, and one check each for VRRP and for virtual servers if they are configured."""
         steps = [Step("start the servers and the directors", self.start_cluster)]
         if self.expectations.instances():
             steps.append(Step("check that only the master has the VIP", self.check_vips))

@@ -21,10 +21,7 @@ EXTRA_WAIT_S: Final = 0.5
 
 
 class MailAndLogSteps(Steps):
-    """Steps that check the directors' emails and logs."""
-
     def steps(self) -> list[Step]:
-        """Return the steps, which apply to every cluster."""
         return [Step("check the email alerts", self.check_emails), Step("check the logs", self.check_logs)]
 
     def check_emails(self) -> str | DetailedResult:
