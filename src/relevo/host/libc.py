@@ -36,7 +36,6 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def _check(result: int, call: str) -> int:
-    """Return the result of a call; ``OSError`` if it is negative."""
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, f"{call}: {os.strerror(number)}")
@@ -47,12 +46,10 @@ def _check(result: int, call: str) -> int:
 
 
 def unshare(flags: int) -> None:
-    """Move this process into new namespaces (unshare(2))."""
     _check(_libc.unshare(flags), "unshare")
 
 
 def setns(descriptor: int, kind: int) -> None:
-    """Enter the namespace that ``descriptor`` refers to."""
     _check(_libc.setns(descriptor, kind), "setns")
 
 
@@ -62,7 +59,6 @@ def make_mounts_private() -> None:
 
 
 def mount(source: str, target: str, kind: str) -> None:
-    """Mount a file system without options (mount(2))."""
     _check(_libc.mount(source.encode(), os.fsencode(target), kind.encode(), 0, None), f"mount {target}")
 
 
@@ -77,7 +73,6 @@ def file_system_type(path: str) -> int:
 
 
 def open_inotify() -> int:
-    """Open a non-blocking inotify descriptor (inotify(7))."""
     return _check(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify_init1")
 
 
@@ -158,7 +153,6 @@ def limit_capabilities(kept: frozenset[int]) -> None:
 
 
 def keep_capabilities_over_setuid() -> None:
-    """Keep the permitted capabilities across the next setuid(2) (PR_SET_KEEPCAPS)."""
     _check(_libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0), "prctl(KEEPCAPS)")
 
 

@@ -19,7 +19,6 @@ HEAP_LIMIT_KB: Final = 4096
 LIBRARY: Final = "libpcre2-8.so.0"
 _NO_MATCH: Final = -1
 _CACHE_SIZE: Final = 1024
-"""Size of the cache of compiled patterns."""
 
 
 @lru_cache(maxsize=1)
@@ -90,7 +89,6 @@ class Pattern:
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def pattern(text: str, options: tuple[str, ...]) -> Pattern:
-    """Return the pattern, compiled once."""
     return Pattern(text, options)
 
 

@@ -22,7 +22,6 @@ from typing import Final
 import msgspec
 
 LENGTH: Final = 28
-"""Bytes of the trailer."""
 _TYPE: Final = 1
 _HEAD: Final = struct.Struct("!BBHQ")
 _DIGEST_SIZE: Final = LENGTH - _HEAD.size
@@ -46,7 +45,7 @@ class Trailer(msgspec.Struct, frozen=True):
 
 
 def sign(advert: bytes, source: str, key_id: int, key: bytes, sequence: int) -> bytes:
-    """Return the trailer for an encoded advert. ``key_id`` is the key id."""
+    """Return the trailer for an encoded advert."""
     head = _HEAD.pack(_TYPE, key_id, 0, sequence)
     return head + _digest(advert, head, source, key)
 

@@ -26,8 +26,6 @@ _MICROSECONDS: Final = 1_000_000
 
 
 class SessionState(enum.IntEnum):
-    """The session state, as encoded in packets."""
-
     ADMIN_DOWN = 0
     DOWN = 1
     INIT = 2
@@ -44,8 +42,6 @@ class Diagnostic(enum.IntEnum):
 
 
 class BfdDropReason(enum.StrEnum):
-    """Why a packet is dropped."""
-
     TRUNCATED = "truncated"
     VERSION = "version"
     LENGTH = "length"
@@ -61,9 +57,7 @@ class BfdDropReason(enum.StrEnum):
 
 
 class ControlPacket(msgspec.Struct, frozen=True):
-    """A control packet. ``my_discriminator`` and ``your_discriminator`` are the sender's and the receiver's discriminator, 0
-    while unknown.
-    """
+    """A control packet. "My" is the sender's discriminator and "your" the receiver's, which is 0 while unknown."""
 
     state: SessionState
     multiplier: int
@@ -77,7 +71,6 @@ class ControlPacket(msgspec.Struct, frozen=True):
 
 
 def encode(packet: ControlPacket) -> bytes:
-    """Return the bytes of a packet."""
     flags = packet.state << 6 | (_POLL if packet.poll else 0) | (_FINAL if packet.final else 0)
     intervals = _microseconds(packet.desired_min_tx_s), _microseconds(packet.required_min_rx_s)
     head = VERSION << 5 | packet.diagnostic
@@ -91,21 +84,18 @@ def _microseconds(seconds: float) -> int:
 
 
 def decode(data: bytes) -> ControlPacket | BfdDropReason:
-    """Return the packet, or the reason for dropping it."""
     if len(data) < _PACKET.size:
         return BfdDropReason.TRUNCATED
     head, flags, multiplier, length, my_discriminator, your_discriminator, tx, rx, _ = _PACKET.unpack_from(data)
     state = SessionState(flags >> 6)
+    is_down = state in (SessionState.DOWN, SessionState.ADMIN_DOWN)
     checks = (  # in the order of §6.8.6
         (head >> 5 != VERSION, BfdDropReason.VERSION),
         (not _PACKET.size <= length <= len(data), BfdDropReason.LENGTH),
         (flags & _AUTHENTICATED, BfdDropReason.AUTHENTICATION),
         (multiplier == 0, BfdDropReason.MULTIPLIER),
         (flags & _MULTIPOINT, BfdDropReason.MULTIPOINT),
-        (
-            my_discriminator == 0 or (your_discriminator == 0 and state not in (SessionState.DOWN, SessionState.ADMIN_DOWN)),
-            BfdDropReason.DISCRIMINATOR,
-        ),
+        (my_discriminator == 0 or (your_discriminator == 0 and not is_down), BfdDropReason.DISCRIMINATOR),
     )
     for is_wrong, reason in checks:
         if is_wrong:

@@ -62,13 +62,10 @@ _OVERFLOW: Final = "<line overflow>"
 
 
 class RoutesFile(msgspec.Struct, frozen=True):
-    """The configuration file with our routes."""
-
     text: str
     version: str
     """A checksum of the routes, without the switches: BIRD must read the file again only when this changes."""
     enabled_switches: frozenset[str]
-    """The names of the switches that are enabled."""
 
 
 def render_file(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], interface: str, file: str) -> RoutesFile:
@@ -103,10 +100,7 @@ def _family_section(statements: Mapping[str, str], version: str, on: Collection[
     yield f"roa{family} table {table};\n"
     for prefix in statements:
         length = prefix.partition("/")[2]
-        for switch, as_number in (
-            (off_switch(prefix), 1),
-            (last_resort_switch(prefix), 2),
-        ):  # the numbers that ``_FILTER`` checks
+        for switch, as_number in ((off_switch(prefix), 1), (last_resort_switch(prefix), 2)):  # as ``_FILTER`` expects
             state = "" if switch in on else "disabled; "
             roa = f"roa{family} {{ table {table}; }}; route {prefix} max {length} as {as_number};"
             yield f"protocol static {switch} {{ {state}{roa} }}\n"
@@ -161,8 +155,6 @@ def include_pattern(file: str) -> str:
 
 
 class Line(msgspec.Struct, frozen=True):
-    """A line of a reply."""
-
     code: int
     text: str
 
@@ -184,9 +176,7 @@ class ReplyParser:
         self._lines: list[Line] = []
 
     def feed(self, data: bytes) -> Iterator[list[Line]]:
-        """Add bytes, and yield each reply that they complete. Raise ``ValueError`` if the peer is not BIRD or a reply is too
-        long.
-        """
+        """Yield each reply that ``data`` completes. Raises ``ValueError`` if the peer is not BIRD or a reply is too long."""
         self._text += data.decode("utf-8", "replace")
         if len(self._text) > MAX_REPLY or len(self._lines) > MAX_REPLY // 8:
             raise ValueError("the reply is too long")

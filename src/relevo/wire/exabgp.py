@@ -19,7 +19,6 @@ from relevo.model.bgp import BgpRoute
 from relevo.wire.communities import communities_of
 
 REPLY_ENDS: Final = frozenset(("done", "error"))
-"""The lines that end a reply."""
 SHOW_ROUTES: Final = "show adj-rib out extensive"
 SHOW_NEIGHBOURS: Final = "show neighbor summary"
 MAX_LINES: Final = 100_000
@@ -46,7 +45,6 @@ def announce(route: BgpRoute) -> str:
 
 
 def withdraw(prefix: str) -> str:
-    """Return the command that withdraws a route."""
     return f"withdraw route {prefix} next-hop self"
 
 

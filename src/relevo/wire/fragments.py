@@ -88,6 +88,5 @@ def _is_ipv4(packet: bytes) -> bool:
 
 
 def _split(packet: bytes) -> tuple[bytes, bytes]:
-    """Return the IP header and the payload."""
     header_size = (packet[0] & 0x0F) * 4 if _is_ipv4(packet) else IPV6_HEADER.size
     return packet[:header_size], packet[header_size:]

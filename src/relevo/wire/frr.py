@@ -48,7 +48,6 @@ Attributes = tuple[tuple[Community, ...], int | None, tuple[int, ...]]
 
 
 def attributes_of(route: BgpRoute) -> Attributes:
-    """Return the BGP attributes of a route."""
     return route.communities, route.med, route.prepended
 
 
@@ -56,7 +55,6 @@ def attributes_of(route: BgpRoute) -> Attributes:
 
 
 def encode_command(command: str) -> bytes:
-    """Return the bytes of a command."""
     return command.encode() + b"\0"
 
 
@@ -128,7 +126,6 @@ def add_entry(number: int, attributes: Attributes) -> list[str]:
 
 
 def remove_entry(number: int) -> str:
-    """Return the command that removes an entry of the route-map."""
     return f"no route-map {ROUTE_MAP} permit {number}"
 
 
@@ -173,7 +170,6 @@ def spot_check_result(replies: Iterable[str]) -> frozenset[str]:
 
 
 def show_bgp_route(route: BgpRoute) -> str:
-    """Return the command that shows a route in bgpd."""
     return f"show bgp {'ipv6' if route.is_ipv6 else 'ipv4'} unicast {route.prefix} json"
 
 
@@ -183,18 +179,17 @@ def advertised_to(reply: str) -> tuple[str, ...]:
 
 
 def show_zebra_routes(prefix: str) -> str:
-    """Return the command that shows zebra's routes to a prefix."""
     return f"show {_ip(prefix)} route {prefix} json"
 
 
 def is_own_address(reply: str) -> bool:
-    """Parse the reply to ``show_zebra_routes``: whether an address of this host hides our static route. ``ValueError``."""
+    """Whether a local address hides our static route in the reply to ``show_zebra_routes``; ``ValueError`` if malformed."""
     prefixes = msgspec.json.decode(reply or "{}", type=dict[str, list[_RibEntry]])
     return any(entry.selected and entry.protocol in ("connected", "local") for entries in prefixes.values() for entry in entries)
 
 
 def peers_of(reply: str) -> dict[str, bool]:
-    """Parse the reply to ``show bgp summary json``; return whether each neighbour is connected. ``ValueError``."""
+    """Return whether each neighbour in the reply to ``show bgp summary json`` is connected; ``ValueError`` if malformed."""
     summary = msgspec.json.decode(reply or "{}", type=dict[str, Any])
     families = [msgspec.convert(family, _Family) for family in summary.values() if isinstance(family, dict)]
     return {name: peer.get("state") == "Established" for family in families for name, peer in family.peers.items()}

@@ -62,8 +62,6 @@ class InstanceStatus(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HeartbeatMessage(msgspec.Struct, frozen=True, array_like=True):
-    """One heartbeat from a node to a peer."""
-
     clock: float
     """The sender's clock, in seconds from a random origin."""
     echo: float

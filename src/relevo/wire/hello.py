@@ -21,7 +21,6 @@ MAX_MASTERS: Final = 8
 """Maximum number of instances in ``masters``. Each name has at most ``MAX_NAME`` bytes."""
 MAX_NAME: Final = 24
 MAX_STEP_DOWNS: Final = 4
-"""Maximum number of step-down reasons in a message."""
 MAX_HELLO: Final = 1400
 """Maximum message size in bytes, which fits in an Ethernet frame."""
 

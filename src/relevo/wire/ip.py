@@ -17,8 +17,6 @@ IPV6_HEADER: Final = struct.Struct("!B3xHBB16s16s")
 
 
 class Ipv4Packet(msgspec.Struct, frozen=True):
-    """Addresses, TTL and payload of an IPv4 packet."""
-
     source: str
     destination: str
     ttl: int
@@ -40,7 +38,6 @@ def decode_ipv4(data: bytes) -> Ipv4Packet | None:
 
 
 def dotted(address: bytes) -> str:
-    """Return an address as text."""
     return ".".join(map(str, address))
 
 

@@ -73,8 +73,6 @@ class Method(enum.IntEnum):
 
 
 class TunnelType(enum.IntEnum):
-    """Encapsulation of a tunnel."""
-
     IPIP = 0
     GUE = 1
     GRE = 2
@@ -85,8 +83,6 @@ TUNNEL_REMOTE_CHECKSUM: Final = 2
 
 
 class DaemonState(enum.IntEnum):
-    """Role of a synchronisation daemon."""
-
     MASTER = 1
     BACKUP = 2
 
@@ -135,8 +131,6 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Destination(msgspec.Struct, frozen=True, kw_only=True):
-    """A server of a service."""
-
     address: str
     port: int
     method: int = Method.ROUTE
@@ -210,7 +204,6 @@ _NETMASK: Final = {AF_INET: struct.Struct("!I"), AF_INET6: _U32}  # a mask in ne
 
 
 def encode_service_key(identity: ServiceId) -> bytes:
-    """Return the attributes that select a service."""
     return nested(_SERVICE, _service_key(identity))
 
 
@@ -226,7 +219,6 @@ def encode_service(service: Service) -> bytes:
 
 
 def encode_destination_key(identity: ServiceId, address: str, port: int) -> bytes:
-    """Return the attributes that select a server."""
     return encode_service_key(identity) + nested(_DEST, _destination_key(address, port))
 
 
@@ -264,7 +256,6 @@ def encode_daemon_key(state: int) -> bytes:
 
 
 def encode_timeouts(timeouts: Timeouts) -> bytes:
-    """Return the attributes that change timeouts."""
     return u32(_TIMEOUT_TCP, timeouts.tcp_s) + u32(_TIMEOUT_TCP_FIN, timeouts.tcp_fin_s) + u32(_TIMEOUT_UDP, timeouts.udp_s)
 
 
@@ -376,7 +367,6 @@ def _required(attrs: Mapping[int, memoryview], kind: int) -> memoryview:
 
 
 def _number(attrs: Mapping[int, memoryview], kind: int, layout: struct.Struct) -> int:
-    """Return the first number in an attribute with the layout ``layout``."""
     value = _required(attrs, kind)
     if len(value) != layout.size:
         raise Malformed(Fault.SIZE, f"attribute {kind}")

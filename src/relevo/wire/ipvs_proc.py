@@ -16,9 +16,7 @@ _MIN_FIELDS: Final = 9
 
 
 class ConnectionLine(NamedTuple):
-    """One connection. ``protocol`` is TCP, UDP, SCTP or IP. In a firewall-mark template, ``virtual`` is the mark as an
-    address.
-    """
+    """``protocol`` is TCP, UDP, SCTP or IP. In a firewall-mark template, ``virtual`` is the mark as an address."""
 
     protocol: str
     client: str

@@ -110,7 +110,6 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_template(self) -> bool:
-        """Whether this is a persistence template."""
         return bool(self.flags & TEMPLATE)
 
 
@@ -121,7 +120,6 @@ class DecodedMessage(NamedTuple):
     refused: list[SyncDropReason]
 
     def add(self, entry: Entry | SyncDropReason) -> None:
-        """Add an entry, or the reason why it was dropped."""
         if isinstance(entry, SyncDropReason):
             self.refused.append(entry)
         else:

@@ -134,9 +134,7 @@ def generic(message: Message) -> tuple[int, memoryview]:
 
 
 def get_family(name: str, sequence: int) -> bytes:
-    """Return the request for the id (message type) of a generic netlink family. The kernel assigns it when the family is
-    loaded.
-    """
+    """Return the request for the id (message type) that the kernel assigns to a generic netlink family when it is loaded."""
     return request(CONTROLLER, ACK, sequence, _CTRL_CMD_GETFAMILY, 1, text(_CTRL_ATTR_FAMILY_NAME, name))
 
 
@@ -160,12 +158,10 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 
 def nested(kind: int, inner: bytes) -> bytes:
-    """Return an attribute that contains other attributes."""
     return attribute(kind | NESTED, inner)
 
 
 def u32(kind: int, value: int) -> bytes:
-    """Return a 32-bit attribute."""
     return attribute(kind, _U32.pack(value))
 
 

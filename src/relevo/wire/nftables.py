@@ -36,7 +36,6 @@ _NFTA_HOOK_HOOKNUM: Final = 1
 
 
 def list_chains(sequence: int) -> bytes:
-    """Return the request for the chains of all tables."""
     return message(_NFT_MSG_GETCHAIN, LIST, sequence, _NFGENMSG.pack(_NFPROTO_UNSPEC))
 
 
@@ -121,7 +120,6 @@ def source_of(rule: Message) -> Source | None:
 
 
 def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
-    """Yield the name and the attributes of each expression of a rule."""
     # All items of the list have the same type, so ``attributes`` would keep only the last one.
     items = _attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)
     while items:

@@ -96,7 +96,6 @@ _MATCHES_ALL: Final = Rule(priority=0)
 
 
 def list_rules(sequence: int, *, ipv6: bool) -> bytes:
-    """Return the request for all rules of an IP version."""
     return message(GET_RULE, LIST, sequence, _RULE.pack(INET6 if ipv6 else INET, 0, 0, 0, 0, 0, 0))
 
 

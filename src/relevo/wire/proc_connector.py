@@ -53,7 +53,6 @@ class ProcessEvent(msgspec.Struct, frozen=True):
 
 
 def listen_request() -> bytes:
-    """Return the message that subscribes to events."""
     listen = struct.pack("=I", _PROC_CN_MCAST_LISTEN)
     return message(DONE, 0, 0, _CONNECTOR.pack(CN_IDX_PROC, CN_VAL_PROC, 0, 0, len(listen), 0) + listen)
 

@@ -87,9 +87,8 @@ def list_reject_routes(sequence: int, *, kind: str) -> bytes:
 def get_default_route(sequence: int, *, ipv6: bool) -> bytes:
     """Return the request for the default route. It looks up a remote address, because a dump may have a million routes."""
     remote = ip_address("2001:db8:ffff::1" if ipv6 else "203.0.113.255")  # reserved for documentation (RFC 3849, RFC 5737)
-    return message(
-        GET_ROUTE, ACKED_REQUEST, sequence, _selector(ipv6=ipv6, length=remote.max_prefixlen) + attribute(_RTA_DST, remote.packed)
-    )
+    body = _selector(ipv6=ipv6, length=remote.max_prefixlen) + attribute(_RTA_DST, remote.packed)
+    return message(GET_ROUTE, ACKED_REQUEST, sequence, body)
 
 
 def _selector(*, ipv6: bool, length: int = 0, protocol: int = 0, kind: int = 0) -> bytes:

@@ -240,12 +240,10 @@ def _address_text(family: int, packed: memoryview) -> str:
 
 
 def list_links(sequence: int) -> bytes:
-    """Return the request for all links."""
     return message(GET_LINK, LIST, sequence, _link())
 
 
 def get_link(sequence: int, index: int) -> bytes:
-    """Return the request for one link, by index."""
     return message(GET_LINK, ACKED_REQUEST, sequence, _link(index))
 
 
@@ -276,10 +274,7 @@ def disable_address_generation(sequence: int, index: int) -> bytes:
 
 
 def set_ipv4(sequence: int, index: int, settings: Mapping[Ipv4Setting, int]) -> bytes:
-    """Return the request to change settings of a link (sysctls ``net.ipv4.conf.IF``).
-
-    Netlink is used so that /proc/sys need not be writable.
-    """
+    """Return the request to change ``net.ipv4.conf.IF`` settings of a link. It works even if /proc/sys is read-only."""
     values = b"".join(u32(setting, value) for setting, value in settings.items())
     return _change_link(sequence, index, INET, nested(_IFLA_INET_CONF, values))
 
@@ -295,7 +290,6 @@ def set_link_state(sequence: int, index: int, *, up: bool) -> bytes:
 
 
 def delete_link(sequence: int, index: int) -> bytes:
-    """Return the request to remove a link."""
     return message(DELETE_LINK, ACKED_REQUEST, sequence, _link(index))
 
 

@@ -47,7 +47,6 @@ def resolve(sequence: int, link: int, address: str) -> bytes:
 
 
 def list_entries(sequence: int, link: int, *, ipv6: bool) -> bytes:
-    """Return the request for all entries of one link and IP version."""
     header = _NDMSG.pack(INET6 if ipv6 else INET, 0, NONE, 0)
     return message(_RTM_GETNEIGH, LIST, sequence, header + u32(_NDA_IFINDEX, link))
 

@@ -39,9 +39,7 @@ OVERHEAD: Final = _HEAD.size + _NUMBER.size + TAG_BYTES
 MAX_SEEN: Final = 32
 """Maximum number of sessions in a hello."""
 MAX_MISSING: Final = 64
-"""Maximum count of numbers in one ``RetransmitRequest``. The replies arrive in a burst, and a socket buffer may hold barely a
-hundred.
-"""
+"""Maximum numbers in a ``RetransmitRequest``: the replies come in a burst, and a socket buffer may hold barely a hundred."""
 _MASTER, _SYNC_RUNNING, _RESENDS = 1, 2, 4
 
 

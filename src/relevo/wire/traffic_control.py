@@ -3,7 +3,7 @@
 The rtnetlink(7) requests correspond to these tc(8) commands:
 
     tc qdisc add dev eth0 clsact                      add_clsact
-    tc filter replace dev eth0 ingress bpf da …       put_filter
+    tc filter replace dev eth0 ingress bpf da …       replace_filter
 """
 
 from __future__ import annotations
@@ -67,7 +67,6 @@ def replace_filter(sequence: int, index: int, priority: int, program: int, name:
 
 
 def delete_filters(sequence: int, index: int, priority: int) -> bytes:
-    """Return the request to remove the filters of a priority."""
     return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0) + text(_TCA_KIND, "bpf"))
 
 

@@ -122,7 +122,6 @@ def with_trailer(data: bytes, trailer: bytes, source: str, destination: str, *, 
 
 
 def _with_checksum(packet: bytes, prefix: bytes = b"") -> bytes:
-    """Return a packet with its checksum computed over ``prefix`` and the packet."""
     zeroed = packet[:6] + b"\0\0" + packet[8:]
     return packet[:6] + internet_checksum(prefix + zeroed).to_bytes(2, "big") + packet[8:]
 

@@ -56,6 +56,5 @@ def write_pid_file(path: Path, pid: int) -> None:
 
 
 def remove_pid_file(path: Path) -> None:
-    """Remove a PID file if it is a regular file."""
     if path.is_file():
         path.unlink(missing_ok=True)

@@ -31,10 +31,7 @@ def read_configuration(path: str) -> str:
 
 
 def read_decoded_configuration(path: str) -> DecodedFile:
-    """Return the text of a configuration file and its encoding. Raises ``ConfigurationError`` like ``read_configuration``.
-
-    The file is opened without blocking: a FIFO without a writer would hang a reload.
-    """
+    """Like ``read_configuration``, but also return the encoding. Opening never blocks: a FIFO would hang a reload."""
     if is_pseudo_file(path):
         raise ConfigurationError(
             f"cannot use {path} as a configuration file: files in /proc, /sys and /dev (except /dev/shm) are not allowed"

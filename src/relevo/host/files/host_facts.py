@@ -12,7 +12,6 @@ from relevo.non_utf8 import decode_lossless
 _TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
 """iproute2's routing table name files; later ones override earlier ones. Each may have a ``.d`` drop-in directory."""
 MAX_TABLE_NAMES_BYTES: Final = 1 << 16
-"""Maximum number of bytes read from each of these files."""
 
 
 def collect_host_facts(file: str, config_id: str | None = None) -> HostEnvironment:
@@ -61,7 +60,6 @@ def _read_table_names(file: str) -> dict[str, int]:
 
 
 def _table_number(text: str) -> int | None:
-    """Parse a decimal or hexadecimal table number; ``None`` if it is invalid."""
     try:
         number = int(text, 0) if text.isascii() and text.isalnum() else -1
     except ValueError:

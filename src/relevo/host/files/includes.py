@@ -101,7 +101,6 @@ class _LimitedGlob:
         return list(filter(os.path.lexists, paths))
 
     def _names(self, directory: str, pattern: str) -> list[str]:
-        """Return the names in a directory that match ``pattern``."""
         import ctypes  # imported lazily for fast startup: few configurations have a wildcard
 
         try:

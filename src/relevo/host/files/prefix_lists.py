@@ -1,8 +1,8 @@
 """Reads the lists of ``deny_file`` and ``allow_file``, which may have a million lines, in chunks.
 
-    tally = LineCounts()
-    for part in read_chunks(path):
-        for bits, address in parse_prefixes(part, tally): …
+    counts = LineCounts()
+    for chunk in read_chunks(path):
+        for bits, address in parse_prefixes(chunk, counts): …
 
 The two steps may run in different processes. Invalid lines are counted and skipped. ``prefix_notation`` defines the syntax.
 """
@@ -47,9 +47,8 @@ class LineCounts(msgspec.Struct):
         """Describe the invalid lines; empty if there are none."""
         if self.invalid == 1:
             return f"line {self.first_invalid} has no valid address or prefix"
-        return (
-            f"{self.invalid} lines have no valid address or prefix, starting at line {self.first_invalid}" if self.invalid else ""
-        )
+        summary = f"{self.invalid} lines have no valid address or prefix, starting at line {self.first_invalid}"
+        return summary if self.invalid else ""
 
 
 def read_chunks(path: str) -> Iterator[bytes]:

@@ -94,7 +94,7 @@ def lock_directory(path: Path) -> bool:
 
 
 def is_locked(path: Path) -> bool:
-    """Whether a daemon has locked a directory."""
+    """Whether a daemon holds the exclusive lock on a directory."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError:  # systemd removes the directory when the daemon exits

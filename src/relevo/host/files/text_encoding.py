@@ -2,8 +2,8 @@
 
 All files that people write are read through this module, so that they are treated alike:
 
-    plain_text(data)      a file that must be valid text
-    as_utf_8(data)        a file that may be text or binary, such as a key
+    plain_text(data)          a file that must be valid text
+    as_utf_8(data)            a file that may be text or binary, such as a key
     decode_text_file(data)    a file that is written back in the same encoding, as by ``relevo fmt``
 """
 
@@ -54,7 +54,7 @@ class DecodedFile(msgspec.Struct, frozen=True):
 
 
 def decode_text_file(data: bytes) -> DecodedFile:
-    """Decode a file; ``InvalidText`` for damaged UTF-16 or UTF-32. Bytes that are invalid in UTF-8 are preserved (``octets``)."""
+    """Decode a file; ``InvalidText`` for damaged UTF-16 or UTF-32. Invalid UTF-8 bytes are preserved (``non_utf8``)."""
     encoding, has_bom = _encoding_of(data)
     if encoding == "utf-8":
         text = decode_lossless(data)
@@ -70,7 +70,6 @@ def decode_text_file(data: bytes) -> DecodedFile:
 
 
 def starts_with_bom(data: bytes) -> bool:
-    """Whether ``data`` begins with a byte-order mark."""
     return data.startswith(tuple(mark for mark, _ in _BOMS))
 
 
@@ -109,7 +108,6 @@ def as_utf_8(data: bytes) -> bytes:
 
 
 def _encoding_of(data: bytes) -> tuple[str, bool]:
-    """Return the encoding of a file, and whether it has a byte-order mark."""
     for mark, encoding in _BOMS:
         if data.startswith(mark):
             return encoding, True

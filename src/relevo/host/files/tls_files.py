@@ -53,9 +53,8 @@ def read_tls_files(configuration: Configuration) -> TlsFiles:
     expiring = [first_certificate(tls.certificate, own_certificate)]
     if tls.authorities:  # the administrator does not renew the system CA bundle
         # A file may contain an expired CA and its replacement, so only the latest expiry date matters.
-        expiring.append(
-            max(_certificates(tls.authorities, ca_certificates), key=lambda authority: authority.ends_at, default=None)
-        )
+        authorities = _certificates(tls.authorities, ca_certificates)
+        expiring.append(max(authorities, key=lambda authority: authority.ends_at, default=None))
     return TlsFiles(
         ca_certificates=ca_certificates,
         certificate=own_certificate,

@@ -42,8 +42,6 @@ class _Entry(NamedTuple):
 
 
 class FileWatcher:
-    """Watches files by their directories."""
-
     def __init__(self) -> None:
         self._descriptor = _open()
         self._entries: dict[str, set[_Entry]] = {}  # by file
@@ -53,7 +51,6 @@ class FileWatcher:
         return self._descriptor
 
     def close(self) -> None:
-        """Close the descriptor, and with it all watches."""
         os.close(self._descriptor)
 
     def watch(self, files: Iterable[str]) -> None:
@@ -94,7 +91,6 @@ class FileWatcher:
         return entries
 
     def _events(self) -> Iterator[tuple[_Entry, int]]:
-        """Yield the entry and the mask of each waiting event."""
         while True:
             try:
                 data = os.read(self._descriptor, _READ_SIZE)

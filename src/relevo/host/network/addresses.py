@@ -26,7 +26,6 @@ Encode = Callable[[int, rtnetlink.Address], bytes]
 FORWARDING_CACHE_S: Final = 5.0
 """Seconds for which ``forwards_ipv6`` is cached, so that a burst of announcements queries the kernel once."""
 _NOT_FOUND_ERRORS = (errno.EADDRNOTAVAIL, errno.ENODEV)
-"""The errors for an address, or an interface, that does not exist."""
 _HINTS: Final = {
     errno.EPERM: "the CAP_NET_ADMIN capability is required",
     errno.EACCES: "IPv6 is disabled on the interface: set net.ipv6.conf.INTERFACE.disable_ipv6 to 0",
@@ -42,9 +41,7 @@ class AddressTable:
         self._socket = route_socket()
 
     def addresses(self, names: dict[int, str]) -> tuple[ObservedAddress, ...]:
-        """List all addresses. ``names`` maps indexes to link names; a label equal to the link name is the default and is
-        cleared.
-        """
+        """List all addresses. ``names`` maps indexes to link names; a default label (the link's name) is cleared."""
         try:
             replies = self._socket.request(rtnetlink.list_addresses)
             return tuple(_from_netlink(address, names.get(address.index, "")) for address in rtnetlink.decode_addresses(replies))
@@ -54,16 +51,13 @@ class AddressTable:
     def add(self, address: InterfaceAddress, protocol: int = PROTOCOL) -> None:
         """Add an address, tagged with our protocol number like a route. An existing address is not an error."""
         action = f"add {address.address}/{address.prefix_length}"
-        self._change(
-            action, rtnetlink.add_address, _to_netlink(address, _flags(address), protocol), ignored_errors=(errno.EEXIST,)
-        )
+        self._change(action, rtnetlink.add_address, _to_netlink(address, _flags(address), protocol), (errno.EEXIST,))
 
     def renew(self, address: InterfaceAddress, lifetime_s: int | None) -> None:
         """Set the remaining lifetime of an address in seconds; ``None`` makes it permanent."""
         encode = partial(rtnetlink.renew_address, lifetime_s=lifetime_s)
-        self._change(
-            f"renew {address.address}/{address.prefix_length}", encode, _to_netlink(address, _flags(address)), _NOT_FOUND_ERRORS
-        )
+        action = f"renew {address.address}/{address.prefix_length}"
+        self._change(action, encode, _to_netlink(address, _flags(address)), _NOT_FOUND_ERRORS)
 
     def remove(self, address: InterfaceAddress, survivors: tuple[InterfaceAddress, ...] = ()) -> None:
         """Remove an address. A missing address is not an error.
@@ -98,12 +92,8 @@ class AddressTable:
                 self.remove(observed.set, removal(observed, others).survivors)
 
     def _remove(self, address: InterfaceAddress) -> None:
-        self._change(
-            f"remove {address.address}/{address.prefix_length}",
-            rtnetlink.delete_address,
-            _to_netlink(address, 0),
-            _NOT_FOUND_ERRORS,
-        )
+        action = f"remove {address.address}/{address.prefix_length}"
+        self._change(action, rtnetlink.delete_address, _to_netlink(address, 0), _NOT_FOUND_ERRORS)
 
     def keep_promoting(self, links: frozenset[int]) -> None:
         """Enable ``promote_secondaries`` on these links, and restore it on links that were passed only in earlier calls."""
@@ -117,7 +107,7 @@ class AddressTable:
                 raise HostError(f"cannot enable promote_secondaries: {error}") from error
 
     def _set_promotion(self, index: int, value: int) -> int:
-        """Set ``promote_secondaries`` of a link, and return its previous value. By netlink: /proc/sys may be read-only."""
+        """Set ``promote_secondaries`` over netlink, because /proc/sys may be read-only; return the previous value."""
         setting = rtnetlink.Ipv4Setting.PROMOTE_SECONDARIES
         previous = rtnetlink.ipv4_setting(self._socket.request(rtnetlink.get_link, index)[-1], setting)
         if previous != value:
@@ -125,7 +115,6 @@ class AddressTable:
         return previous
 
     def forwards_ipv6(self, index: int) -> bool:
-        """Return whether a link forwards IPv6 packets."""
         cached = self._forwarding.get(index)
         if cached is None or time.monotonic() - cached[1] > FORWARDING_CACHE_S:
             try:
@@ -146,7 +135,6 @@ class AddressTable:
             raise HostError(f"cannot {action}: {error}") from error
 
     def close(self) -> None:
-        """Close the netlink socket."""
         self._socket.close()
 
 

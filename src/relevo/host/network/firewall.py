@@ -25,7 +25,6 @@ from relevo.host.processes.scripts import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 
 TIMEOUT_S: Final = 10.0
-"""Timeout for nft, in seconds."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_/\\.-]{0,30}")
 """Table names that nft accepts and that cannot inject commands."""
 

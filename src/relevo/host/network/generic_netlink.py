@@ -40,7 +40,7 @@ class GenericNetlink:
     def request(self, command: int, body: bytes = b"", timeout_s: float = TIMEOUT_S) -> memoryview | None:
         """Send one request; return the attributes of the reply, or ``None``. Raises ``NetlinkError`` if it is rejected.
 
-        ``timeout_s`` is the timeout, for requests that the kernel may not answer, such as stopping an IPVS sync daemon.
+        ``timeout_s`` is for requests that the kernel may not answer, such as stopping an IPVS sync daemon.
         """
         self._socket.set_timeout(timeout_s)
         try:
@@ -61,7 +61,6 @@ class GenericNetlink:
         return errors
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
     def _change(self, batch: Sequence[tuple[int, bytes]]) -> list[int]:
@@ -103,7 +102,6 @@ def _attributes(message: netlink.Message) -> memoryview:
 
 
 def _batches(changes: Sequence[tuple[int, bytes]]) -> Iterable[Sequence[tuple[int, bytes]]]:
-    """Cut changes into batches within ``BATCH`` and ``BATCH_BYTES``, in their order."""
     start, size = 0, 0
     for number, (_, body) in enumerate(changes):
         if number - start >= BATCH or size + len(body) > BATCH_BYTES:

@@ -51,10 +51,8 @@ class HostNetworkSurvey(msgspec.Struct, frozen=True, kw_only=True):
     encrypts_by_mark: bool = False
     """An IPsec policy applies to every packet with a certain mark, and the firewall has rules that might set the mark."""
     forwards: bool = True
-    """This host forwards IPv4."""
     forwards_ipv6: bool = True
     vrfs: tuple[str, ...] = ()
-    """Names of this host's VRFs."""
     no_reuseport_addresses: frozenset[str] = frozenset()
     """Local addresses at which an eBPF program cannot assign packets to SO_REUSEPORT sockets."""
     cloned_packet_addresses: frozenset[str] = frozenset()
@@ -70,6 +68,7 @@ def survey_host_network() -> HostNetworkSurvey:
     ipsec_policies = dump_or_empty(XFRM, xfrm.list_policies)
     hooks, nat_sources = _survey_firewall()
     may_mark = bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
+    can_assign_reuseport = kernel_version() >= REUSEPORT_ASSIGN_KERNEL
     return HostNetworkSurvey(
         filters_forwarded=nftables.FORWARD in hooks,
         translates_sources=not _are_docker_networks(nat_sources, addresses),
@@ -81,15 +80,12 @@ def survey_host_network() -> HostNetworkSurvey:
         forwards=_read("/proc/sys/net/ipv4/ip_forward").strip() != "0",
         forwards_ipv6=_read("/proc/sys/net/ipv6/conf/all/forwarding").strip() != "0",
         vrfs=tuple(link.name for link in links if link.kind == "vrf"),
-        no_reuseport_addresses=frozenset()
-        if kernel_version() >= REUSEPORT_ASSIGN_KERNEL
-        else frozenset(own.address for own in addresses),
+        no_reuseport_addresses=frozenset(own.address for own in addresses if not can_assign_reuseport),
         cloned_packet_addresses=_cloned_packet_addresses(addresses),
     )
 
 
 def kernel_version() -> tuple[int, ...]:
-    """Return the first two numbers of the kernel's release."""
     return tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
 
 
@@ -146,7 +142,6 @@ def _cloned_packet_addresses(addresses: Sequence[rtnetlink.Address]) -> frozense
 
 
 def _interface_names(addresses: Sequence[rtnetlink.Address]) -> dict[int, str]:
-    """Return the names of the interfaces that have these addresses, by index."""
     names = {}
     for index in {address.index for address in addresses}:
         with contextlib.suppress(OSError):  # the interface has just gone

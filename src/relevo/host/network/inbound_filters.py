@@ -58,7 +58,6 @@ class InboundFilters:
         return STRICT in modes or (LOOSE in modes and self._has_reject_routes)
 
     def close(self) -> None:
-        """Close the iptables table lists."""
         self._iptables.close()
 
 

@@ -38,8 +38,6 @@ _ADD_MEMBERSHIP: Final = 1
 
 
 class Interfaces:
-    """Looks interfaces up by name."""
-
     def __init__(self) -> None:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._netlink: NetlinkSocket | None = None
@@ -73,7 +71,6 @@ class Interfaces:
         return fcntl.ioctl(self._socket, request, _IFREQ.pack(name.encode()[:15]))
 
     def close(self) -> None:
-        """Close the sockets."""
         self._socket.close()
         if self._netlink is not None:
             self._netlink.close()

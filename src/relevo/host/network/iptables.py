@@ -80,7 +80,6 @@ class LegacyIptables:
                 self._lists[family] = os.open(f"/proc/thread-self/net/{family}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
 
     def present(self) -> bool:
-        """Return whether there are any tables now."""
         return any(map(self._has_tables, _FAMILIES))
 
     def _has_tables(self, family: str) -> bool:
@@ -90,7 +89,6 @@ class LegacyIptables:
         return any(Path(f"/sys/module/{family}table_{table}").exists() for table in _TABLES)
 
     def hooks_in_use(self, table: str) -> set[int]:
-        """Return the hooks at which a table has rules."""
         infos = [_info(family, table) for family in self._families_with(table)]
         return {hook for info in infos for hook in range(_HOOKS) if info.rules_at(hook)}
 
@@ -107,13 +105,12 @@ class LegacyIptables:
         return os.pread(self._lists[family], 256, 0).decode().split()
 
     def close(self) -> None:
-        """Close the lists."""
         while self._lists:
             os.close(self._lists.popitem()[1])
 
 
 def _getsockopt(family: str, option: int, request: bytes, extra_bytes: int = 0) -> bytes:
-    """Return the request as filled in by the kernel, with ``extra_bytes`` extra bytes; empty if the call fails."""
+    """Return the request as filled in by the kernel, followed by ``extra_bytes`` of reply; empty if the call fails."""
     domain, level = _FAMILIES[family]
     reply = create_string_buffer(request, len(request) + extra_bytes)
     with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's own getsockopt cannot pass a request in

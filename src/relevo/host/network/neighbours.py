@@ -1,7 +1,7 @@
 """Uses the kernel's neighbour table (ARP/NDP) to check whether hosts on a link are reachable.
 
 By itself, the kernel probes a silent neighbour only after a minute. ``probe`` triggers a probe immediately, and ``is_reachable``
-reads the result later. ``probe_candidates`` returns candidates to probe. No method raises: on errors the result is unknown.
+reads the result later. No method raises: on errors the result is unknown.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from relevo.wire import routes, rtnetlink_neighbours
 from relevo.wire.netlink import Malformed
 
 MAX_LISTED: Final = 16
-"""Maximum number of neighbours that ``probe_candidates`` returns. Only a few are probed, but some may be directors."""
+"""Maximum number of neighbours that ``probe_candidates`` returns. Only a few are probed, but some may be peer nodes."""
 
 
 class NeighbourTable:
@@ -45,9 +45,8 @@ class NeighbourTable:
         with contextlib.suppress(OSError, Malformed):  # there may be no default route
             gateways = routes.gateways(self._netlink().request(routes.get_default_route, ipv6=ipv6), link)
         with contextlib.suppress(OSError, Malformed):
-            hosts = rtnetlink_neighbours.learnt_addresses(
-                self._netlink().request(rtnetlink_neighbours.list_entries, link, ipv6=ipv6), MAX_LISTED
-            )
+            entries = self._netlink().request(rtnetlink_neighbours.list_entries, link, ipv6=ipv6)
+            hosts = rtnetlink_neighbours.learnt_addresses(entries, MAX_LISTED)
         return tuple(gateways), tuple(hosts)
 
     def _state(self, link: int, address: str) -> int:

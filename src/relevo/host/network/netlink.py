@@ -48,7 +48,6 @@ class NetlinkError(OSError):
 
 
 def describe(error: Exception) -> str:
-    """Return the reason for a failed request, for a message to the operator."""
     if not isinstance(error, NetlinkError):
         return str(error)
     return f"{error.strerror}{' (CAP_NET_ADMIN is required)' if error.errno == errno.EPERM else ''}"
@@ -70,12 +69,10 @@ class NetlinkSocket:
             self._socket.setsockopt(_SOL_NETLINK, _GET_STRICT_CHECK, 1)
 
     def next_sequence(self) -> int:
-        """Return the sequence number of the next request."""
         self._sequence += 1
         return self._sequence
 
     def set_timeout(self, timeout_s: float) -> None:
-        """Set the reply timeout."""
         self._socket.settimeout(timeout_s)
 
     def send(self, data: bytes) -> None:
@@ -122,7 +119,6 @@ class NetlinkSocket:
                     return received
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
 

@@ -33,5 +33,4 @@ class PingGroupRange:
         return f"PING_CHECK: extended {SETTING} (was {' '.join(text.split())}) to include group {group} until shutdown"
 
     def restore(self) -> None:
-        """Restore the original range."""
         self._setting.restore()

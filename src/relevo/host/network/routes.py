@@ -87,7 +87,6 @@ class RouteTable:
         return any(is_same(route, own) for own in own_routes)
 
     def close(self) -> None:
-        """Close the netlink socket."""
         self._socket.close()
 
 

@@ -25,7 +25,6 @@ class Sysctl:
             self.previous = current if self.previous is None else self.previous
 
     def restore(self) -> None:
-        """Restore the original value."""
         if self.previous is not None:
             with contextlib.suppress(OSError):  # the namespace has been deleted, or is no longer accessible
                 self.path.write_text(f"{self.previous}\n")

@@ -21,9 +21,7 @@ from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting
 
 _BASE_SETTINGS: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
-"""The base must not send ARP replies or requests for addresses on its macvlans: neighbours would learn the wrong MAC address for
-them (RFC 9568 §8.1.2).
-"""
+"""The base must not use ARP for its macvlans' addresses: neighbours would learn the wrong MAC address (RFC 9568 §8.1.2)."""
 _MACVLAN_SETTINGS: Final = {
     Ipv4Setting.ARP_IGNORE: 1,
     Ipv4Setting.ACCEPT_LOCAL: 1,
@@ -109,13 +107,8 @@ class VirtualLinks:
         self._request(f"remove {name}", rtnetlink.delete_link, index, ignored_errors=_NOT_FOUND_ERRORS)
         base = self._base_of.pop(name, None)
         if base in self._original_settings and base not in self._base_of.values():
-            self._request(
-                "restore the ARP settings",
-                rtnetlink.set_ipv4,
-                base,
-                self._original_settings.pop(base),
-                ignored_errors=_NOT_FOUND_ERRORS,
-            )
+            original = self._original_settings.pop(base)
+            self._request("restore the ARP settings", rtnetlink.set_ipv4, base, original, ignored_errors=_NOT_FOUND_ERRORS)
 
     def _request(
         self, action: str, encode: Callable[[int, *Args], bytes], *args: *Args, ignored_errors: tuple[int, ...] = ()
@@ -126,15 +119,11 @@ class VirtualLinks:
         except NetlinkError as error:
             if error.errno in ignored_errors:
                 return []
-            hint = (
-                " (the kernel does not support this link type: check that its module is installed)"
-                if error.errno == errno.EOPNOTSUPP
-                else ""
-            )
+            unsupported = " (the kernel does not support this link type: check that its module is installed)"
+            hint = unsupported if error.errno == errno.EOPNOTSUPP else ""
             raise HostError(f"cannot {action}: {describe(error)}{hint}") from error
         except (OSError, Malformed) as error:
             raise HostError(f"cannot {action}: {error}") from error
 
     def close(self) -> None:
-        """Close the netlink socket."""
         self._socket.close()

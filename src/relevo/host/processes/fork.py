@@ -56,7 +56,6 @@ def fork_connected(body: Callable[[socket.socket], None], name: str, keep: Itera
 
 
 def kill(pid: int) -> None:
-    """Kill a child, if it still runs."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGKILL)
 
@@ -75,7 +74,6 @@ def describe_exit(status: int) -> str:
 
 
 def _run_child(body: Callable[[], None], name: str, keep: list[int], parent: int, mask: set[int]) -> NoReturn:
-    """Run ``body`` in the child, then exit."""
     status = 1
     try:
         _leave_event_loop()
@@ -105,7 +103,6 @@ def _leave_event_loop() -> None:
 
 
 def _reset_inherited_state(keep: list[int], parent: int) -> None:
-    """Reset signal handlers and close descriptors that a child inherited."""
     signal.set_wakeup_fd(-1)  # the socket by which signals wake the parent's loop
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for number in IGNORED:

@@ -1,9 +1,9 @@
 """Runs one command: as a given user, in its own session, with a timeout. No shell parses its arguments.
 
-    run_command          returns how the command ended
-    failure_of           returns why it failed, with the last line of its standard error
-    output_of            returns its standard output
-    start, end_session   are the two halves, for a caller that keeps a command running
+    run_command                returns how the command ended
+    run_for_error              returns why it failed, with the last line of its standard error
+    run_for_output             returns its standard output
+    start, terminate_session   start and stop a long-running command
 
 ``scripts`` finds the program and the user. The callers decide which commands run, how many at once, and what a failure means.
 """
@@ -35,13 +35,10 @@ KILL_AFTER_S: Final = 2.0
 EXIT_GRACE_S: Final = 0.05
 """Grace period in which the event loop can detect that a command has already exited."""
 MAX_OUTPUT: Final = 4 << 20
-"""Maximum number of bytes read from a command's output."""
 SHELL: Final = "/bin/sh"
 
 
 class Outcome(enum.StrEnum):
-    """How a command ended."""
-
     EXITED = "exited"
     SIGNALLED = "signalled"
     TIMED_OUT = "timed_out"
@@ -60,7 +57,6 @@ class CommandResult(msgspec.Struct, frozen=True):
 
     @property
     def succeeded(self) -> bool:
-        """Whether the command exited with status 0."""
         return self.outcome is Outcome.EXITED and self.number == 0
 
 
@@ -129,7 +125,6 @@ async def run_for_output(command: Command, timeout_s: float) -> bytes:
 
 
 def not_started(reason: str, number: int = 0) -> CommandResult:
-    """Return the result of a command that was not run."""
     return CommandResult(Outcome.NOT_STARTED, number, f"not run: {reason}")
 
 
@@ -232,10 +227,8 @@ async def terminate_session(process: asyncio.subprocess.Process) -> bool:
 
 
 def _open_once(path: str) -> CommandResult:
-    try:
-        os.close(
-            os.open(encode_lossless(path), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        )  # a FIFO without a writer would block
+    try:  # without O_NONBLOCK, a FIFO without a writer would block
+        os.close(os.open(encode_lossless(path), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     except (OSError, ValueError) as error:
         return CommandResult(Outcome.EXITED, 1, f"{path}: {getattr(error, 'strerror', None) or error}")
     return CommandResult(Outcome.EXITED)
@@ -273,7 +266,6 @@ async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...
 
 
 MAX_KEPT: Final = 200
-"""Number of bytes kept from the end of the output."""
 _PIPE_SIZE: Final = 1 << 16
 """Capacity of a pipe (pipe(7)): one read empties it."""
 

@@ -1,7 +1,7 @@
 """Turns a configured script into a command that can be run: finds its program and its user, and applies the security checks.
 
     command = prepare(script, global_defs)  # HostError if it cannot or must not run
-    await run_command(command.argv, limit_s=…, identity=command.identity)
+    await run_command(command.argv, timeout_s=…, identity=command.identity)
 
 With ``enable_script_security``, a script that would run as root is rejected if any other user could change it.
 """
@@ -38,8 +38,6 @@ MAX_SHEBANG_BYTES: Final = 256
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """User and group id of a command, and its supplementary ``groups``."""
-
     uid: int
     gid: int
     groups: tuple[int, ...] = ()
@@ -118,11 +116,8 @@ def _shebang_error(program: str) -> str:
     # The kernel treats the CR as part of the interpreter's name, and the shell as part of each line's last word.
     if (interpreter or line).endswith(b"\r"):
         return f"{program} has Windows (CRLF) line endings"
-    return (
-        f"its interpreter {decode_lossless(interpreter)} does not exist"
-        if interpreter and not os.path.exists(interpreter)
-        else ""
-    )
+    is_missing = interpreter and not os.path.exists(interpreter)
+    return f"its interpreter {decode_lossless(interpreter)} does not exist" if is_missing else ""
 
 
 def needs_shell(program: str) -> bool:

@@ -29,7 +29,6 @@ class _Compare(ctypes.Structure):
 
 
 def available() -> bool:
-    """Whether libseccomp is installed."""
     return _library() is not None
 
 

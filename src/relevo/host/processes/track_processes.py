@@ -24,7 +24,6 @@ INITIAL_PID_NAMESPACE: Final = "pid:[4026531836]"
 BUFFER: Final = 1 << 20
 """Receive buffer in bytes, enough for a few thousand events. After an overflow, all processes are recounted."""
 MAX_COMMAND: Final = 4096
-"""Maximum number of bytes read from a command line."""
 
 
 def connector() -> socket.socket | None:
@@ -53,7 +52,6 @@ class ProcessWatcher:
 
     @property
     def uses_events(self) -> bool:
-        """Whether the kernel reports events."""
         return self._connected
 
     def fileno(self) -> int | None:
@@ -76,7 +74,6 @@ class ProcessWatcher:
         self._socket = sock
 
     def close(self) -> None:
-        """Unsubscribe and close the socket."""
         if self._socket is not None:  # closing a copy would leave the subscription in force
             with contextlib.suppress(OSError):
                 self._socket.setsockopt(SOL_NETLINK, NETLINK_DROP_MEMBERSHIP, proc_connector.CN_IDX_PROC)
@@ -104,7 +101,6 @@ class ProcessWatcher:
                 self._inspect(int(entry))
 
     def read_events(self) -> None:
-        """Process the waiting events."""
         assert self._socket is not None
         while True:
             try:
@@ -166,7 +162,7 @@ def _matches(tracker: TrackProcess, pid: int) -> bool:
 
 
 def parameters_match(tracker: TrackProcess, rest: bytes) -> bool:
-    """Whether the NUL-terminated arguments of a process match those of ``kind``."""
+    """Whether the NUL-terminated arguments of a process match those of ``tracker``."""
     declared = b"".join(os.fsencode(parameter) + b"\0" for parameter in tracker.parameters)
     match tracker.match:
         case ParameterMatch.ANY:

@@ -21,13 +21,11 @@ PAUSE_S: Final = 0.1
 _RECEIVE_BYTES: Final = 2048
 """Receive size in bytes: more than an advert with 255 addresses."""
 _ETH_P_ALL: Final = 3
-"""ETH_P_ALL. An IPv4-only or IPv6-only packet socket would break real servers on this node
-(``HostNetworkSurvey.cloned_packet_addresses``). A raw socket would be behind the firewall, and firewalld drops IPv6 packets whose
-source is a local address.
+"""An IPv4-only or IPv6-only packet socket would break real servers on this node (``cloned_packet_addresses``). A raw socket would
+be behind the firewall, and firewalld drops IPv6 packets whose source is a local address.
 """
 _SOL_PACKET, _IGNORE_OUTGOING = 263, 23
 _PROTOCOL_OFFSET: Final = 9
-"""The byte of an IPv4 header that names its protocol."""
 
 
 class _Listener:
@@ -43,7 +41,6 @@ class _Listener:
             self._socket.setsockopt(_SOL_PACKET, _IGNORE_OUTGOING, 1)
 
     def fileno(self) -> int:
-        """Return the descriptor, which is readable when there is something to read."""
         return self._socket.fileno()
 
     def _filter(self, program: list[Instruction]) -> None:
@@ -62,7 +59,6 @@ class _Listener:
             yield interface, message
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
 
@@ -104,7 +100,6 @@ class OwnerListener(_Listener):
         for interface, message in self._messages():
             packet = decode_ipv4(message)
             if packet is not None and message[_PROTOCOL_OFFSET] == PROTOCOL:  # other packets may predate the filter
-                adverts.append(
-                    (interface, ReceivedPacket(packet.payload, Envelope(packet.source, packet.destination, packet.ttl)))
-                )
+                envelope = Envelope(packet.source, packet.destination, packet.ttl)
+                adverts.append((interface, ReceivedPacket(packet.payload, envelope)))
         return adverts

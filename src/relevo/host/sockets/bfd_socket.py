@@ -52,7 +52,6 @@ class BfdSockets:
         self._next_port = 0  # the index in ``SOURCE_PORTS`` that the next sender tries first
 
     def fileno(self) -> int:
-        """Descriptor to poll for packets."""
         return self._epoll.fileno()
 
     def configure(self, ends: Sequence[BfdEndpoint]) -> None:
@@ -94,7 +93,6 @@ class BfdSockets:
                 sock.sendto(payload, (end.neighbour, MULTIHOP_PORT if end.multihop else PORT))
 
     def receive(self) -> Iterator[BfdReceived]:
-        """Yield the packets that have arrived."""
         for descriptor, _ in self._epoll.poll(0):
             sock, kind = self._receivers[descriptor]
             for _ in range(MAX_BATCH):
@@ -118,7 +116,6 @@ class BfdSockets:
                 sender.close()
 
     def close(self) -> None:
-        """Close every socket."""
         self._close_all_but((), ())
         self._epoll.close()
 

@@ -37,6 +37,5 @@ class GarpSender:
         return ""
 
     def close(self) -> None:
-        """Close the socket."""
         if self._socket is not None:
             self._socket.close()

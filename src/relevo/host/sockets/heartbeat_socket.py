@@ -33,10 +33,10 @@ class HeartbeatSocket:
             raise HostError(f"cannot listen for heartbeats on {own}:{PORT}: {error.strerror}") from error
         self._own = own
         self._connected: set[str] = set()  # the peers whose sending socket is connected
-        self._probe_sockets: dict[str, socket.socket] = {}  # by peer, from the first ``knock`` until its next heartbeat
+        # By peer, from the first ``probe_hello_port`` until its next heartbeat.
+        self._probe_sockets: dict[str, socket.socket] = {}
 
     def fileno(self) -> int:
-        """Return the descriptor, for reading."""
         return self._receiver.fileno()
 
     def send(self, address: str, payload: bytes) -> bool:
@@ -79,7 +79,6 @@ class HeartbeatSocket:
         return datagrams
 
     def close(self) -> None:
-        """Close the sockets."""
         self._opened.close()
         for probe in self._probe_sockets.values():
             probe.close()

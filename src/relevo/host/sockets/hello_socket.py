@@ -17,10 +17,7 @@ MAX_BATCH: Final = 64
 
 
 class HelloSocket:
-    """Bound to this node's address among ``directors``; ``HostError`` if none of the addresses is this node's.
-
-    Messages are signed with the key in ``key_file``, if there is one. ``peers`` are the addresses of the peers.
-    """
+    """Bound to this node's address among ``directors`` (else ``HostError``). Signs messages if ``key_file`` is set."""
 
     def __init__(self, directors: Sequence[str], key_file: str) -> None:
         self._key = get_key(key_file) if key_file else b""
@@ -34,7 +31,6 @@ class HelloSocket:
         self._socket.setblocking(False)
 
     def fileno(self) -> int:
-        """Return the descriptor, for reading."""
         return self._socket.fileno()
 
     def send(self, hello: Hello) -> None:
@@ -56,7 +52,6 @@ class HelloSocket:
         return messages
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
 

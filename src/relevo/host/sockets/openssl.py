@@ -31,7 +31,6 @@ class TlsPolicy(msgspec.Struct, frozen=True):
     minimum_version: ssl.TLSVersion = ssl.TLSVersion.MINIMUM_SUPPORTED
 
     def apply(self, context: ssl.SSLContext) -> None:
-        """Apply this policy to a context."""
         if self.cipher_suites:  # if empty, the system allows only TLS 1.3, whose cipher suites Python does not change
             context.set_ciphers(f"{self.cipher_suites}:@SECLEVEL={self.level}")
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # the administrator allows this version

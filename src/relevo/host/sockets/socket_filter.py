@@ -141,7 +141,6 @@ def accept_routes_of(protocol: int) -> list[Instruction]:
 
 
 def reject_all() -> list[Instruction]:
-    """Return a filter that passes nothing."""
     return [_REJECT]
 
 

@@ -68,7 +68,6 @@ class SyncSender:
             raise failure
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
     def __enter__(self) -> Self:
@@ -101,7 +100,6 @@ class SyncReceiver:
         self._socket = sock
 
     def fileno(self) -> int:
-        """Return the descriptor, which becomes readable when messages arrive."""
         return self._socket.fileno()
 
     def receive(self, limit: int) -> Iterator[tuple[bytes, str]]:
@@ -122,5 +120,4 @@ class SyncReceiver:
         limit_senders(self._socket, senders, sample)
 
     def close(self) -> None:
-        """Leave the group and close the socket."""
         self._socket.close()

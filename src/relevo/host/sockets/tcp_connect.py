@@ -28,18 +28,12 @@ Address = tuple[Any, ...]
 """A socket address: host and port, and for IPv6 also flow label and scope."""
 
 _failed: dict[Address, float] = {}
-"""When each address was last passed to ``try_last``. The resolver returns a name's addresses in the same order every time, so a
-hung server at the first one would otherwise block everything.
-"""
+"""Time of each ``try_last``. The resolver's order is fixed, so a hung server at the first address would block everything."""
 MAX_FAILED: Final = 1000
-"""The size limit of ``_failed``."""
 
 
 async def connect(host: str, port: int) -> tuple[socket.socket, Address]:
-    """Return a socket connected to whichever address of ``host`` accepts first, and that address; ``OSError`` if none does.
-
-    There is no timeout here: the caller must set one.
-    """
+    """Connect to the first address of ``host`` that accepts, or raise ``OSError``. The caller must set a timeout."""
     entries = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     targets = _interleaved([(family, address) for family, _, _, _, address in entries])
     untried = deque(sorted(targets, key=_failed_at))  # stable, so the addresses that have not failed stay interleaved
@@ -72,7 +66,7 @@ def try_last(address: Address) -> None:
 
 
 def verifying_context(ca_file: str = "") -> ssl.SSLContext:
-    """Return a TLS context that verifies servers by the CA file ``ca_file``, or the system's; ``ValueError`` if it is bad."""
+    """Return a TLS context that verifies servers against ``ca_file`` or the system CAs; ``ValueError`` if it is invalid."""
     try:
         context = ssl.create_default_context(cafile=ca_file or None)
     except OSError as error:  # includes ``SSLError``, for a file without a certificate

@@ -1,7 +1,7 @@
 """The sockets that send and receive VRRP adverts. ``open_socket`` returns one of two classes with the same methods:
 
-    RawVrrpSocket           adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
-    UdpVrrpSocket           adverts in UDP to peers, for networks that drop these protocols
+    RawVrrpSocket   adverts as IP protocol 112, or 51 with an authentication header: multicast, or unicast to peers
+    UdpVrrpSocket   adverts in UDP to peers, for networks that drop these protocols
 
 Receiving never blocks. Sending returns an error text instead of raising: the state machine decides what a failure means.
 """
@@ -28,9 +28,7 @@ from relevo.wire.vrrp import PROTOCOL, TTL, Envelope
 MAX_PACKET: Final = 2048
 """Receive buffer in bytes: more than an advert with 255 IPv4 addresses and the IP header, or with 90 IPv6 ones."""
 RECEIVE_QUEUE_BYTES: Final = 1 << 21
-"""Receive queue in bytes, for simultaneous adverts of a thousand routers at about 800 bytes each. After three lost adverts, a
-live master is considered dead.
-"""
+"""Room for simultaneous adverts of a thousand routers, about 800 bytes each. Three lost adverts cause a false failover."""
 _ANCILLARY: Final = 256
 """Bytes for the ancillary data of an IPv6 packet: its destination and its hop limit."""
 _IN6_ADDRESS: Final = 16
@@ -88,7 +86,6 @@ class RawVrrpSocket:
         return (address, 0, 0, self._sending_index) if self._ipv6 else (address, 0)
 
     def fileno(self) -> int:
-        """Descriptor to poll for packets."""
         return self._receiver.fileno()
 
     def send(self, packet: bytes, destination: str) -> str:
@@ -111,7 +108,6 @@ class RawVrrpSocket:
         return _limit(self._receiver, senders)
 
     def close(self) -> None:
-        """Close both sockets."""
         self._receiver.close()
         self._sender.close()
 
@@ -131,11 +127,9 @@ class UdpVrrpSocket:
         self._socket = sock
 
     def fileno(self) -> int:
-        """Descriptor to poll for packets."""
         return self._socket.fileno()
 
     def send(self, packet: bytes, destination: str) -> str:
-        """Send one packet; return an empty string or the error."""
         try:
             self._socket.sendto(packet, (destination, self._port))
         except OSError as error:
@@ -143,7 +137,6 @@ class UdpVrrpSocket:
         return ""
 
     def receive(self) -> ReceivedPacket | None:
-        """Return one packet, ``None`` if none is pending."""
         try:
             data, (source, *_) = self._socket.recvfrom(MAX_PACKET)
         except OSError:
@@ -151,11 +144,9 @@ class UdpVrrpSocket:
         return ReceivedPacket(data, Envelope(source, self.source))
 
     def limit(self, senders: Sequence[str] | None) -> str:
-        """Pass only ``senders`` and a sample of other packets; ``None`` removes the filter. Return the error, if any."""
         return _limit(self._socket, senders)
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
 

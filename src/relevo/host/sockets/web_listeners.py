@@ -32,9 +32,8 @@ class WebListeners:
         for location in declared:
             if location not in self.listeners:
                 try:
-                    self.listeners[location] = (
-                        private_listener(Path(location)) if isinstance(location, str) else _listen(location)
-                    )
+                    listener = private_listener(Path(location)) if isinstance(location, str) else _listen(location)
+                    self.listeners[location] = listener
                 except HostError as error:
                     problems.append(str(error))
         return problems
