@@ -19,7 +19,6 @@ class RateLimiter:
         self._queue = asyncio.Lock()
 
     async def acquire(self) -> None:
-        """Wait for a token."""
         loop = asyncio.get_running_loop()
         async with self._queue:
             self._due_at = max(self._due_at, loop.time() - BURST / RATE) + 1 / RATE

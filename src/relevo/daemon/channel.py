@@ -1,6 +1,6 @@
 """Messages between the supervisor and a worker over a socket pair, as length-prefixed MessagePack (``wire.framing``).
 
-    supervisor ── {"type": "TakeSnapshot", "number": 7} ──▶ worker
+    supervisor ── {"type": "TakeSnapshot", "number": 7} ─────────────────────▶ worker
     supervisor ◀── {"type": "SnapshotResponse", "number": 7, "snapshot": …} ── worker
 
 The VRRP process has no asyncio loop and must never block, so it uses ``VrrpChannel``. All others use ``AsyncChannel``.
@@ -25,7 +25,6 @@ MAX_UNSENT: Final = 16 << 20
 """Bytes that the VRRP process buffers while the supervisor is not reading. Further messages are dropped; adverts continue."""
 
 _CHUNK: Final = 1 << 16
-"""Bytes that are read at once."""
 
 M = TypeVar("M")
 
@@ -33,7 +32,6 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def pack(message: Any) -> bytes:
-    """Encode a message as a frame."""
     return frame(_encode(message))
 
 
@@ -76,7 +74,6 @@ class AsyncChannel(Generic[M]):
         self._duplicate: socket.socket | None = None  # see ``messages``
 
     async def open(self) -> None:
-        """Open the stream, and send messages that were queued before."""
         self._duplicate = self._socket.dup()
         self._reader, self._writer = await asyncio.open_connection(sock=self._socket)
         self._writer.write(bytes(self._early))
@@ -122,7 +119,6 @@ class AsyncChannel(Generic[M]):
                 yield message
 
     def close(self) -> None:
-        """Close this end."""
         if self._duplicate is not None:
             self._duplicate.close()
         if self._writer is not None:
@@ -148,11 +144,9 @@ class VrrpChannel(Generic[M]):
 
     @property
     def unsent(self) -> bool:
-        """Whether there is buffered data."""
         return bool(self._unsent)
 
     def flush(self) -> None:
-        """Send as much buffered data as the socket accepts."""
         while self._unsent:
             try:
                 sent = self.socket.send(self._unsent)

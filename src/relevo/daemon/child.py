@@ -21,8 +21,7 @@ from relevo.wire.framing import InvalidMessage
 class Process:
     """Forks a child that runs ``entry_point`` with its end of the channel. Raises ``OSError`` if the fork fails.
 
-    ``message_type`` is the type of the messages that the child may send. ``inherited_fds`` lists the other descriptors that it
-    keeps.
+    The child may send messages of ``message_type``. Apart from the channel, it keeps only ``inherited_fds``.
     """
 
     def __init__(
@@ -50,7 +49,6 @@ class Process:
         self.requests.resolve_all(None)
 
     def kill(self) -> None:
-        """Send SIGKILL."""
         kill(self.pid)
 
 

@@ -4,7 +4,7 @@ A component lives in the supervisor process and may have a worker process. Compo
 Every component receives every event and picks the ones that it needs. The effects of ``relevo.node`` are passed unchanged:
 
     balancer process     supervisor                                                       VRRP process
-    Synced(True)  ────▶  BalancerComponent ─▶ Daemon.broadcast ─┬▶ VrrpComponent  ──────▶  Synced(True)
+    Synced(True)  ────▶  BalancerComponent ─▶ Daemon.broadcast ─┬▶ VrrpComponent  ─────▶  Synced(True)
                                                                 ├▶ AlertsComponent
                                                                 └▶ …
 """
@@ -41,7 +41,6 @@ StepsFuture = asyncio.Future[ReloadSteps | None] | None
 """A future for the steps that a reload took or would take. ``None`` if there is no worker, or if it dies first."""
 
 LOG_RETRY_S: Final = 1.0
-"""Seconds before queued log lines are retried."""
 
 P = TypeVar("P", bound="Component")
 T = TypeVar("T")
@@ -50,7 +49,7 @@ T = TypeVar("T")
 class Component:
     """A component of the daemon. A subclass overrides the hooks that it needs; the others do nothing.
 
-    The supervisor calls one hook on all components, in the order of ``PARTS``, before it calls the next hook:
+    The supervisor calls one hook on all components, in the order of ``COMPONENTS``, before it calls the next hook:
 
         start     ``open``, ``augment``, ``configure``, ``start``
         reload    ``augment``, ``configure``, ``start``; then the workers report their steps; ``reloaded``
@@ -69,10 +68,7 @@ class Component:
         """Prepare once, before any worker starts. Only components that every daemon has are opened (see ``ComponentSpec``)."""
 
     def augment(self, configuration: Configuration, *, dry_run: bool = False) -> Configuration:
-        """Return the configuration with this component's additions, such as discovered servers.
-
-        ``dry_run`` is true in a dry run, during which the component must not change anything.
-        """
+        """Return the configuration with this component's additions, such as discovered servers. A dry run changes no state."""
         return configuration
 
     def configure(self, configuration: Configuration) -> StepsFuture:
@@ -108,9 +104,7 @@ class ComponentSpec(msgspec.Struct, frozen=True):
     """Describes a component before it is created."""
 
     name: str
-    """The name of the component in messages."""
     factory: Callable[[Daemon], Component]
-    """Creates the component."""
     needed: Callable[[Configuration, str], bool] | None = None
     """Whether a configuration, on the named data plane, needs the worker. The component is created when this is first true. If
     ``needed`` is ``None``, every daemon creates the component at its start.
@@ -120,13 +114,11 @@ class ComponentSpec(msgspec.Struct, frozen=True):
     always: bool = False
     """Create the component at the start even if its worker is not needed yet, so that it can keep state for a later worker."""
     augments: bool = False
-    """The component overrides ``augment``. A dry run may create and discard an instance, so its constructor must open
-    nothing.
-    """
+    """The component overrides ``augment``. A dry run may create and discard one, so its constructor must open nothing."""
 
 
 def lazy_factory(name: str) -> Callable[[Daemon], Component]:
-    """Return an ``ComponentSpec.make`` for ``module:class`` that imports the module only when called, to save memory."""
+    """Return a ``ComponentSpec.factory`` for ``module:class`` that imports the module only when called, to save memory."""
 
     def make(daemon: Daemon) -> Component:
         module, _, kind = name.partition(":")
@@ -187,11 +179,8 @@ class Daemon:
         waits = not self._journal.flush()
         self._log_timer = asyncio.get_running_loop().call_later(LOG_RETRY_S, self._retry_log) if waits else None
         if self._journal.is_dropping_lines:
-            self.report(
-                RaiseProblem(
-                    Kind.FIFO_FAILS, "the log", "its reader is blocked, so new lines are dropped", expires_after_s=3 * LOG_RETRY_S
-                )
-            )
+            text = "its reader is blocked, so new lines are dropped"
+            self.report(RaiseProblem(Kind.FIFO_FAILS, "the log", text, expires_after_s=3 * LOG_RETRY_S))
 
     def broadcast(self, event: object) -> None:
         """Call ``receive`` on every component. An exception in one component does not affect the others."""
@@ -210,7 +199,6 @@ class Daemon:
         return next(component for component in self.components.values() if isinstance(component, kind))
 
     def start_task(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        """Run a coroutine as a background task."""
         task = asyncio.create_task(work, name=name)
         self._tasks.add(task)  # the event loop keeps only a weak reference (see asyncio.create_task)
         task.add_done_callback(self._tasks.discard)
@@ -225,7 +213,6 @@ class Daemon:
         raise NotImplementedError
 
     async def plan(self, request: Plan) -> ReloadPlan:
-        """Return the result of a dry run of a reload."""
         raise NotImplementedError
 
     def stop(self, at_stop: PlaneAtStop | None = None) -> None:

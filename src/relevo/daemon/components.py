@@ -68,4 +68,3 @@ ROLES: Final[tuple[Role, ...]] = tuple(
     sorted((COMPILER, *(role for spec in COMPONENTS for role in spec.roles)), key=lambda role: role.fallback_uid)
 )
 SUPERVISOR_CAPABILITIES: Final = supervisor_capabilities(ROLES)
-"""Capabilities that the supervisor keeps."""

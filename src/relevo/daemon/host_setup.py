@@ -65,8 +65,6 @@ def set_up_process(configuration: Configuration, name: str) -> socket.socket | N
 
 
 class PidFiles(Component):
-    """Writes the PID files that the command line requests."""
-
     def receive(self, event: object) -> None:
         if isinstance(event, ProcessStarted) and (file := self.daemon.options.pid_files.get(event.name)) is not None:
             try:
@@ -120,7 +118,6 @@ class LocalIgmpReports(Component):
         self._setting = Sysctl(IGMP_REPORTS)
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply ``disable_local_igmp``."""
         problem = ""
         try:
             if configuration.global_defs.disable_local_igmp:
@@ -157,7 +154,6 @@ class Firewall(Component):
             self.daemon.start_task(self._update_rules(), "firewall")
 
     async def shutdown(self) -> None:
-        """Remove the rules."""
         self._local = frozenset()
         await self._update_rules()
 
@@ -173,11 +169,8 @@ class Firewall(Component):
             self._verify_pending = False
             if not self._dropped or self._failed or await firewall.is_installed(self._settings):
                 return
-            self.report(
-                Incident(
-                    "the no_accept firewall rules were removed by another program: restoring them", kind=IncidentKind.RESTORED
-                )
-            )
+            text = "the no_accept firewall rules were removed by another program: restoring them"
+            self.report(Incident(text, kind=IncidentKind.RESTORED))
             self._failed = True
         await self._update_rules()
 

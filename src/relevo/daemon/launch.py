@@ -3,7 +3,7 @@
     relevo run ─┬──────▶ imports the supervisor ──────────┬─▶ runs the daemon, or exits with the child's status
                 └ fork ─▶ command line, file, diagnostics ┘ Start
 
-``fork_parser`` forks, and returns only in the child. The child runs the command as usual, but calls ``hand_over`` instead of
+``fork_parser`` forks, and returns only in the child. The child runs the command as usual, but calls ``send_to_daemon`` instead of
 starting a daemon. The daemon thus keeps the PID that the service manager started, and has neither the command-line library nor
 the compiler in memory.
 """
@@ -51,7 +51,7 @@ def _decode_path(kind: type, value: Any) -> Any:
 
 
 _daemon: socket.socket | None = None
-"""In the child: the socket to its parent, from ``fork_parser`` until ``hand_over``."""
+"""In the child: the socket to its parent, from ``fork_parser`` until ``send_to_daemon``."""
 
 
 def fork_parser(program: str) -> None:
@@ -72,7 +72,7 @@ def fork_parser(program: str) -> None:
 
 def send_to_daemon(start: Start) -> NoReturn:
     """Send the start message to the parent, and exit this child."""
-    assert _daemon is not None, "split() must be called first"
+    assert _daemon is not None, "fork_parser() must be called first"
     with contextlib.suppress(BrokenPipeError):  # the parent was killed meanwhile
         _daemon.sendall(msgspec.msgpack.encode(start, enc_hook=_encode_path))
     sys.stdout.flush()

@@ -42,7 +42,7 @@ class Stop(msgspec.Struct, frozen=True, tag=True):
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True, tag=True):
-    """Request a snapshot. The response is a ``Report``."""
+    """Request a snapshot. The response is the worker's ``SnapshotResponse``."""
 
     number: int
 

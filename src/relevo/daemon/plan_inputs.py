@@ -33,7 +33,7 @@ async def predict_impact(
     *,
     run_checks: bool,
 ) -> list[Consequence]:
-    """Predict the impact of a reload that changes ``files`` and takes ``steps``. Checks are run only if ``ask`` is true."""
+    """Predict the impact of a reload that changes ``files`` and takes ``steps``."""
     changed = changed_checks(previous, new, other_tls_files=any(changed_file.purpose == "SSL" for changed_file in files))
     results, snapshot = await asyncio.gather(
         _check_results(daemon, new, select_trials(changed) if run_checks else ()), daemon.snapshot()

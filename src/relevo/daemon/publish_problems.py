@@ -40,7 +40,6 @@ from relevo.observe.snapshot import Snapshot
 
 FAST_POLL_S: Final = 3.0
 SLOW_POLL_S: Final = 30.0
-"""Seconds between two polls of the snapshot."""
 POLL_CPU_SHARE: Final = 0.003
 """Fraction of a CPU that polling may use in this process. The workers need twice as much for their part of a snapshot."""
 MIN_DURATION_S: Final = 8.0

@@ -2,7 +2,7 @@
 
 Each component declares its process's privileges as a ``Role``, and nothing else in the program determines them:
 
-    ROLE = Role("web", "relevo-web", 64846, "serves HTTP", calls=RUN | DESCRIPTORS | SERVE, families=(socket.AF_UNIX,))
+    ROLE = Role("web", "relevo-web", 64846, "serves HTTP", calls=BASE_CALLS | IO_CALLS | SERVER_CALLS, families=(socket.AF_UNIX,))
 
 ``confine`` is the last step of a process's startup. Anything that needs more privileges must be opened before it, and later
 imports may fail. ``docs/reference/privileges.md`` lists all roles.
@@ -84,7 +84,7 @@ IOCTLS: Final = {
 
 
 class Role(msgspec.Struct, frozen=True):
-    """The privileges that a process keeps. ``purpose`` describes its purpose in the privileges reference."""
+    """The privileges that a process keeps. ``purpose`` is its description in the privileges reference."""
 
     name: str
     user: str
@@ -178,7 +178,6 @@ def identity(role: Role) -> tuple[int, int]:
 
 @cache
 def _missing_capabilities() -> tuple[str, ...]:
-    """Return the capabilities of ``_USER_SWITCH_CAPABILITIES`` that this process did not have at its start."""
     held = libc.effective_capabilities()
     return tuple(name for name, number in _USER_SWITCH_CAPABILITIES.items() if not held >> number & 1)
 
@@ -205,9 +204,8 @@ def _is_mapped(role: Role) -> bool:
 def chown_to_role(role: Role, *paths: Path) -> None:
     """Make a role the owner of these paths, if they exist and this process is root. Symbolic links are not followed."""
     owner = identity(role)
-    if (
-        os.geteuid() == 0 and "CAP_CHOWN" not in _missing_capabilities()
-    ):  # also for root: a previous daemon may have changed the owner
+    # This is needed even if the role runs as root: a previous daemon may have changed the owner.
+    if os.geteuid() == 0 and "CAP_CHOWN" not in _missing_capabilities():
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 os.chown(path, *owner, follow_symlinks=False)

@@ -3,7 +3,7 @@
     when the worker                         its component
     dies                                    forks a replacement immediately, which gets its state from ``entry_point``
     fails to start three times in a row     gives up until the next reload, or for ``SLOW_RESTART_S``
-    has changed ``fixed_settings`` at a reload  sends ``Stop``, and forks a replacement after it has exited
+    has changed ``fixed_settings``          sends ``Stop`` at the reload, and forks a replacement after it has exited
     is no longer needed                     sends ``Stop``, and clears its problems after it has exited
 
 ``_await_exit`` handles every exit of a worker and chooses among these. A subclass sets the class attributes and overrides
@@ -112,7 +112,6 @@ class WorkerComponent(Component, Generic[To]):
         raise NotImplementedError
 
     def process_name(self) -> str:
-        """Return the name of the process."""
         if self.daemon.options.in_place_of_keepalived and self.name in ("director", "balancer"):
             return "keepalived"  # the name of keepalived's two children: monitoring systems count these processes
         return f"relevo-{self.name}"
@@ -140,7 +139,6 @@ class WorkerComponent(Component, Generic[To]):
 
     @property
     def needed(self) -> bool:
-        """Whether the configuration needs the worker."""
         assert self.entry.needed is not None
         return self.entry.needed(self.daemon.configuration, self.daemon.plane.name)
 
@@ -150,12 +148,11 @@ class WorkerComponent(Component, Generic[To]):
         return self.process is not None and self.process.channel.closed
 
     def send(self, message: To) -> None:
-        """Send a message to the worker, if there is one."""
         if self.process is not None:
             self.process.channel.send(message)
 
     def request(self, build: Callable[[int], To | TakeSnapshot]) -> asyncio.Future[Any] | None:
-        """Send the request that ``build`` builds from a new number. Return a future response, or ``None`` without a worker."""
+        """Send the request that ``build`` makes from a new number. Return a future response, or ``None`` without a worker."""
         if self.process is None or self.has_ended:
             return None
         number, response = self.process.requests.create()
@@ -177,12 +174,10 @@ class WorkerComponent(Component, Generic[To]):
             self.daemon.start_task(self.stop(Stop()), f"renew {self.name}")
 
     def force_stop(self) -> None:
-        """Kill the worker."""
         if self.process is not None:
             self.process.kill()
 
     async def shutdown(self) -> None:
-        """Stop the worker."""
         await self.stop(Stop(self.daemon.at_stop))
 
     async def stop(self, message: Stop) -> None:
@@ -260,11 +255,8 @@ class WorkerComponent(Component, Generic[To]):
         if self._failed_starts >= MAX_DEATHS:
             self._give_up(f"{process_label(self.name)} {exit_reason}, {self._failed_starts} times in a row")
             return
-        self.report(
-            Incident(
-                f"{process_label(self.name)} {exit_reason}: restarting it", severity=Severity.ERROR, kind=IncidentKind.WORKER_DIED
-            )
-        )
+        text = f"{process_label(self.name)} {exit_reason}: restarting it"
+        self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.WORKER_DIED))
         self._record_death()
         self._spawn()
         if not self._given_up:  # otherwise the fork failed
@@ -275,19 +267,13 @@ class WorkerComponent(Component, Generic[To]):
         self._deaths.append(time.monotonic())
         if len(self._deaths) == MAX_DEATHS and self._deaths[-1] - self._deaths[0] < FLAPPING_S:
             why = Reason(Why.DIES_OFTEN, (str(MAX_DEATHS), f"{FLAPPING_S:g} s"))
-            self.report(
-                RaiseProblem(
-                    Kind.FLAPPING, f"process {self.name}", why, ask="relevo events --kind problem", expires_after_s=FLAPPING_S
-                )
-            )
+            command = "relevo events --kind problem"
+            self.report(RaiseProblem(Kind.FLAPPING, f"process {self.name}", why, ask=command, expires_after_s=FLAPPING_S))
 
     def _give_up(self, why: str) -> None:
         """Suspend restarts for ``SLOW_RESTART_S``, or until a reload."""
-        self.report(
-            RaiseProblem(
-                Kind.PROCESS_UNRESPONSIVE, f"process {self.name}", f"{why}: retrying in {SLOW_RESTART_S:g} s", self.failure_level
-            )
-        )
+        text = f"{why}: retrying in {SLOW_RESTART_S:g} s"
+        self.report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, f"process {self.name}", text, self.failure_level))
         self._given_up = True
         self.on_give_up()
         asyncio.get_running_loop().call_later(SLOW_RESTART_S, self._retry, self.process)
@@ -343,9 +329,7 @@ class WorkerComponent(Component, Generic[To]):
         return {"workers": (worker,)} if report is None else {"workers": (worker,), self.section: report.snapshot}
 
     async def _request_snapshot(self) -> Any:
-        """Return the worker's ``Report``, or ``None`` if it is dead or late. A late worker gets no new request until it
-        responds.
-        """
+        """Return the ``SnapshotResponse``, or ``None`` if the worker is dead or late. Only one request is pending at a time."""
         if self._pending_snapshot is None or self._pending_snapshot.done():
             self._pending_snapshot = self.request(TakeSnapshot)
         if self._pending_snapshot is None:

@@ -54,7 +54,6 @@ ROLES: Final = {
         files=((Path("/sys/fs/bpf/relevo"), OWN), (Path("/sys/devices/system/cpu"), READ)),
     ),
 }
-"""The role of the balancer process for each data plane."""
 
 ENTRY: Final = ComponentSpec(
     "balancer",

@@ -78,8 +78,6 @@ def _call_later(delay_s: float, work: Callable[[], None]) -> None:
 
 
 class BalancerComponent(WorkerComponent[messages.ToWorker]):
-    """Keeps the state for the next worker, runs MISC_CHECK commands, and calls the data plane for other components."""
-
     entry = ENTRY
     from_worker = messages.FromWorker
     to_worker = messages.ToWorker
@@ -185,7 +183,6 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
     # -- events ------------------------------------------------------------------------------------------------
 
     def receive(self, event: object) -> None:
-        """Forward the events that checks and services depend on."""
         match event:
             case LocalAddresses(addresses=addresses):
                 self._local = addresses
@@ -210,7 +207,6 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
                 self.overrides.configure(configuration)
 
     def handle_message(self, message: Any) -> None:
-        """Handle the worker's requests, and broadcast its service events."""
         match message:
             case messages.RunCheck() | messages.CancelCheck():
                 self._commands.handle(message)
@@ -269,12 +265,10 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         if configuration.virtual_servers:
             cached = self._unsupported
             if cached is None or cached.configuration is not configuration or cached.plane != plane.name:
-                cached = self._unsupported = _UnsupportedFeatures(
-                    configuration, plane.name, registry.general_limitations(plane.name, configuration)
-                )
-            unsupported = await asyncio.to_thread(
-                registry.limitations, plane.name, configuration, cached.lines
-            )  # lists firewall chains
+                lines = registry.general_limitations(plane.name, configuration)
+                cached = self._unsupported = _UnsupportedFeatures(configuration, plane.name, lines)
+            # This lists the firewall chains, so it runs in a thread.
+            unsupported = await asyncio.to_thread(registry.limitations, plane.name, configuration, cached.lines)
             fields["balancer"] = replace(fields["balancer"], plane_lacks=tuple(unsupported))
         return fields
 
@@ -324,12 +318,8 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         if self.daemon.stopping:
             systemd.notify(f"EXTEND_TIMEOUT_USEC={round((longest_s + STOP_S) * 1e6)}")
         if not await is_set_within(self._drained, longest_s):
-            self.report(
-                Incident(
-                    "timed out waiting for the balancer process to confirm that traffic has moved: continuing",
-                    kind=IncidentKind.CONTINUED,
-                )
-            )
+            text = "timed out waiting for the balancer process to confirm that traffic has moved: continuing"
+            self.report(Incident(text, kind=IncidentKind.CONTINUED))
         return self._speaker_error
 
     async def complete_sync(self) -> None:
@@ -351,7 +341,6 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         self._drained.set()
 
     async def shutdown(self) -> None:
-        """Stop the worker and its check commands, restore ``ping_group_range``, and save the overrides."""
         # The callbacks run in reverse order, and continue after one raises.
         async with contextlib.AsyncExitStack() as ending:
             ending.callback(self.overrides.save)  # last attempt, in case earlier writes failed

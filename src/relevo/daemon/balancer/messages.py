@@ -79,8 +79,6 @@ class ResultsChanged(msgspec.Struct, frozen=True, tag=True):
 
 
 class SnapshotResponse(Response, frozen=True, tag=True):
-    """Response to ``TakeSnapshot``."""
-
     snapshot: BalancerSnapshot
 
 
@@ -113,8 +111,6 @@ class RunCheck(msgspec.Struct, frozen=True, tag=True):
 
 
 class CancelCheck(msgspec.Struct, frozen=True, tag=True):
-    """Cancel the ``RunCheck`` with this number."""
-
     number: int
 
 
@@ -172,8 +168,6 @@ class DryRunChecks(msgspec.Struct, frozen=True, tag=True):
 
 
 class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readaccess"):
-    """One chunk of a prefix list."""
-
     chunk: AccessPart
 
 

@@ -30,7 +30,6 @@ class MiscChecks:
         self._numbers: dict[CheckKey, int] = {}
 
     def start(self, key: CheckKey, check: MiscCheck) -> None:
-        """Request one run of a check's command."""
         self._number += 1
         self._running[self._number] = (key, check)
         self._numbers[key] = self._number

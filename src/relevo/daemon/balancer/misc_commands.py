@@ -42,7 +42,6 @@ class MiscCommands:
         self._unusable: set[str] = set()
 
     def configure(self, configuration: Configuration) -> None:
-        """Use the checks of a configuration from now on."""
         self._defaults = configuration.global_defs
         self._checks = {
             (service.name, str(server.endpoint), name.number): check
@@ -58,7 +57,6 @@ class MiscCommands:
             self._prepared(script)
 
     def handle(self, request: RunCheck | CancelCheck) -> None:
-        """Start or cancel the command of a check."""
         number = request.number
         if isinstance(request, CancelCheck):
             if number in self._running:

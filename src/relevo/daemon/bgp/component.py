@@ -50,8 +50,6 @@ class _RouteState(NamedTuple):
 
 
 class BgpComponent(WorkerComponent[ToWorker]):
-    """Holds the balancer's latest decision about each route, and the next-hop interface (``NextHopInterface``)."""
-
     entry = ENTRY
     from_worker = FromWorker
     to_worker = ToWorker
@@ -113,7 +111,6 @@ class BgpComponent(WorkerComponent[ToWorker]):
         self._close()
 
     def receive(self, event: object) -> None:
-        """Apply the balancer's route decisions."""
         match event:
             case RouteChanged():
                 self._change(event)
@@ -137,11 +134,8 @@ class BgpComponent(WorkerComponent[ToWorker]):
                 self._next_hop.bring_up()
                 self.report(ClearProblem(Kind.ROUTES_FAIL))
             except HostError as error:
-                self.report(
-                    RaiseProblem(
-                        Kind.ROUTES_FAIL, self._declared.daemon, f"{error}: no BGP route can be announced", Level.CRITICAL
-                    )
-                )
+                text = f"{error}: no BGP route can be announced"
+                self.report(RaiseProblem(Kind.ROUTES_FAIL, self._declared.daemon, text, Level.CRITICAL))
             self.send(AnnounceRoutes(self._routes()))
 
     def _change(self, message: RouteChanged) -> None:
@@ -172,7 +166,6 @@ class BgpComponent(WorkerComponent[ToWorker]):
         return partial(worker.serve, Start(self._declared, interface, self._routes()))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return every configured route with its state."""
         state = BgpSnapshot(
             daemon=self._declared.daemon,
             error=self._speaker.error,

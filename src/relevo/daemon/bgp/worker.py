@@ -32,7 +32,6 @@ from relevo.model.problems import IncidentKind, Kind
 from relevo.speakers.base import Speaker, SpeakerState
 
 RECONCILE_INTERVAL_S: Final = 2.0
-"""Seconds between two comparisons."""
 MAX_UNPARSED_LINES: Final = 20
 """Maximum number of unparsable lines to log. They may contain a timestamp, so deduplication is not enough."""
 INITIAL_BACKOFF_S: Final = 2.0
@@ -54,8 +53,6 @@ class _FailedAttempt(msgspec.Struct, frozen=True):
 
 
 class BgpWorker:
-    """Reconciles the speaker's routes with the ``desired`` ones."""
-
     def __init__(self, speaker: Speaker, channel: AsyncChannel[ToWorker], desired: Iterable[BgpRoute] = ()) -> None:
         self.speaker = speaker
         self.channel = channel
@@ -99,7 +96,7 @@ class BgpWorker:
             await is_set_within(self._wake, RECONCILE_INTERVAL_S)
 
     async def _watch(self) -> None:
-        """Compare at once when the speaker reports a change by another program."""
+        """Reconcile immediately when the speaker reports a change by another program."""
         while True:
             await self.speaker.wait_for_change()
             self._wake.set()
@@ -158,7 +155,6 @@ class BgpWorker:
         return asyncio.get_running_loop().time() < failed.until
 
     def _log_unparsed_lines(self) -> None:
-        """Log each line that the driver could not parse, once."""
         unparsed, self.speaker.unparsed_lines = self.speaker.unparsed_lines, set()
         for line in sorted(unparsed - self._logged_lines)[: MAX_UNPARSED_LINES - len(self._logged_lines)]:
             self._logged_lines.add(line)
@@ -193,15 +189,8 @@ class BgpWorker:
         why = f"check the export filter in {self.speaker.name}" if connected else "no neighbour is connected"
         for prefix, since in unexported.items():
             if now - since >= EXPORT_TIMEOUT_S:
-                self.channel.send(
-                    RaiseProblem(
-                        Kind.ROUTE_NOT_ANNOUNCED,
-                        prefix,
-                        why,
-                        ask=f"relevo explain {prefix}",
-                        expires_after_s=2.5 * RECONCILE_INTERVAL_S,
-                    )
-                )
+                command, lifetime_s = f"relevo explain {prefix}", 2.5 * RECONCILE_INTERVAL_S
+                self.channel.send(RaiseProblem(Kind.ROUTE_NOT_ANNOUNCED, prefix, why, ask=command, expires_after_s=lifetime_s))
 
 
 def _text_of(error: SpeakerError) -> str:
@@ -209,7 +198,6 @@ def _text_of(error: SpeakerError) -> str:
 
 
 def _difference(actual: frozenset[BgpRoute], desired: frozenset[BgpRoute]) -> str:
-    """Describe which routes are missing, which are surplus, and which have other attributes."""
     before, after = {route.prefix: route for route in actual}, {route.prefix: route for route in desired}
     changed = {prefix for prefix, route in before.items() if prefix in after and route != after[prefix]}
     parts = ((after.keys() - before, "missing"), (before.keys() - after, "unexpected"), (changed, "with different attributes"))

@@ -1,7 +1,4 @@
-"""Reads a configuration for a reload, and checks whether the running daemon can use it.
-
-A file is compiled once, and is accepted or rejected as a whole.
-"""
+"""Reads a configuration for a reload. It is compiled once, and the running daemon accepts or rejects it as a whole."""
 
 from __future__ import annotations
 
@@ -97,7 +94,6 @@ def reload_marker(marker: str, report: Reporter) -> Iterator[None]:
 
 
 def remove_marker(marker: str) -> None:
-    """Remove the file that ``reload_marker`` creates."""
     if marker:
         with suppress(OSError):
             os.unlink(marker)

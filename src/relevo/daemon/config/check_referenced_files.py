@@ -35,7 +35,6 @@ def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
 
 
 def check_prefix_lists(configuration: Configuration) -> Iterator[ModelDiagnostic]:
-    """Yield the diagnostics for the prefix lists."""
     settings = configuration.global_defs
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         path = ("global_defs", keyword)
@@ -126,9 +125,8 @@ def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
     for problem in files.problems:
         yield ModelDiagnostic(Severity.WARNING, problem, f"provide a certificate and its key in PEM format; {OFFLINE_HINT}", path)
     if files.certificate is not None and files.certificate.ends_at < time.time():
-        yield ModelDiagnostic(
-            Severity.WARNING, f"the certificate {web.certificate} has expired: browsers will reject it", "renew it", path
-        )
+        message = f"the certificate {web.certificate} has expired: browsers will reject it"
+        yield ModelDiagnostic(Severity.WARNING, message, "renew it", path)
 
 
 def _check_prefix_list(file: str, path: KeywordPath) -> ModelDiagnostic | None:
@@ -141,9 +139,8 @@ def _check_prefix_list(file: str, path: KeywordPath) -> ModelDiagnostic | None:
                 pass
     except OSError as error:
         message = f"cannot read {file}: {error.strerror or error}" if os.path.exists(file) else f"{file} does not exist"
-        return ModelDiagnostic(
-            Severity.WARNING, message, f"the file is read at startup and by relevo reload; {OFFLINE_HINT}", path
-        )
+        hint = f"the file is read at startup and by relevo reload; {OFFLINE_HINT}"
+        return ModelDiagnostic(Severity.WARNING, message, hint, path)
     if not tally.invalid:
         return None
     consequence = "no line is valid, so the previous list stays in effect" if tally.is_invalid else "the other lines are used"

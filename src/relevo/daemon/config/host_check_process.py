@@ -2,7 +2,7 @@
 
 The compiler has the source positions but cannot open files. The *inspector* runs as root and receives only the model:
 
-    compiler ── request (model) ───────▶ reader ──▶ inspector: checks files, scripts, interfaces and addresses
+    compiler ── request (model) ────────▶ reader ──▶ inspector: checks files, scripts, interfaces and addresses
     compiler ◀── response (diagnostics) ─ reader ◀──
 
 The inspector is a separate process because a file system may hang. Its diagnostics are then lost, but the reload continues.
@@ -33,8 +33,6 @@ NOT_CHECKED: Final = ModelDiagnostic(
 
 
 class HostCheckRequest(msgspec.Struct, frozen=True):
-    """The configuration to check."""
-
     model: Configuration
     sync_path: KeywordPath
 
@@ -47,9 +45,7 @@ class HostCheckResponse(msgspec.Struct, frozen=True):
 
 
 def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> None:
-    """Add the warnings that ``check`` reports beyond the compiler's. ``send_request`` returns the inspector's response, or no
-    bytes.
-    """
+    """Add the host checks and likely mistakes to the diagnostics. ``send_request`` returns no bytes if the inspector fails."""
     model = compiled.configuration
     try:
         body = send_request(msgspec.msgpack.encode(HostCheckRequest(model, sync_path(model, positions))))

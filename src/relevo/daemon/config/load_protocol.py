@@ -28,7 +28,6 @@ from relevo.wire.framing import Deframer
 LOAD_TIMEOUT_S: Final = 120.0
 """Timeout for loading a configuration: ten times what 100 000 real servers take on a slow host."""
 CHUNK: Final = 1 << 20
-"""Bytes that are received at once."""
 
 INCLUDE: Final = b"?"
 INSPECT: Final = b"!"
@@ -53,13 +52,11 @@ class SourceFiles(msgspec.Struct, frozen=True):
 
 
 class LoadResult(msgspec.Struct, frozen=True):
-    """The result of loading a configuration file."""
-
     configuration: Configuration = Configuration()
     diagnostics: tuple[str, ...] = ()  # one log line each; includes the host checks, which never block
     rendered: tuple[str, ...] = ()  # the compiler's diagnostics, with source excerpts
     blocking: str = ""  # why the file must not be used
-    status: int = 0  # keepalived's exit status for that
+    status: int = 0  # keepalived's exit status for these diagnostics
     truncated: str = ""  # why the file appears to be partially written
     ignored_errors: str = ""  # the errors that caused parts of the file to be ignored
     error: str = ""  # why there is no configuration at all

@@ -29,7 +29,6 @@ from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Scrip
 from relevo.model.script import DEFAULT_USER
 
 LOOKUP_TIMEOUT_S: Final = 3.0
-"""Timeout for resolving a host name."""
 
 
 class Preflight:
@@ -40,7 +39,6 @@ class Preflight:
         self.plane = compiled.configuration.global_defs.plane  # after ``run``, the data plane that "auto" selects on this host
 
     def run(self) -> None:
-        """Run all host checks, and add their diagnostics."""
         model = self._compiled.configuration
         checks = HostChecks(model, references.sync_path(model, self._positions))
         checks.run()
@@ -50,10 +48,7 @@ class Preflight:
 
 
 class HostChecks:
-    """Checks a model against this host, and collects the diagnostics in ``diagnostics``.
-
-    A user is waiting for the result, so each method imports its dependencies only if the configuration needs that check.
-    """
+    """Checks a model against this host. A user is waiting, so each check imports its dependencies only if it is needed."""
 
     def __init__(self, model: Configuration, sync_path: references.KeywordPath) -> None:
         self.model = model
@@ -62,7 +57,6 @@ class HostChecks:
         self._sync_path = sync_path
 
     def run(self) -> None:
-        """Run all checks."""
         self.run_in_daemon()
         self._check_regexes()
         self._check_mail_server()
@@ -108,9 +102,8 @@ class HostChecks:
         missing_default = _missing_identity(defaults.script_user, defaults.script_group)
         if missing_default:
             message = f"{missing_default} of script_user does not exist on this host: scripts cannot run"
-            self._add(
-                Severity.WARNING, message, f"create it, or specify another one; {OFFLINE_HINT}", "global_defs", "script_user"
-            )
+            hint = f"create it, or specify another one; {OFFLINE_HINT}"
+            self._add(Severity.WARNING, message, hint, "global_defs", "script_user")
         inspected: set[Script] = set()
         runs_without_user = False
         for script, keyword, path in references.scripts(self.model):
@@ -185,13 +178,8 @@ class HostChecks:
 
         if problem := resolution_error(server.address, LOOKUP_TIMEOUT_S):
             message = f"cannot resolve mail server {server.address}: {problem}"
-            self._add(
-                Severity.WARNING,
-                message,
-                f"emails are queued until the name resolves; {OFFLINE_HINT}",
-                "global_defs",
-                "smtp_server",
-            )
+            hint = f"emails are queued until the name resolves; {OFFLINE_HINT}"
+            self._add(Severity.WARNING, message, hint, "global_defs", "smtp_server")
 
     def _check_own_addresses(self) -> None:
         """Report addresses that should be local but are not. The file may belong to the other node."""
@@ -232,9 +220,8 @@ class HostChecks:
             self._add(Severity.NOTE, unsupported.message, unsupported.hint, *path, unsupported.keyword)
         for message in registry.host_limitations(plane.name, self.model) if self.model.virtual_servers else ():
             text = f"data plane {plane.name} on this host: {message}"
-            self._add(
-                Severity.NOTE, text, "run relevo doctor to see what the other data planes support", "global_defs", "data_plane"
-            )
+            hint = "run relevo doctor to see what the other data planes support"
+            self._add(Severity.NOTE, text, hint, "global_defs", "data_plane")
         if plane.name != "proxy":  # with the proxy, real servers reply to the proxy itself
             self._check_nat_subnets()
         if not capabilities.any_address:

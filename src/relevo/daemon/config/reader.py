@@ -38,7 +38,6 @@ from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.wire.framing import MAX_BODY, Deframer, InvalidMessage, decoder, frame
 
 HOST_CHECK_TIMEOUT_S: Final = 5.0
-"""Seconds for which a reload waits for the inspector."""
 TIMED_OUT: Final = LoadResult(error=f"reading the configuration timed out after {LOAD_TIMEOUT_S:g} s")
 
 _decode_result: Final = decoder(LoadResult)
@@ -84,7 +83,6 @@ def read_to_end(sock: socket.socket, limit_s: float | None = None) -> bytearray:
 
 
 def fork_failure(error: OSError) -> LoadResult:
-    """Return the result for a reader that could not be forked."""
     return LoadResult(error=f"cannot start the configuration reader process: {error.strerror}")
 
 
@@ -173,7 +171,6 @@ def _request_host_checks(to_inspector: socket.socket, request: bytes) -> bytes:
 
 
 def _inspect(to_reader: socket.socket) -> None:
-    """Run the inspector's process."""
     libc.die_with_parent()  # nothing else would end a hung inspector
     from relevo.daemon.config import host_check_process
 

@@ -21,8 +21,6 @@ MAX_READ: Final = 64 << 20
 
 
 class ReferencedFile(NamedTuple):
-    """A referenced file and its purpose."""
-
     purpose: str
     path: str
 
@@ -36,7 +34,6 @@ class ChangedFile(NamedTuple):
     new: str
 
     def as_difference(self) -> Difference:
-        """Return the change as a configuration difference."""
         return Difference((self.purpose, self.path), self.previous, self.new)
 
 
@@ -50,7 +47,6 @@ FileStates = Mapping[ReferencedFile, _State | None]
 
 
 def file_states(configuration: Configuration) -> FileStates:
-    """Return the digest and permissions of each referenced file."""
     return {referenced: _file_state(referenced.path) for referenced in _referenced_files(configuration) if referenced.path}
 
 

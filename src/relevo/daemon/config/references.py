@@ -82,7 +82,6 @@ def _interfaces_of(instance: VrrpInstance) -> Iterator[InterfaceReference]:
 
 
 def scripts(configuration: Configuration) -> Iterator[tuple[Script, str, KeywordPath]]:
-    """Yield each script with its keyword and path."""
     for script, keyword, path in _script_settings(configuration):
         if script is not None:
             yield script, keyword, path

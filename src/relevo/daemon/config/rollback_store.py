@@ -63,8 +63,6 @@ class PreviousConfiguration(msgspec.Struct, frozen=True):
 
 
 class RollbackStore:
-    """The current and the previous configuration in a state directory."""
-
     def __init__(self, state: Path) -> None:
         self.directory = state / "configurations"
         self._failure = ""
@@ -121,9 +119,8 @@ class RollbackStore:
     def _write(self, before: _Index, index: _Index) -> None:
         if index == before:
             return
-        write_atomically(
-            self.directory / _INDEX, msgspec.json.encode(index), 0o600
-        )  # first, so that no index lists a deleted copy
+        # The index is written first, so that it never lists a deleted copy.
+        write_atomically(self.directory / _INDEX, msgspec.json.encode(index), 0o600)
         needed = {copy.text for version in (index.present, index.former) if version for copy in version.copies.files}
         for name in set(os.listdir(self.directory)) - needed - {_INDEX}:
             (self.directory / name).unlink()

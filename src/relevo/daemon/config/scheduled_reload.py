@@ -33,8 +33,6 @@ _TIME: Final = re.compile(r"(?:(?:(\d\d|\d{4})-(\d\d)-(\d\d)) )?(\d\d):(\d\d):(\
 
 
 class ScheduledReload(Component):
-    """Watches the file, and reloads at the scheduled time."""
-
     def __init__(self, daemon: Daemon, clock: Callable[[], float] = time.time) -> None:
         super().__init__(daemon)
         self._clock = clock
@@ -44,7 +42,6 @@ class ScheduledReload(Component):
         self.at: float | None = None  # the Unix time of the reload that is scheduled
 
     def configure(self, configuration: Configuration) -> None:
-        """Adopt the reload settings, and read the time file."""
         settings = configuration.global_defs.reload
         if settings.time_file != self._settings.time_file:
             self._close()
@@ -59,7 +56,6 @@ class ScheduledReload(Component):
         self._close()
 
     def _close(self) -> None:
-        """Forget the file and its time."""
         if self._timer is not None:
             self._timer.cancel()
         if self._watcher is not None:

@@ -39,7 +39,6 @@ MAX_LISTED: Final = 20
 MAX_FILE: Final = 64 << 20
 """Maximum file size in bytes: enough for a hundred thousand overrides with long reasons."""
 RETRY_S: Final = 5.0
-"""Seconds before a failed write is retried."""
 
 CallLater = Callable[[float, Callable[[], None]], None]
 """Schedules a function to be called after a delay in seconds."""
@@ -88,10 +87,7 @@ class ServerOverrides:
         self._use(_still_valid(configuration, self.active))
 
     def apply(self, request: schema.Server, configuration: Configuration, by: str) -> list[ServerOverride]:
-        """Apply an override from the administrator ``by`` to each server in a request, and return the overrides.
-
-        If a name matches no server, raise ``UnknownName`` and change nothing.
-        """
+        """Apply and return the overrides that the user ``by`` requests. On ``UnknownName``, nothing is changed."""
         reason = request.reason.strip()
         if len(reason) > schema.MAX_REASON:
             raise ControlError(f"the reason is too long: at most {schema.MAX_REASON} characters are allowed, got {len(reason)}")
@@ -118,7 +114,6 @@ class ServerOverrides:
         return self._write_error if any((override.service, override.server) in servers for override in differing) else ""
 
     def save(self) -> None:
-        """Write the file if it is out of date."""
         kept, write_error = self._to_keep(), ""
         try:
             if kept != self._written:
@@ -149,11 +144,8 @@ class ServerOverrides:
             override = msgspec.json.decode(entry, type=ServerOverride)
         except msgspec.ValidationError as error:
             self._unknown.append(msgspec.Raw(bytes(entry)))
-            self._report(
-                RaiseProblem(
-                    Kind.OVERRIDES_LOST, str(self._file), f"an unrecognised entry is ignored and left in the file: {error}"
-                )
-            )
+            text = f"an unrecognised entry is ignored and left in the file: {error}"
+            self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._file), text))
             return None
         return override if 0 <= override.weight <= MAX_WEIGHT else None
 

@@ -23,16 +23,14 @@ class ControlComponent(Component):
         self._started = asyncio.Event()
 
     async def open(self) -> None:
-        """Open the socket. Raise ``HostError`` if another daemon is listening on it."""
+        """Raise ``HostError`` if another daemon is listening on the socket."""
         await self._server.open()
 
     def start(self) -> None:
         self._started.set()  # waiting requests resume after all components have started: nothing is awaited in between
 
     async def _handle(self, request: Request) -> Any:
-        if not await is_set_within(
-            self._started, response_timeout_s(request) / 2
-        ):  # leave the other half of the timeout for the response
+        if not await is_set_within(self._started, response_timeout_s(request) / 2):  # the other half is for the response
             raise NoResponse("the daemon is still starting and has not executed the request", hint="try again")
         return await handle(self.daemon, request)
 

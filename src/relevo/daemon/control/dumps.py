@@ -51,7 +51,7 @@ DUMPS: Final = {
     ),
     signal.SIGRTMIN + 2: Dump("relevo.json", "keepalived.json", lambda declared: declared.json, keepalived_dumps.as_json),
 }
-"""keepalived(8), "SIGNALS": data, statistics, JSON."""
+"""The data, statistics and JSON dumps of keepalived(8), "SIGNALS"."""
 CLEAR: Final = signal.SIGRTMAX - 1
 NOT_CLEARED: Final = "ignoring the signal to clear statistics: counters cannot be reset; read them twice and subtract"
 
@@ -86,6 +86,5 @@ class DumpsComponent(Component):
             write_atomically(path, content, FILE_MODE)
             self.daemon.log(f"wrote {path}", Severity.NOTICE)
         except OSError as error:
-            self.report(
-                Incident(f"cannot write {path}: {error.strerror}", severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN)
-            )
+            text = f"cannot write {path}: {error.strerror}"
+            self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))

@@ -59,9 +59,8 @@ class EventFiles:
             older, current = self._paths(name)
             with open(current, "a+b", opener=_open_private) as file:
                 size = file.tell()
-                is_truncated = (
-                    size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
-                )  # a partial line would corrupt the next one
+                # A partial line would corrupt the next one.
+                is_truncated = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
                 size += file.write(b"".join([b"\n" if is_truncated else b"", *lines]))
             if size >= MAX_FILE:
                 current.replace(older)

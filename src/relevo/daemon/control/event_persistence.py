@@ -15,7 +15,6 @@ from relevo.model.reason import Reason
 from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind
 
 WRITE_RETRY_S: Final = 5.0
-"""Seconds before a failed write of events is retried."""
 
 
 class Recovered(msgspec.Struct, frozen=True):

@@ -22,14 +22,12 @@ from relevo.observe.rates import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 60.0
-"""Maximum seconds that a response may wait for an event."""
 MAX_EVENTS: Final = 12_000
 """Maximum number of events in a response, which is all that are kept."""
 
 SAMPLING_SHARE: Final = 0.01
 """Fraction of the time that sampling may take. The cost of a snapshot grows with the number of servers."""
 MAX_SAMPLE_INTERVAL_S: Final = 60.0
-"""Maximum seconds between two samples."""
 
 
 class HistoryStore:
@@ -73,7 +71,6 @@ class HistoryStore:
         return events[-limit:]
 
     async def query(self, request: schema.Events) -> schema.EventList:
-        """Return the events that match a request."""
         limit = min(max(request.limit, 0) or MAX_EVENTS, MAX_EVENTS)
         self._record_clock_step()
         if request.after is None and (request.since_at is not None or request.until_at is not None):

@@ -58,7 +58,6 @@ async def handle(daemon: Daemon, request: Request) -> Any:
 
 @singledispatch
 async def dispatch(request: Request, daemon: Daemon) -> Any:
-    """Dispatch a request to the handler for its type."""
     raise ControlError(f"unsupported request {type(request).__name__}")
 
 
@@ -225,7 +224,6 @@ def _instance_named(name: str, configuration: Configuration) -> str:
 
 
 def _describe(request: Request) -> str:
-    """Describe a state-changing request for the log."""
     match request:
         case schema.Server(service=service, server=server, mode=mode, weight=weight):
             override = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode

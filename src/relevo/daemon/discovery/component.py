@@ -56,18 +56,14 @@ COMMAND_TIMEOUT_S: Final = 30.0
 STARTUP_WAIT_S: Final = 5.0
 """Seconds that startup waits for a service's first servers, without which the service would refuse its clients."""
 WRITE_RETRY_S: Final = 5.0
-"""Seconds before a failed write of the servers is retried."""
 TOKEN_REFRESH_S: Final = 30.0
-"""Seconds between two reads of the token files."""
 
 StoredServers = dict[str, dict[str, tuple[FoundServer, ...]]]
 """The content of ``discovered.json``: the servers by virtual server and source."""
 
 
 class DiscoveryComponent(WorkerComponent[ToWorker]):
-    """Passes source results to ``DiscoveredServers``, and broadcasts the resulting servers at most once per
-    ``MIN_UPDATE_INTERVAL_S``.
-    """
+    """Passes source results to ``DiscoveredServers``, and broadcasts its servers at most once per ``MIN_UPDATE_INTERVAL_S``."""
 
     failure_level = Level.WARNING
     entry = ENTRY
@@ -115,13 +111,10 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
             self.daemon.start_task(self._await_first_results(balancer), "first answers")
 
     def fixed_settings(self) -> object:
-        """Return the worker's sources. It is replaced when a reload changes them, or when one of their directories is
-        replaced.
-        """
+        """Return the worker's sources. The worker is replaced when they change, or when one of their directories is replaced."""
         return self._worker_sources(), self._replaced_directories
 
     async def _await_first_results(self, balancer: BalancerComponent) -> None:
-        """Wait up to ``STARTUP_WAIT_S`` for the missing results, then start the balancer."""
         self.daemon.log("waiting for the first real server discovery results")
         try:
             async with asyncio.timeout(STARTUP_WAIT_S):
@@ -129,12 +122,8 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
                     self._result_received.clear()
                     await self._result_received.wait()
         except TimeoutError:
-            self.report(
-                Incident(
-                    f"real server discovery returned no result within {STARTUP_WAIT_S:g} s: starting without those servers",
-                    kind=IncidentKind.CONTINUED,
-                )
-            )
+            text = f"real server discovery returned no result within {STARTUP_WAIT_S:g} s: starting without those servers"
+            self.report(Incident(text, kind=IncidentKind.CONTINUED))
         self._publish()
         balancer.awaits_servers = False
         balancer.start()
@@ -153,7 +142,6 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
         self._arm()
 
     async def shutdown(self) -> None:
-        """Stop the worker and the commands, and write the servers to disk."""
         try:
             await super().shutdown()
         finally:
@@ -167,7 +155,6 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
         return partial(worker.serve, Start(tuple(self._worker_sources()), self._tokens))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the state of every source."""
         sources = tuple(
             SourceSnapshot(
                 service=name,
@@ -270,9 +257,7 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
             except Exception as error:  # no error may end the loop
                 answer, has_host_names = sanitise_result(str(error) or type(error).__name__), False
             if has_host_names or source in self._with_host_names:
-                self._with_host_names.add(
-                    source
-                )  # permanently, or the worker would keep resolving the last names that it received
+                self._with_host_names.add(source)  # never undone, or the worker would keep resolving its last names
                 self.send(ResolveNames(SourceResult.of(source, answer)))
             else:
                 self.handle_message(SourceResult.of(source, answer))
@@ -280,7 +265,7 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
 
 
 def _servers_in(output: bytes) -> tuple[Answer, bool]:
-    """Parse a command's output, which may take a second. Return the result and whether it has host names; ``ValueError``."""
+    """Return a command's parsed output and whether it has host names, or raise ``ValueError``. This may take a second."""
     answer = parse_server_list(output)
     usable = sanitise_result(answer)
     if isinstance(usable, str) or not host_names_in(answer):

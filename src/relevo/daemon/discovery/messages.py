@@ -27,7 +27,6 @@ class SourceResult(msgspec.Struct, frozen=True, tag=True):
 
     @classmethod
     def of(cls, source: Source, answer: Answer) -> SourceResult:
-        """Wrap a source's result in a message."""
         match answer:
             case str():
                 return cls(source, (), answer)
@@ -38,7 +37,6 @@ class SourceResult(msgspec.Struct, frozen=True, tag=True):
 
     @property
     def answer(self) -> Answer:
-        """The result that the message carries."""
         return PartialAnswer(self.servers, self.problem, self.remark) if self.partial else self.problem or self.servers
 
 

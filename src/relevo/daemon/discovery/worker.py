@@ -58,8 +58,6 @@ class _LatestResult:
 
 
 class DiscoveryWorker:
-    """Keeps a task for each source."""
-
     def __init__(self, watches: Mapping[Source, Watch], tokens: Mapping[str, str], channel: AsyncChannel[ToWorker]) -> None:
         self._watches = watches
         self._tokens = tokens
@@ -69,7 +67,6 @@ class DiscoveryWorker:
         self._watching: dict[Source, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
-        """Run until ``Stop`` arrives or the supervisor ends."""
         await self._channel.open()
         for source, watch in self._watches.items():
             self._start_watch(source, watch)

@@ -56,7 +56,6 @@ class AlertsComponent(Component):
                 self.dispatcher.receive(event)
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the state of both queues."""
         mail, webhook = self.pending_alerts.snapshot(), self.pending_alerts.webhook_snapshot()
         return {
             "router_id": self.pending_alerts.router_id,
@@ -66,7 +65,6 @@ class AlertsComponent(Component):
         }
 
     async def shutdown(self) -> None:
-        """Wait for pending scripts, emails and FIFO lines."""
         async with contextlib.AsyncExitStack() as ending:
             ending.push_async_callback(self._fifos.close, FLUSH_TIMEOUT_S)
             ending.push_async_callback(self.pending_alerts.flush, FLUSH_TIMEOUT_S)

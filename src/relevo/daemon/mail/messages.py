@@ -25,10 +25,7 @@ class Settings(msgspec.Struct, frozen=True, tag=True):
 
 
 class QueueAlert(msgspec.Struct, frozen=True, tag=True):
-    """An alert raised at Unix time ``at``. ``Stored`` acknowledges its ``number``.
-
-    If ``mail`` is false, the alert goes only to the webhook.
-    """
+    """An alert raised at Unix time ``at``; only for the webhook if ``mail`` is false. ``Stored`` acknowledges its ``number``."""
 
     number: int
     subject: str

@@ -52,7 +52,6 @@ from relevo.wire.framing import decoder
 MAX_UNSTORED: Final = 25_000
 """Maximum number of alerts that wait for a mail process, which equals the size of its queue."""
 RESTART_S: Final = 5.0
-"""Seconds before a failed mail process is restarted."""
 
 
 class PendingAlerts:
@@ -79,7 +78,6 @@ class PendingAlerts:
         self._stopping = False
 
     def configure(self, mail: Mail, router_id: str) -> None:
-        """Use these recipients and this server from now on."""
         if mail != self._settings.mail:  # clear the problems of recipients that were removed
             self._report(ClearProblem(Kind.ALERTS_LOST, keep=_destinations(mail)))
         self._settings = Settings(mail, router_id)
@@ -129,16 +127,12 @@ class PendingAlerts:
         process.kill()
 
     def snapshot(self) -> MailSnapshot:
-        """Return the state of the email queue."""
         return self._with_unstored(self._exited_counters.mail, self._counters.mail)
 
     def webhook_snapshot(self) -> MailSnapshot:
-        """Return the state of the webhook queue."""
-        return (
-            self._with_unstored(self._exited_counters.webhook, self._counters.webhook)
-            if self._settings.mail.webhook
-            else MailSnapshot()
-        )
+        if not self._settings.mail.webhook:
+            return MailSnapshot()
+        return self._with_unstored(self._exited_counters.webhook, self._counters.webhook)
 
     def _with_unstored(self, previous: MailSnapshot, current: MailSnapshot) -> MailSnapshot:
         total = _sum(previous, current)
@@ -210,9 +204,8 @@ class PendingAlerts:
 
     def _start_later(self, why: str) -> None:
         text = f"mail process {why}: retrying in {RESTART_S:g} s"
-        self._report(
-            RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S)
-        )  # renewed if the retry fails
+        # The problem is renewed if the retry fails.
+        self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S))
         self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
 
 

@@ -41,7 +41,6 @@ if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of th
     from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
-"""Seconds after which an idle process exits."""
 
 
 def serve(directory: Path, sock: socket.socket) -> None:
@@ -77,8 +76,6 @@ def _enter_queue_directory(directory: Path) -> list[str]:
 
 
 class Mailer:
-    """Connects the channel and the queue."""
-
     def __init__(self, channel: AsyncChannel[ToWorker], origin: DefaultSender) -> None:
         from relevo.alerts import legacy_queue
         from relevo.alerts.mail import MailOutbox

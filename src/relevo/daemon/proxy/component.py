@@ -85,7 +85,6 @@ class ProxyComponent(WorkerComponent[object]):
         return partial(_serve, self._listener, self._library)
 
     async def shutdown(self) -> None:
-        """Stop the process, remove the socket, and restore the sysctl."""
         try:
             await super().shutdown()
         finally:

@@ -38,12 +38,10 @@ COALESCE_S: Final = 0.01
 
 
 class TrackersComponent(Component):
-    """Executes the effects of ``Trackers``."""
-
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
         self.trackers = Trackers()
-        self._timer: asyncio.TimerHandle | None = None  # for their deadline
+        self._timer: asyncio.TimerHandle | None = None  # for ``Trackers.deadline``
         self._stopped = False  # a callback may still be pending after the stop, and must start nothing
 
         self._commands: dict[str, Command] = {}  # of the scripts that can run, by name
@@ -73,7 +71,6 @@ class TrackersComponent(Component):
         self._execute(self.trackers.configure(configuration, unusable, time.monotonic()))
 
     def receive(self, event: object) -> None:
-        """Track virtual servers and BFD sessions."""
         match event:
             case QuorumChanged(service=service, up=up) | ServiceFound(service=service, up=up):
                 self._execute(self.trackers.service_changed(service, up))
@@ -97,7 +94,6 @@ class TrackersComponent(Component):
         return unusable
 
     async def shutdown(self) -> None:
-        """Stop all timers, watchers and scripts."""
         self._stopped = True
         for timer in (self._timer, self._sweeping):
             if timer is not None:

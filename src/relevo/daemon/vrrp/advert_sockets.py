@@ -24,8 +24,6 @@ MAX_PACKETS: Final = 64
 
 
 class SharedSocket(msgspec.Struct):
-    """An open socket, and the routers that share it."""
-
     spec: SocketSpec
     socket: RawVrrpSocket | UdpVrrpSocket
     routers: set[str] = set()
@@ -43,7 +41,6 @@ class AdvertSockets:
         self._by_descriptor: dict[int, SharedSocket] = {}
 
     def open(self, effect: OpenSocket) -> SocketOpened | SocketFailed:
-        """Give a router the socket for its spec."""
         shared = self.find(effect.spec)
         if shared is None:
             try:
@@ -58,7 +55,6 @@ class AdvertSockets:
         return SocketOpened(effect.router)
 
     def find(self, spec: SocketSpec) -> SharedSocket | None:
-        """Return the open socket for a spec."""
         return next((shared for shared in self._by_descriptor.values() if shared.spec == spec), None)
 
     def close(self, effect: CloseSocket) -> None:
@@ -77,11 +73,8 @@ class AdvertSockets:
         """Install a kernel filter that limits a router's socket to the given senders."""
         shared = self._by_router.get(effect.router)
         if shared is not None and (reason := shared.socket.limit(effect.senders)):
-            self._report(
-                ProblemLog(
-                    f"({effect.router}) cannot install the sender filter on the advert socket: {reason}", kind=Kind.ADVERTS_FLOOD
-                )
-            )
+            text = f"({effect.router}) cannot install the sender filter on the advert socket: {reason}"
+            self._report(ProblemLog(text, kind=Kind.ADVERTS_FLOOD))
 
     def send(self, effect: SendPacket) -> SendFailed | None:
         """Send an advert, or drop it if the router has no socket."""

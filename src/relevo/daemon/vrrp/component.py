@@ -95,7 +95,6 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         return self.request(lambda number: DryRun(number, configuration, keys))
 
     def receive(self, event: object) -> None:
-        """Forward the events that instances depend on."""
         match event:
             case Observation():
                 self.send(event)
@@ -140,11 +139,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     async def snapshot(self) -> Mapping[str, Any]:
         fields = await super().snapshot()
-        return (
-            {**fields, "director": self.failover_reasons.annotate_snapshot(fields["director"])}
-            if "director" in fields
-            else fields
-        )
+        if "director" not in fields:
+            return fields
+        return {**fields, "director": self.failover_reasons.annotate_snapshot(fields["director"])}
 
     async def _fence(self, address: str) -> None:
         self.daemon.log(f"lost contact with peer {address}: running fence_script", Severity.NOTICE)

@@ -64,7 +64,6 @@ class FailoverReasons:
         self._notify_pending = False
 
     def configure(self, configuration: Configuration) -> None:
-        """Use this configuration."""
         self._instances = {instance.name: instance for instance in configuration.vrrp_instances}
 
     def recover(self, transitions: Iterable[Event], crash_reason: Reason | None) -> None:
@@ -97,7 +96,6 @@ class FailoverReasons:
         self.notify_peers()
 
     def record_stop(self, requester: Reason | str) -> None:
-        """Record the requester of the daemon's stop."""
         self._step_downs.exit_reason = Reason(Why.STOPPED_BY, (requester,))
         self.notify_peers()
 
@@ -157,14 +155,12 @@ class FailoverReasons:
             for _ in range(PROBE_POLLS):
                 await asyncio.sleep(PROBE_POLL_S)
                 if (answered := self._neighbours.is_reachable(link, master)) is not None:
-                    self._amend(
-                        self._takeovers.add_evidence(master, Why.HOST_UP if answered else Why.HOST_DOWN, time.monotonic())
-                    )
+                    evidence = Why.HOST_UP if answered else Why.HOST_DOWN
+                    self._amend(self._takeovers.add_evidence(master, evidence, time.monotonic()))
                     break
         self._probing.discard(master)
 
     def receive(self, taken: HelloTaken) -> None:
-        """Process a peer's hello."""
         amended = self._takeovers.receive(taken.address, taken.hello, time.monotonic())
         self._peer_causes.pop(taken.address, None)
         if amended:
@@ -186,7 +182,6 @@ class FailoverReasons:
     # -- adding causes to events and snapshots -----------------------------------------------------------------
 
     def annotate_transition(self, change: InstanceChanged) -> InstanceChanged:
-        """Return a transition with its known cause added."""
         instance = self._instances.get(change.name)
         reason = self._take_over(change, instance) if change.state == "MASTER" and instance else self._step_down(change)
         self._reasons[change.name] = _Reasons(change.reason, reason)
@@ -202,7 +197,6 @@ class FailoverReasons:
         return replace(change, reason=reason)
 
     def annotate_snapshot(self, vrrp: VrrpSnapshot) -> VrrpSnapshot:
-        """Return the snapshot of the worker with the causes, and with the last takeovers."""
         return replace(vrrp, instances=tuple(map(self._annotate_instance, vrrp.instances)))
 
     def _annotate_instance(self, router: InstanceSnapshot) -> InstanceSnapshot:

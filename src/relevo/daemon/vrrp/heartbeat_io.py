@@ -53,9 +53,7 @@ class HeartbeatIo:
         self._report = report
         self._settings: _Settings | None = None  # ``None`` while off
         self._running: _Running | None = None
-        self._statuses = PublishInstanceStatus(
-            ()
-        )  # kept for the next ``HeartbeatMachine``: the engine sends it only when it changes
+        self._statuses = PublishInstanceStatus(())  # kept for the next ``HeartbeatMachine``: the engine sends only changes
         self._retry_at: float | None = None  # set while waiting
         self._listen_at: float | None = None  # set while the socket is paused after a flood
 
@@ -116,14 +114,12 @@ class HeartbeatIo:
             self._execute(heartbeat.receive(source, payload, now))
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         if self._running is None:
             return self._retry_at
         due = self._running.heartbeat.deadline()
         return due if self._listen_at is None else min(self._listen_at, due or self._listen_at)
 
     def expire(self, now: float) -> None:
-        """Do what is due."""
         if self._settings is not None and self._retry_at is not None and self._retry_at <= now:
             self._open(*self._settings, now)
         if self._listen_at is not None and self._listen_at <= now:

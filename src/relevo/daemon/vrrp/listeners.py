@@ -100,7 +100,6 @@ class Listeners:
                 self.resume_at = time.monotonic() + PAUSE_S
 
     def resume(self) -> None:
-        """Resume all paused sockets."""
         for listener in (self._owners, *self._claims.values(), *self._undelivered.values()):
             if listener is not None:
                 self._epoll.modify(listener.fileno(), _ONCE)

@@ -40,8 +40,6 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class SnapshotResponse(Response, frozen=True, tag=True):
-    """Response to ``TakeSnapshot``."""
-
     snapshot: VrrpSnapshot
 
 

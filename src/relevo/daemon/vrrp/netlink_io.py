@@ -82,7 +82,6 @@ class NetlinkIo:
         return None
 
     def change_route(self, effect: do.AddRoute | do.RemoveRoute) -> RouteFailed | None:
-        """Add or remove a route or a rule."""
         try:
             self._route_table().execute(effect)
         except HostError as error:

@@ -193,7 +193,6 @@ class VrrpWorker:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def _feed(self, observed: inputs.Input) -> None:
-        """Pass an input to the engine, and execute its effects."""
         self._execute(self._recorder.receive(observed, time.monotonic()))
 
     def _feed_owner_advert(self, interface: str, advert: ReceivedPacket) -> None:
@@ -330,7 +329,7 @@ class VrrpWorker:
 
 
 class AddressLifetimes:
-    """Keeps the kernel's address lifetimes as the engine specifies. Failures are reported through ``report``."""
+    """Keeps the kernel's address lifetimes as the engine specifies."""
 
     def __init__(self, table: AddressTable, report: Callable[[Reportable], None]) -> None:
         self.deadline: float | None = None
@@ -351,13 +350,7 @@ class AddressLifetimes:
                 self._table.renew(address, lifetimes.get(address))
             except HostError as error:
                 subject = f"lifetime of {address.address}"
-                self._report(
-                    RaiseProblem(
-                        Kind.KERNEL_REJECTED,
-                        subject,
-                        str(error),
-                        expires_after_s=lifetimes.get(address) or self._applied[address],
-                    )
-                )
+                lifetime_s = lifetimes.get(address) or self._applied[address]
+                self._report(RaiseProblem(Kind.KERNEL_REJECTED, subject, str(error), expires_after_s=lifetime_s))
         self._applied = lifetimes
         self.deadline = now + min(lifetimes.values()) / 2 if lifetimes else None

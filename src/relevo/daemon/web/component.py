@@ -40,7 +40,6 @@ READ_OR_CHANGE: Final = (schema.Connections, schema.Access)
 READ: Final = (*READ_OR_CHANGE, schema.Status, schema.Events, schema.Rates, schema.Trace, schema.Sync, schema.Plan)
 CHANGE: Final = (*READ_OR_CHANGE, schema.Reload, schema.Failover, schema.Server, schema.TestAlert)
 MAX_CALLS: Final = 64
-"""Maximum number of concurrent requests."""
 
 
 def rejection_reason(request: Request, web: Web | None) -> str:
@@ -58,8 +57,6 @@ def rejection_reason(request: Request, web: Web | None) -> str:
 
 
 class WebComponent(WorkerComponent[ToWorker]):
-    """Opens the worker's listening sockets, handles its requests, and samples counters for its charts."""
-
     failure_level = Level.WARNING
     entry = ENTRY
     from_worker = FromWorker
@@ -119,7 +116,6 @@ class WebComponent(WorkerComponent[ToWorker]):
         return web, self.inherited_fds(), [_file_metadata(file) for file in files if file]
 
     def handle_message(self, message: ApiCall | CertificateInUse) -> None:
-        """Start handling a client's request, or record the certificate that the worker serves."""
         if isinstance(message, CertificateInUse):
             self._certificate = message.certificate
             return
@@ -145,13 +141,11 @@ class WebComponent(WorkerComponent[ToWorker]):
             self.send(ApiResponse(call.number, msgspec.json.encode(reply)))
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return the state of the worker, and the certificate that it serves."""
         self._check_sockets()  # an address may be configured after the daemon has started
         fields = await super().snapshot()
         return {**fields, "web_certificate": self._certificate} if fields else fields
 
     async def shutdown(self) -> None:
-        """Stop the worker, and close its sockets."""
         try:
             await super().shutdown()
         finally:

@@ -117,7 +117,6 @@ class _LogHandler(logging.Handler):
         self._channel = channel
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Send a line."""
         error = record.exc_info[1] if record.exc_info else None
         text = f"{record.getMessage().strip()}: {type(error).__name__}: {error}" if error else record.getMessage()
         self._channel.send(Incident(text, kind=IncidentKind.IGNORED))
@@ -159,8 +158,7 @@ def read_files(web: Web) -> WebFiles:
 
 
 def with_previous_certificate(files: WebFiles, web: Web, previous: int) -> WebFiles:
-    """Save a working certificate in the descriptor ``previous``, which survives this process, and use it if the new one is
-    broken.
+    """Save a working certificate in the descriptor ``previous``, which survives this process, as a fallback for a broken one.
 
     A failed renewal must not take down the metrics, which are how the administrator would find out about it.
     """
