@@ -46,5 +46,4 @@ class AlertDebouncer:
         return alerts
 
     def deadline(self) -> float | None:
-        """Return when ``process`` must be called next."""
         return earliest(due for _, due in self._ended.values())

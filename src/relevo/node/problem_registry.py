@@ -2,8 +2,8 @@
 
     VRRP process  RaiseProblem(TWO_MASTERS, "VI_1", …)  ─▶  a log line; ``active`` lists the problem
     VRRP process  RaiseProblem(TWO_MASTERS, "VI_1", …)  ─▶  no change
-    VRRP process  dies                          ─▶  the problem stays for ``RESTART_GRACE_S``, because its state is unknown
-    VRRP process  ClearProblem(TWO_MASTERS, "VI_1")  ─▶  a log line; ``changes`` lists its start and its end
+    VRRP process  dies                                  ─▶  its state is unknown: the problem stays for ``RESTART_GRACE_S``
+    VRRP process  ClearProblem(TWO_MASTERS, "VI_1")     ─▶  a log line; ``changes`` lists its start and its end
 
 A reporting process may be flooded or compromised, so the number of entries and the length of texts are limited, and a flapping
 problem is logged once. Times are monotonic: setting the clock neither clears a problem nor changes its age.
@@ -65,7 +65,7 @@ class ProblemRegistry:
         self._changes: list[Change] = []
 
     def active(self, exclude: str | None = None) -> list[Condition]:
-        """Return the active problems, except those of the reporter ``but``."""
+        """Return the active problems, except those of the reporter ``exclude``."""
         conditions: dict[Key, Condition] = {}
         for (reporter, kind), entries in self._entries.items():
             if reporter == exclude:
@@ -98,7 +98,6 @@ class ProblemRegistry:
                     entry.ends_at = now + RESTART_GRACE_S
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest(entry.ends_at for entries in self._entries.values() for entry in entries.values())
 
     def expire(self, now: float) -> list[Log]:
@@ -121,25 +120,21 @@ class ProblemRegistry:
         if entry is None:
             ended_at = self._ended_at.pop((message.kind, message.subject), None)
             lines = self._change(condition, raised=True)
-            entry = entries[message.subject] = _Entry(
-                condition, now, flapping=ended_at is not None and now - ended_at < FLAP_WINDOW_S
-            )
-        # For example, a certificate has now expired.
-        elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:
+            flapping = ended_at is not None and now - ended_at < FLAP_WINDOW_S
+            entry = entries[message.subject] = _Entry(condition, now, flapping=flapping)
+        elif entry.condition.level is Level.WARNING and condition.level is Level.CRITICAL:  # such as a certificate that expired
             lines = self._report(condition, raised=True)
         entry.condition, entry.raised_at, entry.ends_at = condition, now, None
         if message.expires_after_s is not None:
             shortest_s = FLAP_WINDOW_S if entry.flapping else 0.0
-            entry.ends_at = now + min(
-                MAX_LIFETIME_S, max(shortest_s, message.expires_after_s)
-            )  # this order of arguments never yields NaN
+            entry.ends_at = now + min(MAX_LIFETIME_S, max(shortest_s, message.expires_after_s))  # this order never yields NaN
         return lines
 
     def _clear(self, entries: dict[str, _Entry], subject: str, now: float) -> list[Log]:
         entry = entries[subject]
         if not entry.flapping:
             return self._end(entries, subject, now)
-        # A flapping problem must not look healthy between two failures. A repeated release does not postpone the end.
+        # A flapping problem must not look healthy between two failures. A repeated clear does not postpone the end.
         if entry.ends_at is None or entry.ends_at > now + FLAP_WINDOW_S:
             entry.ends_at = now + FLAP_WINDOW_S
         return []

@@ -77,9 +77,7 @@ class Trackers:
         self._last_run = 0
 
     def configure(self, configuration: Configuration, unusable: Mapping[str, str], now: float) -> list[Effect]:
-        """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; they are not tracked, as in
-        keepalived.
-        """
+        """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; like keepalived, it ignores them."""
         declared = configuration.trackers
         effects = self._configure_scripts(declared.scripts, unusable, now)
         effects += self._configure_processes(declared.processes)
@@ -159,7 +157,6 @@ class Trackers:
         return [WatchProcesses(declared)] if previous != current else []
 
     def processes_counted(self, name: str, count: int, now: float) -> list[Effect]:
-        """Process the number of processes of a kind."""
         machine = self.processes.get(name)
         return self._report_processes(machine) if machine is not None and machine.receive(count, now) else []
 
@@ -186,7 +183,6 @@ class Trackers:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         scripts = (script.deadline() for script in self.scripts.values())
         processes = (process.deadline() for process in self.processes.values())
         return earliest((*scripts, *processes))

@@ -5,7 +5,7 @@ the table must change. When a server fails::
 
     services ── StartProbe ──▶ worker ── ProbeFinished ──▶ services: the server is removed from the pool
     services ── ReconcileTable ──▶ worker, which applies ``table.operations`` to the data plane
-                               worker ── TableMatched ──▶ table, peers, routes: are the routes still announced?
+                               worker ── TableReconciled ──▶ table, peers, routes: are the routes still announced?
 """
 
 from __future__ import annotations
@@ -65,7 +65,6 @@ class Balancer:
 
     @property
     def configuration(self) -> Configuration:
-        """The active configuration."""
         return self.services.configuration
 
     @property
@@ -76,7 +75,6 @@ class Balancer:
     # -- state machine interface -------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process an input; return effects in order."""
         if isinstance(observed, UseConfiguration):
             return self._configure(observed.configuration, now)
         return [
@@ -87,15 +85,12 @@ class Balancer:
         ]
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest(component.deadline() for component in self._components)
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         return [effect for component in self._components for effect in component.expire(now)]
 
     def _configure(self, configuration: Configuration, now: float) -> list[Effect]:
-        """Apply a configuration, at startup or on a reload."""
         starting = self.table.begin(configuration)
         effects = self.services.configure(configuration, now, starting=starting)
         effects += self.routes.configure(configuration.bgp)
@@ -126,7 +121,6 @@ class RouteAnnouncer:
         self._refused: dict[str, str] = {}  # services missing from the data plane, with the reason
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Re-evaluate the routes after the table was read, or start or stop draining."""
         match observed:
             case TableReconciled(current=False):
                 return []  # otherwise a route would be withdrawn for services that are about to be added
@@ -177,7 +171,6 @@ class RouteAnnouncer:
         return [*self._routes.evaluate(serving, now), *effects]
 
     def deadline(self) -> float | None:
-        """Return when the table must be read again."""
         return self._routes.deadline()
 
     def expire(self, now: float) -> list[Effect]:
@@ -190,9 +183,6 @@ def _unreachable_reason(service: VirtualServer, present: Mapping[ServiceKey, Ser
     if any(key not in present for key in service.keys):
         return "the service is missing from the data plane"
     return next((present[key].listening for key in service.keys if present[key].cannot_listen), "")
-
-
-# The exchange of hellos with peers.
 
 
 class PeerUpdater:
@@ -208,7 +198,6 @@ class PeerUpdater:
         self._local_status = local_status
 
     def receive(self, observed: Input, now: float) -> Sequence[Effect]:
-        """Process a peer's message, or an update of the state that this node sends to its peers."""
         match observed:
             case HelloReceived(address=address, said=message):
                 return self.cluster.receive(address, message, now)
@@ -225,10 +214,8 @@ class PeerUpdater:
         return []
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return self.cluster.deadline()
 
     def expire(self, now: float) -> Sequence[Effect]:
-        """Send a hello if one is due."""
         announced, masters = self._local_status()
         return self.cluster.expire(announced, now, masters)

@@ -3,7 +3,7 @@
 ``BgpRoutes.evaluate`` compares each ``announce`` line with the node's state and emits a ``RouteChanged`` for each difference. A
 starting node announces its routes last, when its data plane is ready and every check has a result. A stopping node drains first::
 
-    announced ── Leave ──▶ marked ── quiet ──▶ withdrawn ── quiet ──▶ Drained: the node may stop
+    announced ── DrainRoutes ──▶ marked ── quiet ──▶ withdrawn ── quiet ──▶ Drained: the node may stop
 
 A marked route has the graceful-shutdown community (RFC 8326). Neighbours then prefer other nodes, so the traffic moves while
 every packet still has a route. Each step ends after one second without a packet (*quiet*), or at the latest after the drain time.
@@ -107,8 +107,7 @@ class ServingState(msgspec.Struct, frozen=True):
     def evaluate(self, announcement: Announcement) -> WithholdDecision | BgpRoute:
         """Return the route to announce, or the reason to withhold it."""
         services = announcement.services
-        # Before the ``UNDECIDED`` reasons: if the data plane never responds to a restarted balancer, old routes must be
-        # withdrawn.
+        # This comes before the ``UNDECIDED`` reasons: a restarted balancer whose data plane never responds must withdraw.
         if self.plane_error:
             return WithholdDecision(WithholdReason.DATA_PLANE, self.plane_error)
         if not self.ready:
@@ -154,8 +153,6 @@ class RouteState(msgspec.Struct, frozen=True):
 
 
 class _Draining(msgspec.Struct, frozen=True):
-    """The progress of draining."""
-
     until: float
     """The latest time at which the current step ends."""
     marked: bool = True
@@ -193,7 +190,6 @@ class BgpRoutes:
         return [RouteChanged(prefix, None) for prefix in removed]
 
     def evaluate(self, serving: ServingState, now: float) -> list[Effect]:
-        """Evaluate every route; return the changes."""
         effects: list[Effect] = []
         waits = []
         for prefix in self._announcements:
@@ -216,10 +212,8 @@ class BgpRoutes:
             return decision.with_graceful_shutdown()
         state = self.states[prefix]
         if state.route is None and state.suppressed_until(now) > now:
-            text = (
-                f"flap damping after {state.recent_withdrawals(now)} recent withdrawals, {state.suppressed_until(now) - now:.0f} "
-                "s left"
-            )
+            left_s = state.suppressed_until(now) - now
+            text = f"flap damping after {state.recent_withdrawals(now)} recent withdrawals, {left_s:.0f} s left"
             return WithholdDecision(WithholdReason.FLAPPING, text)
         return decision
 
@@ -244,11 +238,9 @@ class BgpRoutes:
         return [line, RouteChanged(prefix, None, decision.why, decision.text)]
 
     def announced(self) -> list[str]:
-        """Return the prefixes that are announced."""
         return [prefix for prefix, state in self.states.items() if state.route is not None]
 
     def deadline(self) -> float | None:
-        """Return when ``evaluate`` must be called again."""
         return self._due_at
 
     def expire(self, now: float) -> bool:

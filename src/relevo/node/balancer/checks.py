@@ -185,7 +185,6 @@ class Checks:
             self._schedule(runner)
 
     def _schedule(self, runner: CheckRunner) -> None:
-        """Put a check into the slot for its state machine's deadline."""
         due = runner.machine.deadline()
         if due is not None:
             slot = math.ceil(due * SLOTS_PER_S - 1e-6)  # the margin keeps a rounding error from choosing the next slot
@@ -252,7 +251,7 @@ class Checks:
         return cancelled
 
     def _start(self, runner: CheckRunner, now: float) -> None:
-        """Schedule the first probe of a check. An ``TrackerCheck`` takes the current value of its tracker instead."""
+        """Schedule the first probe of a check. A ``TrackerCheck`` takes the current value of its tracker instead."""
         if not isinstance(runner.check, TrackerCheck):
             self._schedule(runner)
             return
@@ -321,7 +320,6 @@ class Checks:
         return leaders
 
     def _stop_following(self, runner: CheckRunner, now: float) -> None:
-        """Let a follower send its own probes again."""
         if runner.leader is None:
             return
         runner.leader = None
@@ -339,8 +337,7 @@ class Checks:
     def _catch_up(self, runner: CheckRunner, leader: CheckRunner, now: float, *, is_new: bool) -> None:
         """Copy the leader's state to a follower that has no result, or else run the leader's next probe early.
 
-        The pool reads the state only of a new check. For an existing check, it is updated by the status change that a result
-        causes.
+        The pool reads the state only of a new check; for an existing one it needs the status change that a result causes.
         """
         if is_new and runner.machine.is_unproven:
             runner.machine, runner.weight, runner.has_result = leader.machine.copy(), leader.weight, True
@@ -359,15 +356,12 @@ def tracker_result(check: TrackerCheck, number: int) -> Result:
     """Turn the value of a tracker into the result of a check (keepalived.conf(5), "FILE_CHECK", "BFD_CHECK")."""
     if isinstance(check, BfdCheck):
         return Result() if number else Result(Failure.SESSION, f"BFD session {check.session} is down")
+    failed = Result(Failure.FILE, f"track_file {check.track_file} has the value {number}")
     if check.weight == 0:
         fails = (number != 0) is not check.reverse
-        return (
-            Result(Failure.FILE, f"track_file {check.track_file} has the value {number}") if fails else Result(detail=str(number))
-        )
+        return failed if fails else Result(detail=str(number))
     change = number * check.weight * (-1 if check.reverse else 1)
-    if change <= FAULT_WEIGHT:
-        return Result(Failure.FILE, f"track_file {check.track_file} has the value {number}")
-    return Result(detail=str(number), weight=Weight(change))
+    return failed if change <= FAULT_WEIGHT else Result(detail=str(number), weight=Weight(change))
 
 
 def _agent_result(machine: CheckMachine, result: Result) -> Result:

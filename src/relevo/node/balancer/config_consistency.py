@@ -37,25 +37,21 @@ class ConsistencyCheck:
         self.table = DigestVote("different real servers in their table", TABLE_GRACE_S)
 
     def copy(self) -> ConsistencyCheck:
-        """Return a copy that can be reconfigured without affecting this object."""
         clone = copy(self)
         clone.services, clone.table = copy(self.services), copy(self.table)
         return clone
 
     def configure(self, configuration: Configuration) -> None:
-        """Update the digest of the configuration."""
         self.services.digest = declared_digest(configuration)
         self.table.grace_s = max(TABLE_GRACE_S, max_detection_time_s(configuration) + CONFIG_GRACE_S)
 
     def observe(self, table: Iterable[ServiceState]) -> None:
-        """Update the digest of the data plane's table."""
         self.table.digest = table_digest(table)
 
     def mismatch(self, hellos: Iterable[Hello], now: float) -> str:
         """Return how this node differs from the majority, given the peers' last hellos; empty if it does not."""
         voters = [hello for hello in hellos if hello.routes and hello.table]
-        # The configuration is compared first: a different one also causes a different table, and the message should name the
-        # cause.
+        # The configuration comes first: a different one also causes a different table, and the message should name the cause.
         difference = self.services.evaluate([hello.services for hello in voters], now)
         return difference or self.table.evaluate([hello.table for hello in voters], now)
 

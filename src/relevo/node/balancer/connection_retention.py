@@ -101,7 +101,6 @@ class ConnectionRetention:
             del self._outages[service]
 
     def retained(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> RetainedServers:
-        """Return the servers whose connections are currently retained."""
         return frozenset(
             (key, at_port(endpoint, key))
             for name, pool in pools.items()
@@ -112,7 +111,6 @@ class ConnectionRetention:
 
 
 def _retained_in_pool(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
-    """Return the servers of one pool whose connections are retained."""
     retained = [
         endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
     ]

@@ -29,7 +29,7 @@ class CancelProbe(msgspec.Struct, frozen=True):
 
 
 class ReconcileTable(msgspec.Struct, frozen=True):
-    """Reconcile the data plane's table with the desired one now. The worker responds with ``TableMatched`` or ``PlaneFailed``."""
+    """Reconcile the data plane's table now. The worker responds with ``TableReconciled`` or ``PlaneFailed``."""
 
 
 class ServerFound(msgspec.Struct, frozen=True, tag=True):

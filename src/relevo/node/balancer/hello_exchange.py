@@ -52,8 +52,6 @@ class HelloTaken(msgspec.Struct, frozen=True, tag=True):
 
 
 class SendHello(msgspec.Struct, frozen=True):
-    """Send this hello to the peers."""
-
     hello: Hello
 
 
@@ -92,7 +90,6 @@ class HelloExchange:
         return clone
 
     def configure(self, configuration: Configuration, now: float) -> None:
-        """Apply a configuration."""
         self._configuration = configuration
         self.peer_table = self.peer_table.limited_to(configuration.directors.addresses)
         if not configuration.directors.addresses:
@@ -125,7 +122,6 @@ class HelloExchange:
     # -- sending -----------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return self._next_at
 
     def expire(self, announced: Sequence[str], now: float, masters: Iterable[str] = ()) -> list[Effect]:
@@ -140,9 +136,7 @@ class HelloExchange:
     def report_step_down(
         self, step_down: StepDownReasons, announced: Sequence[str], masters: Iterable[str], now: float
     ) -> list[SendHello]:
-        """Send a changed ``StepDownReasons`` immediately: the new master takes over within the skew time and then sends its
-        alert.
-        """
+        """Send changed reasons immediately: the new master takes over within the skew time and then sends its alert."""
         changed = step_down != self.step_down
         self.step_down = step_down
         if self._next_at is None or not changed:

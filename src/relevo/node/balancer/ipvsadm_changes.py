@@ -49,7 +49,6 @@ class ManualChanges(msgspec.Struct):
                     self._zeros[state.service.key, server.server.endpoint] = server.traffic
 
     def since_zero(self, observed: list[ServiceState]) -> list[ServiceState]:
-        """Return the table with counters relative to the last zeroing."""
         return [self._service_since_zero(state) for state in observed] if self._zeros else observed
 
     def _service_since_zero(self, state: ServiceState) -> ServiceState:

@@ -3,7 +3,7 @@
     time since its last hello    the peer
     ``SILENT_S``                 is reported as silent (``PeerChanged``), once
     ``LOST_S``                   is removed from ``peers``, and so loses its vote
-    ``REPLAY_MEMORY_S``             is forgotten; until then a replay of one of its hellos is rejected
+    ``REPLAY_MEMORY_S``          is forgotten; until then a replay of one of its hellos is rejected
 
 A configured peer that has never sent a hello is silent from the moment at which it is passed to ``expect_peers``.
 """
@@ -23,7 +23,6 @@ from relevo.node.vrrp.effects import PeerChanged
 from relevo.wire.hello import Hello
 
 HELLO_INTERVAL_S: Final = 1.0
-"""Seconds between two hellos."""
 SILENT_S: Final = 3.0
 """About as long as a backup waits for its master."""
 LOST_S: Final = 5.0
@@ -107,14 +106,8 @@ class PeerTable(msgspec.Struct):
         if address in self._reported and now >= self._next_report_at.get(address, now):
             self._next_report_at[address] = now + HELLO_INTERVAL_S  # rate-limited: any host can send such packets by the thousand
             name = self.silent[address].name if address in self.silent else ""
-            return [
-                RaiseProblem(
-                    Kind.PEER_UNREACHABLE,
-                    f"director {name or address}",
-                    f"its hellos are rejected: {why}",
-                    expires_after_s=SILENT_S,
-                )
-            ]
+            subject, text = f"director {name or address}", f"its hellos are rejected: {why}"
+            return [RaiseProblem(Kind.PEER_UNREACHABLE, subject, text, expires_after_s=SILENT_S)]
         if self.refused[why] == 1:
             return [Incident(f"Rejected a hello from peer {address}: {why}", kind=IncidentKind.IGNORED)]
         return []
@@ -122,7 +115,6 @@ class PeerTable(msgspec.Struct):
     # -- silence -----------------------------------------------------------------------------------------------
 
     def expire(self, now: float) -> list[Effect]:
-        """Detect the peers whose hellos have stopped."""
         return [*self._report_silent(now), *self._forget_lost(now)]
 
     def _report_silent(self, now: float) -> list[PeerChanged]:
@@ -142,7 +134,6 @@ class PeerTable(msgspec.Struct):
         for address, peer in list(self.peers.items()):
             if now - peer.received_at > LOST_S:
                 self._lost[address] = self.peers.pop(address)
-                lines.append(
-                    ProblemLog(f"Peer {peer.hello.name} ({address}) is down: no hellos received", kind=Kind.PEER_UNREACHABLE)
-                )
+                text = f"Peer {peer.hello.name} ({address}) is down: no hellos received"
+                lines.append(ProblemLog(text, kind=Kind.PEER_UNREACHABLE))
         return lines

@@ -70,7 +70,6 @@ class PlaneTable:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process the result of a reconciliation, or a change of the VRRP masters."""
         match observed:
             case MasterInstances(instances=instances):
                 if instances == self.masters:
@@ -91,7 +90,6 @@ class PlaneTable:
         return None
 
     def expire(self, now: float) -> list[Effect]:
-        """Do nothing."""
         return []
 
     def _record_reconciliation(self, reconciled: TableReconciled) -> list[Effect]:
@@ -118,7 +116,6 @@ class PlaneTable:
     # -- the table ---------------------------------------------------------------------------------------------
 
     def desired(self) -> list[Desired]:
-        """Return the desired table of the data plane."""
         return [item for pool in self._services.pools.values() for item in pool.desired()]
 
     def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:

@@ -5,7 +5,7 @@ A check belongs to one real server of one virtual server. Its status is passed t
     ProbeFinished ─▶ TCP connection to [10.0.0.1]:tcp:80 failed (timeout).             Log, in keepalived's wording
                      Removing service [10.0.0.1]:tcp:80 from VS [192.0.2.1]:tcp:80     Log
                      ServerChanged, and QuorumChanged if too few servers are left      for scripts, emails and status
-                     ReconcileTable                                                        for the data plane
+                     ReconcileTable                                                    for the data plane
 
 This module does not touch the data plane. ``ReconcileTable`` only requests that the worker reconcile it with the pools.
 """
@@ -72,9 +72,7 @@ class Services:
         return {name: pool.names_in_plane() for name, pool in self.pools.items() if pool.service.omega}
 
     def results(self) -> dict[CheckKey, Result]:
-        """Return the results from which a replacement process builds the same table. Results that match its defaults are
-        omitted.
-        """
+        """Return the results from which a replacement process builds the same table, except those that match its defaults."""
         results = {}
         for key, runner in self.checks.runners.items():
             machine = runner.machine
@@ -91,7 +89,6 @@ class Services:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process a probe's result, a tracker's value, the overrides of ``relevo server``, or a change of the local addresses."""
         match observed:
             case ProbeFinished():
                 return self._finish_probe(observed, now)
@@ -183,7 +180,6 @@ class Services:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest((self.checks.deadline(), *(self.pools[name].deadline() for name in self._in_slow_start)))
 
     def expire(self, now: float) -> list[Effect]:
@@ -203,7 +199,6 @@ class Services:
     # -- configuration -----------------------------------------------------------------------------------------
 
     def configure(self, configuration: Configuration, now: float, *, starting: bool) -> list[Effect]:
-        """Apply a configuration, at startup or on a reload."""
         previous, self.configuration = self.configuration, configuration
         services = configuration.virtual_servers
 
@@ -246,23 +241,18 @@ class Services:
     def _configure_pool(
         self, service: VirtualServer, pool: PoolMachine | None, failing: Failing, weights: Weights, now: float, *, starting: bool
     ) -> list[Effect]:
-        """Reconfigure the pool of a service, or create it."""
         down, check_weights = failing.get(service.name, {}), weights.get(service.name, {})
         if pool is not None:
             self.pools[service.name] = pool
-            return (
-                []
-                if pool.service == service
-                else self._forward_effects(pool, pool.reconfigure(service, down, now, check_weights))
-            )
+            if pool.service == service:
+                return []
+            return self._forward_effects(pool, pool.reconfigure(service, down, now, check_weights))
         reasons = [(endpoint, name, reason) for endpoint, names in down.items() for name, reason in names.items()]
         had_quorum = self._restored is not None and service.name in self._restored.with_quorum
         pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights, had_quorum=had_quorum)
         if overrides := {override.server: override for override in self.overrides if override.service == service.name}:
             for endpoint in pool.servers:
-                if (
-                    str(endpoint) in overrides
-                ):  # the effects are dropped: ``report_initial_state`` reports the initial state, including overrides
+                if str(endpoint) in overrides:  # the effects are dropped: ``report_initial_state`` includes the overrides
                     pool.set_override(endpoint, overrides[str(endpoint)], now)
         lines = [] if starting else [Log(f"Adding VS {service.name} on reload")]
         return [*lines, *self._forward_effects(pool, pool.report_initial_state())]

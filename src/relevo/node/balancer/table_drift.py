@@ -9,7 +9,6 @@ from relevo.model.service_table import AddService, EditService, Operation, Servi
 
 
 def key_of(operation: Operation) -> ServiceKey:
-    """Return the service to which an operation applies."""
     return operation.service.key if isinstance(operation, AddService | EditService) else operation.key
 
 

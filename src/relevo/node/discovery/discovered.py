@@ -26,7 +26,7 @@ from relevo.node.discovery.service import ServiceDiscovery, SourceState
 
 
 class DiscoveredServers:
-    """Passes each answer to the services that use its source. ``known`` is the result of ``remembered`` before a restart."""
+    """Passes each answer to the services that use its source. ``known`` is the ``saved_state`` from before a restart."""
 
     def __init__(self, known: Mapping[str, Mapping[str, Sequence[FoundServer]]] | None = None) -> None:
         self._known = known or {}
@@ -34,7 +34,6 @@ class DiscoveredServers:
         self._last_answers: dict[Source, Answer] = {}
 
     def receive(self, source: Source, answer: Answer, now: float) -> list[Log]:
-        """Process an answer of a source."""
         self._last_answers[source] = answer
         log: list[Log] = []
         for service in self._services.values():
@@ -43,11 +42,9 @@ class DiscoveredServers:
         return log
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest(service.deadline() for service in self._services.values())
 
     def expire(self, now: float) -> list[Log]:
-        """Process every timer that is due."""
         return [line for service in self._services.values() for line in service.expire(now)]
 
     # -- results -----------------------------------------------------------------------------------------------
@@ -137,9 +134,7 @@ class DiscoveredServers:
         return service
 
     def _catch_up(self, service: ServiceDiscovery, now: float) -> list[Log]:
-        """Confirm the deferred answers of a service, and pass to its new sources the answers already received for other
-        services.
-        """
+        """Confirm a service's deferred answers, and give its new sources the answers already received for other services."""
         log: list[Log] = []
         for source, state in service.sources.items():
             if state.deferred is not None:

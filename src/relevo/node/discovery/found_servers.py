@@ -67,7 +67,6 @@ def validated(listed: Iterable[FoundServer]) -> tuple[Servers, FoundServer | Non
 
 
 def too_many_servers_error(count: int) -> str:
-    """Return the error text for an answer with more than ``MAX_DISCOVERED`` servers."""
     return f"the source lists {count} servers, but the maximum is {MAX_DISCOVERED}"
 
 

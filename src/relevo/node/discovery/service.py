@@ -36,10 +36,8 @@ from relevo.node.discovery.found_servers import (
 # The guard defers an answer that would remove too many servers (``max_leaving``).
 #
 #     the answer lists                              it is accepted
-#     too few of the servers in use                 after a reload; from a registry also when it has persisted for
-# ``GUARD_WINDOW_S``
-#     too few of the servers of a recent peak       when the peak is ``GUARD_WINDOW_S`` old: a series of answers must not empty a
-# pool
+#     too few of the servers in use                 after a reload; from a registry also if it persists for ``GUARD_WINDOW_S``
+#     too few of the servers of a recent peak       when the peak is ``GUARD_WINDOW_S`` old: no series of answers may empty a pool
 #     enough servers, but mostly different ones     when it has persisted for ``GUARD_WINDOW_S``
 #
 # The guard errs on the side of keeping servers. Trusting a wrong answer takes a service down, while deferring a correct answer
@@ -47,7 +45,6 @@ from relevo.node.discovery.found_servers import (
 
 
 GUARD_WINDOW_S: Final = 300.0
-"""The time window of the guard, in seconds."""
 
 
 class ServerCounts(NamedTuple):
@@ -79,9 +76,7 @@ class RemovalGuard:
         self._sizes: deque[_Size] = deque()  # a sliding maximum over ``GUARD_WINDOW_S``, the largest first
 
     def evaluate(self, servers: ServerCounts, max_leaving: float, now: float, *, authoritative: bool) -> Deferral | None:
-        """Return why an answer must be deferred, or ``None``. ``authoritative``: a registry guarantees that the answer is
-        complete.
-        """
+        """Return why an answer must be deferred, or ``None``. ``authoritative``: a registry guarantees its completeness."""
         in_use, listed, common = servers
         must_stay = (100 - max_leaving) / 100
         peak = self._peak(in_use, now)
@@ -94,9 +89,8 @@ class RemovalGuard:
             self._replaced_at = None
             if self._shrunk_at is None:
                 self._shrunk_at = now
-            return _defer_until(
-                self._shrunk_at + GUARD_WINDOW_S, f"{text}, which takes effect after {GUARD_WINDOW_S / 60:g} minutes", now
-            )
+            text += f", which takes effect after {GUARD_WINDOW_S / 60:g} minutes"
+            return _defer_until(self._shrunk_at + GUARD_WINDOW_S, text, now)
 
         self._shrunk_at = None
         accept_at = peak.at + GUARD_WINDOW_S if in_use and listed < peak.servers * must_stay else now
@@ -180,8 +174,7 @@ class ServiceDiscovery(msgspec.Struct):
     pending_sources: set[Source] = set()
     """The sources that a reload has added and that have not responded yet."""
     previous: Servers = {}
-    """The servers that a reload has removed, with their source or from the file. They stay while a source is ``pending_sources``.
-    """
+    """The servers that a reload has removed, with their source or from the file. They stay while a source is pending."""
     draining: dict[Key, tuple[FoundServer, float]] = {}
     """The servers that are being drained, each with the time of its removal."""
     changes: int = 0
@@ -255,9 +248,7 @@ class ServiceDiscovery(msgspec.Struct):
         return self._accept(source, servers, defect, now)
 
     def confirm(self, source: Source, deferred: DeferredAnswer, now: float) -> list[Log]:
-        """Accept a deferred answer on a reload. A reload long after the warning is unrelated to it, and only repeats the
-        warning.
-        """
+        """Accept a deferred answer on a reload. A reload long after the warning is unrelated, and only repeats the warning."""
         state = self.sources[source]
         if now < state.warned_at + GUARD_WINDOW_S:
             state.guard.reset_peak()
@@ -279,9 +270,8 @@ class ServiceDiscovery(msgspec.Struct):
         is_complete = not defect and source.kind in REGISTRIES
         # Only Kubernetes may empty a pool: it reassigns the addresses of deleted pods to other pods, which may pass the checks.
         authoritative = is_complete and (bool(listed) or source.kind is SourceKind.KUBERNETES)
-        return state.guard.evaluate(
-            ServerCounts(len(in_use), len(listed), common), discovery.max_leaving, now, authoritative=authoritative
-        )
+        counts = ServerCounts(len(in_use), len(listed), common)
+        return state.guard.evaluate(counts, discovery.max_leaving, now, authoritative=authoritative)
 
     def _reject(self, source: Source, problem: str, now: float) -> list[Log]:
         self.sources[source].drop_deferred()

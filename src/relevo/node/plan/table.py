@@ -31,7 +31,6 @@ MIN_MOVED_SHARE: Final = 0.0005
 
 
 def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> list[Step]:
-    """Describe operations on an observed table."""
     observed = {state.service.key: state for state in table}
     touched = {operation.key for operation in operations if isinstance(operation, EditServer | DeleteServer)}
     servers = {key: {server.server.endpoint: server for server in observed[key].servers} for key in touched}
@@ -41,9 +40,8 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
             case AddService(service=service):
                 steps.append(Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler))
             case EditService(service=service):
-                steps.append(
-                    Step(StepAction.EDIT_SERVICE, str(service.key), changed_settings(observed[service.key].service, service))
-                )
+                settings = changed_settings(observed[service.key].service, service)
+                steps.append(Step(StepAction.EDIT_SERVICE, str(service.key), settings))
             case DeleteService(key=key):
                 broken = sum(map(_connections, observed[key].servers))
                 steps.append(Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken)))
@@ -78,9 +76,8 @@ def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey,
             before = [state.server for state in observed[key].servers]
             share = moved_share(scheduler, before, _servers_after(server_operations, before))
             if share >= MIN_MOVED_SHARE:
-                yield Step(
-                    StepAction.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients move to another server"
-                )
+                impact = f"about {share:.1%} of its clients move to another server"
+                yield Step(StepAction.EDIT_SERVICE, str(key), "hash table", impact)
 
 
 def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry]) -> list[ServerEntry]:

@@ -14,7 +14,6 @@ NamedTracker = TypeVar("NamedTracker", VrrpScript, TrackFile, TrackProcess)
 
 
 def tracker_steps(previous: Trackers, new: Trackers) -> list[Step]:
-    """Return the trackers that a reload removes, adds and changes."""
     return [
         *_steps_of_keyword("vrrp_script", previous.scripts, new.scripts),
         *_steps_of_keyword("track_file", previous.files, new.files),

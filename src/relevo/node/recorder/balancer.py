@@ -94,7 +94,6 @@ class BalancerRecorder(Recorder):
         self._operations: list[Operation] = []  # likewise
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process an input."""
         self._now = now
         if isinstance(observed, UseConfiguration):
             self._record_call((observed,), now, configures=True)
@@ -106,7 +105,6 @@ class BalancerRecorder(Recorder):
         return self._record_outcome(self.balancer.receive(observed, now))
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         self._now = now
         self._record_call((), now)
         return self._record_outcome(self.balancer.expire(now))
@@ -167,7 +165,6 @@ class BalancerRecorder(Recorder):
     # -- the state ---------------------------------------------------------------------------------------------
 
     def snapshot_state(self, now: float) -> BalancerStart:
-        """Return the snapshot for a new segment."""
         return replace(snapshot(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
 
 
@@ -198,7 +195,6 @@ def as_observed(desired: Iterable[Desired]) -> list[ServiceState]:
 
 
 def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
-    """Return the snapshot of a running balancer."""
     services = balancer.services
     return BalancerStart(
         name=start.name,

@@ -97,7 +97,6 @@ def _add_outcome(call: Call, outcome: Decided) -> None:
 
 
 def _decode_input(record: Input, values: Mapping[int, Any]) -> Any:
-    """Return an input as a value of its type."""
     fields = record.fields | {name: values[number] for name, number in record.shared.items()}
     if INPUTS[record.kind] is RouteFailed:  # msgspec cannot decode a union of two structs without tags
         entry = fields["entry"]

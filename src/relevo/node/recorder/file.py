@@ -45,8 +45,6 @@ class Recording(Record, frozen=True, tag="recording"):
 
 
 class SegmentStart(Record, frozen=True, tag="segment"):
-    """Marks the start of a segment."""
-
     process: str
     number: int
 

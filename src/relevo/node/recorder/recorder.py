@@ -58,8 +58,7 @@ class Recorder:
     def recorded_source(self, source: Callable[[], float]) -> Callable[[], float]:
         """Wrap a source of random numbers or times, so that its values are recorded.
 
-        ``relevo plan`` draws from it too, on a copy of the node. That happens between calls, and the next call discards the
-        values.
+        ``relevo plan`` also draws from it, on a copy of the node. That happens between calls; the next call discards the values.
         """
 
         def take() -> float:

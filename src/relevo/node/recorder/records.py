@@ -84,7 +84,6 @@ _SHORT_LENGTHS: Final = tuple(bytes((length,)) for length in range(LONG))
 
 
 def pack(record: Record) -> bytes:
-    """Encode a record for the ring buffer."""
     return _frame(_encode((KINDS.index(type(record)), *msgspec.structs.astuple(record))))
 
 
@@ -140,11 +139,8 @@ class InputInterner:
         shared: dict[str, int] = {}
         for name in observed.__struct_fields__:
             field_value = getattr(observed, name)
-            if (
-                field_value
-                and isinstance(field_value, msgspec.Struct | frozenset | tuple)
-                and (number := self._share(field_value))
-            ):
+            is_compound = isinstance(field_value, msgspec.Struct | frozenset | tuple)
+            if field_value and is_compound and (number := self._share(field_value)):
                 shared[name] = number
             else:
                 fields[name] = field_value

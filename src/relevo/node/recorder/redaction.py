@@ -71,9 +71,8 @@ class Redactor:
     def _field(self, name: str, secret: Any) -> Any:
         match name, secret:
             case "password", str():
-                return self.placeholder(
-                    encode_lossless(secret)[:PASSWORD_BYTES].ljust(PASSWORD_BYTES, b"\0"), PASSWORD_BYTES
-                ).decode()
+                padded = encode_lossless(secret)[:PASSWORD_BYTES].ljust(PASSWORD_BYTES, b"\0")
+                return self.placeholder(padded, PASSWORD_BYTES).decode()
             case "secret", bytes():
                 return self.placeholder(secret, KEY_BYTES)
             case _, str() | bytes():

@@ -130,7 +130,6 @@ class ReplayedBalancer:
 
 
 def _apply_operations(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:
-    """Return a table after these operations."""
     services = {state.service.key: state.service for state in table}
     servers = {state.service.key: {server.server.endpoint: server for server in state.servers} for state in table}
     for operation in operations:

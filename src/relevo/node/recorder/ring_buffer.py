@@ -69,7 +69,6 @@ class RingBuffer:
         self.page_started = self.is_full  # this record's pages do not indicate a flood, but may have filled the segment
 
     def write(self, data: bytes) -> None:
-        """Append a record."""
         end = self._at + len(data)
         if end > self._end:
             self._write_over_pages(data)

@@ -57,7 +57,6 @@ class VrrpStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
     directors: tuple[PeerLiveness, ...] = ()
 
     def create_engine(self, draw: Callable[[], float], utc: Callable[[], float]) -> VrrpEngine:
-        """Create a VRRP engine from this snapshot."""
         return VrrpEngine(
             self.configuration,
             self.world,
@@ -74,7 +73,7 @@ class VrrpStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
 
 
 class VrrpRecorder(Recorder):
-    """Forwards calls to its ``director`` and records them."""
+    """Forwards calls to its ``engine`` and records them."""
 
     DECISIONS = frozenset(get_args(Decision))
 
@@ -92,13 +91,11 @@ class VrrpRecorder(Recorder):
         self.engine = start.create_engine(self.recorded_source(draw), self.recorded_source(utc))
 
     def start(self, now: float) -> list[Effect]:
-        """Begin with the first configuration."""
         self.begin(now)
         self._start = None
         return self._record_outcome(self.engine.start(now))
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process an input."""
         if isinstance(observed, see.Configure | see.NetworkObserved):
             self._links = observed.world.links
         if isinstance(observed, see.Configure):
@@ -116,12 +113,10 @@ class VrrpRecorder(Recorder):
         return self._record_outcome(self.engine.receive_all(inputs, now))
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         self._record_call((), now)
         return self._record_outcome(self.engine.expire(now))
 
     def snapshot_state(self, now: float) -> VrrpStart:
-        """Return the snapshot for a new segment."""
         start = self._start
         if start is None:
             start = snapshot(self.engine, replace(self.engine.network, links=self._links), now)
@@ -134,7 +129,6 @@ def _without_services(configuration: Configuration) -> Configuration:
 
 
 def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart:
-    """Return the snapshot of a running VRRP engine."""
     routers, context = engine.routers.values(), engine.context
     value = context.tracker_values.lookup(context.network)
     sources = sorted(declared_trackers(context.configuration))

@@ -69,9 +69,8 @@ class AddressConflicts:
         if conflict.reported is not None and (conflict.reported.kind, reason.kind) != (Why.ADDRESS_IN_USE, Why.COMPETING_ADVERTS):
             return []
         conflict.reported = reason
-        return [
-            RaiseProblem(kind, subject, reason, Level.CRITICAL, f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else "")
-        ]
+        command = f"relevo explain {subject}" if kind is Kind.TWO_MASTERS else ""
+        return [RaiseProblem(kind, subject, reason, Level.CRITICAL, command)]
 
     def drop_non_masters(self) -> list[Effect]:
         """Forget the conflicts of the virtual routers that are no longer master."""
@@ -81,7 +80,6 @@ class AddressConflicts:
         return [effect for name in demoted for effect in self._forget(Kind.TWO_MASTERS, name)]
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest(due for conflict in self._conflicts.values() for due in (conflict.expires_at, conflict.probe_at))
 
     def expire(self, now: float) -> list[Effect]:

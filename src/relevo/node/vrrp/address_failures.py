@@ -31,7 +31,6 @@ class AddressFailures:
     def __init__(self) -> None:
         self.rejected: dict[InterfaceAddress, str] = {}
         self.in_trial = False
-        """Whether a trial is in progress."""
         self._trial_at: float | None = None
         self._tolerate_at: float | None = None  # without an advert by this time, no other node is master
         self._tolerated = False  # whether it may be master without the rejected addresses
@@ -46,20 +45,17 @@ class AddressFailures:
         return min(wanted, PRIORITY_LAST_RESORT) if self.rejected and self._tolerated else wanted
 
     def record_failure(self, address: InterfaceAddress, reason: str, instance: VrrpInstance, now: float) -> None:
-        """Record that the kernel rejected an address."""
         self.rejected[address] = reason
         self.in_trial, self._trial_at = False, now + TRIAL_INTERVAL_S
         if not self._tolerated and self._tolerate_at is None:
             self._wait(instance, now)
 
     def record_other_master(self, instance: VrrpInstance, now: float) -> None:
-        """Record that another node is master."""
         if self.rejected:
             self._tolerated = False
             self._wait(instance, now)
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest((self._trial_at, self._tolerate_at))
 
     def expire(self, now: float) -> bool:
@@ -93,7 +89,6 @@ class AddressFailures:
             self._trial_at = now
 
     def reset(self) -> None:
-        """Forget all rejected addresses."""
         self.rejected.clear()
         self.in_trial = self._tolerated = False
         self._trial_at = self._tolerate_at = None

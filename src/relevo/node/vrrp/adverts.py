@@ -42,7 +42,6 @@ class AdvertCodec:
 
     @property
     def destinations(self) -> tuple[str, ...]:
-        """The destinations of adverts."""
         instance = self._machine.instance
         return instance.unicast_peers or (instance.multicast_group,)
 

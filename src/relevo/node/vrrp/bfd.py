@@ -1,7 +1,7 @@
 """The BFD sessions of a node: demultiplexes packets to sessions, and reports their state changes.
 
 The protocol itself is in ``fsm.bfd``. For virtual routers a session is an ordinary tracker: its status is stored in
-``situation.tracker_values``, and takes effect when the VRRP engine next reconciles.
+``context.tracker_values``, and takes effect when the VRRP engine next reconciles.
 """
 
 from __future__ import annotations
@@ -78,7 +78,6 @@ class BfdSessions:
         return number
 
     def stop(self, now: float) -> list[Effect]:
-        """Stop every session."""
         return [effect for machine in self.machines.values() for effect in self._translate(machine, machine.stop(now))]
 
     # -- inputs ------------------------------------------------------------------------------------------------
@@ -119,11 +118,9 @@ class BfdSessions:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest((*(machine.deadline() for machine in self.machines.values()), self._sockets.retry_at))
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         effects: list[Effect] = [ConfigureBfd(self._endpoints)] if self._sockets.expire(now) else []
         for machine in self.machines.values():
             due = machine.deadline()

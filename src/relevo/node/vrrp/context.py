@@ -49,7 +49,6 @@ class VrrpContext:
         self._throttled_until: dict[tuple[Kind, str], float] = {}  # until when a problem need not be raised again
 
     def vips(self) -> frozenset[str]:
-        """Return every configured VIP."""
         return addresses_of(self.routers.values())
 
     def warn_once(self, key: tuple[str, str], text: str, kind: IncidentKind) -> list[Effect]:
@@ -75,9 +74,6 @@ def addresses_of(routers: Iterable[Router]) -> frozenset[str]:
     """Return the VIPs of these routers, including those that adverts do not list."""
     instances = (router.instance for router in routers)
     return frozenset(virtual.address for instance in instances for virtual in (*instance.addresses, *instance.excluded_addresses))
-
-
-# Address ownership: the addresses that this node has set on interfaces, and the operations that are due.
 
 
 class OwnedAddresses:

@@ -73,7 +73,6 @@ class EffectBuffer:
         self._reported: dict[tuple[type, str], str] = {}  # the last state reported
 
     def add(self, effects: Iterable[Effect]) -> None:
-        """Add the effects of a component."""
         self._effects += effects
 
     def flush(self, is_master: Callable[[Change], bool]) -> list[Effect]:

@@ -36,15 +36,13 @@ class SocketSpec(msgspec.Struct, frozen=True):
 
 
 class OpenSocket(msgspec.Struct, frozen=True):
-    """Open the socket of ``router``; the result is ``PortOpened`` or ``PortFailed``."""
+    """Open the socket of ``router``; the result is ``SocketOpened`` or ``SocketFailed``."""
 
     router: str
     spec: SocketSpec
 
 
 class CloseSocket(msgspec.Struct, frozen=True):
-    """Close the socket of ``router``."""
-
     router: str
 
 
@@ -226,8 +224,6 @@ class ConfigureBfd(msgspec.Struct, frozen=True):
 
 
 class SendBfd(msgspec.Struct, frozen=True):
-    """Send a packet of a session."""
-
     session: str
     payload: bytes
 

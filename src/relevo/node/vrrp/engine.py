@@ -44,7 +44,7 @@ _FREQUENT_INPUTS = (
     observation.PeersUnreachable,
     observation.Stalled,
 )
-"""These inputs arrive by the thousand, so the engine reconciles only if a component has set ``situation.needs_reconcile``."""
+"""These inputs arrive by the thousand, so the engine reconciles only if a component has set ``context.needs_reconcile``."""
 
 
 class VrrpEngine:
@@ -109,7 +109,6 @@ class VrrpEngine:
 
     @property
     def configuration(self) -> Configuration:
-        """The active configuration."""
         return self.context.configuration
 
     @property
@@ -143,13 +142,11 @@ class VrrpEngine:
     # -- state machine interface -------------------------------------------------------------------------------
 
     def start(self, now: float) -> list[Effect]:
-        """Start with the first configuration."""
         self.virtual_routers.hold_until = now + self._hold_s if self._hold_s else 0.0
         self._configure(self._initial_configuration, now)
         return self._finish(now)
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
-        """Process an input; return effects in order."""
         return self.receive_all((observed,), now)
 
     def receive_all(self, inputs: Iterable[Input], now: float) -> list[Effect]:
@@ -172,11 +169,9 @@ class VrrpEngine:
         return self._finish(now)
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest(component.deadline() for component in self._components)
 
     def expire(self, now: float) -> list[Effect]:
-        """Process every timer that is due."""
         self._announcements.begin_step()
         for component in self._components:
             self._effects.add(component.expire(now))
@@ -215,9 +210,7 @@ class VrrpEngine:
             self._effects.add(self._evaluator.reconcile_sockets())
             self._effects.add(self.heartbeat_failover.quorum.evaluate())  # may give all routers a fault
             self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
-            self._effects.add(
-                self.heartbeat_failover.evaluate(now)
-            )  # may make a master step down, and selects the hosts to probe by ARP
+            self._effects.add(self.heartbeat_failover.evaluate(now))  # may demote a master; selects the hosts to probe by ARP
             self._effects.add(self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses))
             self._effects.add(self.receiver.conflicts.drop_non_masters())
             self._effects.add(self._interfaces.reconcile_links())  # addresses are set on them

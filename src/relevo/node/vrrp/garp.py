@@ -44,13 +44,11 @@ class GarpScheduler:
         self._announced: set[str] = set()  # the routers that announce all their addresses in this step, and need no more
 
     def receive(self, failed: AnnouncementFailed, now: float) -> list[Effect]:
-        """Report an address that could not be announced."""
         interface, address = failed.interface, failed.address
         text = f"cannot announce {address} on {interface}: {failed.reason}"
         return self._context.warn_once((interface, address), text, IncidentKind.CONTINUED)
 
     def deadline(self) -> float | None:
-        """Return when the next announcement is due."""
         return self._queued[0].at if self._queued else None
 
     def announce_all(self, router: Router, count: int, now: float) -> None:
@@ -108,7 +106,6 @@ class GarpScheduler:
             self._queued = kept
 
     def expire(self, now: float) -> list[Effect]:
-        """Return the announcements that are due."""
         routers, network = self._context.routers, self._context.network
         effects: list[Effect] = []
         while self._queued and self._queued[0].at <= now:

@@ -1,8 +1,7 @@
 """The sync groups of a node (``vrrp_sync_group``): their members, and the state that members share.
 
 The members of a group change state together. A fault of one member is therefore a fault of all, and all wait for a tracker that
-one of them waits for. ``fsm.sync_group`` decides the state of a group, and ``virtual_routers`` passes its commands to the
-members.
+one of them waits for. ``fsm.sync_group`` decides a group's state, and ``virtual_routers`` passes its commands to the members.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The worker process turns each event into one of these values, and executes the effects that come back (``effects.py``)::
 
-    effects = director.receive(NetworkObserved(world), now)
+    effects = engine.receive(NetworkObserved(network), now)
 
 ``Input`` at the end lists them all. Recordings and messages between processes identify an input by its ``tag``.
 """

@@ -1,11 +1,10 @@
 """Reconciles this host's links, addresses, routes and rules with the master routers and the static configuration.
 
 ``links``, ``reconcile_addresses`` and ``routes`` each compute their operations. This module returns them as effects, and updates
-``situation.network`` as if each had succeeded, because the next decision cannot wait for the kernel. A failure reverts the
-update::
+``context.network`` as if each had succeeded, because the next decision cannot wait for the kernel. A failure reverts the update::
 
-    AddAddress      ─▶ kernel    the address is added to ``situation.network``
-    OperationFailed ◀─           it is removed again; the operation is retried after a pause, or when the network changes
+    AddAddress             ─▶ kernel    the address is added to ``context.network``
+    AddressOperationFailed ◀─           it is removed again; the operation is retried after a pause or a network change
 """
 
 from __future__ import annotations
@@ -55,7 +54,6 @@ class NetworkReconciler:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
-        """Process a new network state, or a failure to change it."""
         match observed:
             case inputs.NetworkObserved(world=network):
                 self._apply_network_state(self.link_delays.debounce(self._context.network, network, now), now)
@@ -110,9 +108,8 @@ class NetworkReconciler:
         return self._report_failure(f"address {address.address}", failure.reason, now)
 
     def _report_failure(self, subject: str, reason: str, now: float) -> list[Effect]:
-        return self._context.raise_throttled(
-            RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, expires_after_s=FAILURE_LIFETIME_S), now
-        )
+        problem = RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, expires_after_s=FAILURE_LIFETIME_S)
+        return self._context.raise_throttled(problem, now)
 
     def _notify_routers(self, refused: InterfaceAddress, reason: str, now: float) -> None:
         """Pass the failure to the routers that requested the address."""
@@ -127,7 +124,6 @@ class NetworkReconciler:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         retries = (self._context.addresses.failures, self._context.links.failures, self._routes.failures)
         return earliest((*(refused.retry_at for refused in retries), self.link_delays.deadline))
 
@@ -148,7 +144,7 @@ class NetworkReconciler:
         routers = list(context.routers.values())
         if context.stopping:
             routers = [router for router in routers if router.machine.state is not State.INIT]
-        # A link is also up while its router ``sending_trial``: the trial advert is sent through that link.
+        # A link is also up during its router's ``sending_trial``: the trial advert is sent through that link.
         wanted = wanted_links(
             (router.instance, router.sending_trial or self._routers.has_addresses(router)) for router in routers
         )
@@ -226,7 +222,6 @@ class LinkDelays:
 
     @property
     def deadline(self) -> float | None:
-        """Return when the next change takes effect."""
         return min((at for at, _ in self._pending.values()), default=None)
 
     def debounce(self, previous: NetworkState, network: NetworkState, now: float) -> NetworkState:

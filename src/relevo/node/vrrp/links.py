@@ -30,8 +30,6 @@ _KINDS: Final = frozenset(LinkKind)
 
 
 class VirtualLinks:
-    """Reconciles the virtual links with the instances."""
-
     def __init__(self) -> None:
         self.managed: set[str] = set()  # the links that this node has created or adopted
         self.failures: FailedOperations[str] = FailedOperations()
@@ -66,7 +64,6 @@ class VirtualLinks:
         return operations
 
     def _forget(self, name: str) -> None:
-        """Forget the failed operations of a link."""
         self.failures.reasons.pop(name, None)
         self._failed_to_set_up.discard(name)
 

@@ -25,7 +25,6 @@ class FailedOperations(Generic[Key]):
         return key in self._waiting
 
     def add(self, key: Key, reason: str, now: float) -> None:
-        """Record a failure."""
         self._waiting.add(key)
         self.retry_at = now + RETRY_S
         self.reasons[key] = reason

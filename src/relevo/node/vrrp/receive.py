@@ -93,7 +93,6 @@ class PacketReceiver:
         return [*effects, *self.floods.count_packet(packet, routers, now, useful=useful)]
 
     def _accept(self, router: Router, advert: wire.Advert, source: str, now: float) -> list[Effect]:
-        """Pass a valid advert to a router."""
         sender_is_master = advert.priority != wire.PRIORITY_STOP
         router.highest_received_priority = max(router.highest_received_priority, advert.priority)
         if sender_is_master:
@@ -116,15 +115,12 @@ class PacketReceiver:
         name, is_first = router.instance.name, router.count_rejected(refusal, source, now)
         if refusal is AdvertDropReason.OTHER_CLUSTER:  # a problem: it lasts until an operator changes a virtual router ID
             why = f"{source} advertises different addresses with this ID, and its adverts are ignored"
-            return self._context.raise_throttled(
-                RaiseProblem(Kind.ROUTER_ID_SHARED, name, why, expires_after_s=OTHER_CLUSTER_S), now
-            )
+            problem = RaiseProblem(Kind.ROUTER_ID_SHARED, name, why, expires_after_s=OTHER_CLUSTER_S)
+            return self._context.raise_throttled(problem, now)
         if not is_first or refusal is AdvertDropReason.OWN:
             return []
-        text = (
-            f"({name}) Dropped an advert from {source}: {refusal.value.replace('_', ' ')}; further ones are counted but not "
-            "logged"
-        )
+        cause = refusal.value.replace("_", " ")
+        text = f"({name}) Dropped an advert from {source}: {cause}; further ones are counted but not logged"
         return [Incident(text, kind=IncidentKind.IGNORED)]
 
     def _check_clock(self, router: Router, source: str, now: float) -> list[Effect]:
@@ -147,7 +143,7 @@ class PacketReceiver:
     # -- claims ------------------------------------------------------------------------------------------------
 
     def _receive_claim(self, claim: inputs.AddressClaimed, now: float) -> list[Effect]:
-        """Notify the routers that have an address that another host is using it."""
+        """Notify the routers whose address another host is using."""
         context = self._context
         if any(link.hardware_address == claim.hardware_address for link in context.network.links.values()):
             return []  # a network loop has returned this node's own packet
@@ -160,9 +156,8 @@ class PacketReceiver:
             interface = router.instance.interface
             placed = {(virtual.address, virtual.device or interface) for virtual in virtual_addresses(router.instance)}
             if (claim.address, claim.interface) in placed:
-                effects += self._routers.feed(
-                    router, vrrp.VipClaimed(claim.address, claim.hardware_address, claim.announced), now
-                )
+                claimed = vrrp.VipClaimed(claim.address, claim.hardware_address, claim.announced)
+                effects += self._routers.feed(router, claimed, now)
                 if router.machine.state is State.MASTER:
                     effects += self.conflicts.record_claim(Kind.TWO_MASTERS, router.instance.name, claim, now)
         return effects
@@ -182,7 +177,6 @@ class PacketReceiver:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest((self.floods.deadline(), self.conflicts.deadline()))
 
     def expire(self, now: float) -> list[Effect]:
@@ -194,9 +188,9 @@ class PacketReceiver:
 #
 # Routers may share a socket, so a socket is identified by the set of their names. Effects need one name, and use the first::
 #
-#     a flood begins          LimitSenders("VI_1", the senders that are still read), Hold(ADVERTS_FLOOD, "VI_1")
+#     a flood begins          LimitSenders("VI_1", the senders that are still read), RaiseProblem(ADVERTS_FLOOD, "VI_1")
 #     the senders change      LimitSenders("VI_1", …)
-#     the flood ends          LimitSenders("VI_1", None), Release(ADVERTS_FLOOD, "VI_1")
+#     the flood ends          LimitSenders("VI_1", None), ClearProblem(ADVERTS_FLOOD, "VI_1")
 
 
 Socket = frozenset[str]
@@ -204,8 +198,6 @@ Socket = frozenset[str]
 
 
 class AdvertFloodGuards:
-    """The flood guards of all advert sockets."""
-
     def __init__(self) -> None:
         self.guards: dict[Socket, FloodGuard] = {}
 
@@ -231,7 +223,6 @@ class AdvertFloodGuards:
         return effects
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest(guard.deadline for guard in self.guards.values())
 
     def expire(self, routers: Mapping[str, Router], now: float) -> list[Effect]:

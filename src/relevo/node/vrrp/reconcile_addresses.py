@@ -1,8 +1,8 @@
 """Reconciles the IP addresses on the interfaces with the VIPs that this node must have.
 
-    desired = desired_addresses(masters, world)
-    for operation in reconcile(desired, world, ours, possible_leftovers(instances, world)):  # AddAddress, RemoveAddress
-        world = expected_after(world, operation)
+    desired = desired_addresses(masters, network)
+    for operation in reconcile(desired, network, ours, possible_leftovers(instances, network)):  # AddAddress, RemoveAddress
+        network = expected_after(network, operation)
 
 An address is removed only if this process or its predecessor has added it, or if it is a configured virtual address on its
 configured interface. All other addresses must survive. That needs care in IPv4: when the kernel removes the primary address of a

@@ -4,8 +4,8 @@
 each of which is retried::
 
     the socket cannot be opened      ``socket_backoff``      an immediate fault; retried after 1, 2, 4 … 60 s
-    adverts cannot be sent           ``send_backoff``   a fault after three in a row; retried with an advert of priority 0
-    the kernel rejects an address    ``address_failures``   a fault, unless no other node can take the address either
+    adverts cannot be sent           ``send_backoff``        a fault after three in a row; retried with an advert of priority 0
+    the kernel rejects an address    ``address_failures``    a fault, unless no other node can take the address either
 """
 
 from __future__ import annotations
@@ -63,7 +63,6 @@ class Backoff:
         self.fault, self.retry_at = None, None
 
     def record_success(self) -> None:
-        """Record a success."""
         self.suspend()
         self.attempts = 0
 
@@ -143,11 +142,8 @@ class Router:
             faults.append(Fault(FaultKind.NO_PEER))
         if instance.auth_hmac is not None and not instance.auth_hmac.secret(instance.auth_hmac.active_key):
             faults.append(Fault(FaultKind.NO_KEY, str(instance.auth_hmac.active_key)))
-        faults += [
-            operation.fault
-            for operation in (self.socket_backoff, self.send_backoff, self.address_failures)
-            if operation.fault is not None
-        ]
+        operations = (self.socket_backoff, self.send_backoff, self.address_failures)
+        faults += [operation.fault for operation in operations if operation.fault is not None]
         return TrackingResult(tuple(dict.fromkeys(faults)), self.address_failures.priority(tracked.priority), tracked.failing)
 
     def _interface_faults(self, network: NetworkState) -> list[Fault]:
@@ -234,17 +230,13 @@ class Router:
                 self.machine.own_address = spec.source
                 self.adverts.clear_cache()
             if spec.borrowed and not self.adverts.has_nonlocal_source:
-                text = (
-                    f"({name}) Sending adverts from {spec.source}, which is not on this host: the host that has it cannot "
-                    "receive them"
-                )
-                effects.append(Incident(text, kind=IncidentKind.ADVICE))
+                text = f"Sending adverts from {spec.source}, which is not on this host: the host that has it cannot receive them"
+                effects.append(Incident(f"({name}) {text}", kind=IncidentKind.ADVICE))
             self.adverts.has_nonlocal_source = spec.borrowed
             effects.append(OpenSocket(name, spec))
         return effects
 
     def deadline(self) -> float | None:
-        """Return when the state machine's next timer or the next retry is due."""
         return earliest(
             (self.machine.deadline(), self.socket_backoff.retry_at, self.send_backoff.retry_at, self.address_failures.deadline())
         )
@@ -314,10 +306,7 @@ class Router:
 
     def count_rejected(self, refusal: AdvertDropReason, source: str, now: float) -> bool:
         """Count a rejected packet; return whether it is the first with this reason."""
-        if refusal not in (
-            AdvertDropReason.OWN,
-            AdvertDropReason.OTHER_CLUSTER,
-        ):  # neither indicates a second master for these VIPs
+        if refusal not in (AdvertDropReason.OWN, AdvertDropReason.OTHER_CLUSTER):  # neither indicates a second master
             pace_s = now - self.dropped.at if self.dropped is not None and now - self.dropped.at <= MAX_DROP_INTERVAL_S else 0.0
             self.dropped = DroppedAdvert(source, refusal.value.replace("_", " "), now, pace_s)
         counted = self.machine.counters.refused

@@ -1,7 +1,7 @@
 """Reconciles the kernel's routes and policy rules with ``virtual_routes`` and ``virtual_rules`` of the active instances.
 
-    for operation in routes.operations(world, active, instances):  # RemoveRoute first, then AddRoute
-        world = expected_after(world, operation)
+    for operation in routes.operations(network, active, instances):  # RemoveRoute first, then AddRoute
+        network = expected_after(network, operation)
 
 A route is added as soon as the kernel can accept it: its interfaces are up, and its source address exists. The kernel deletes the
 route when either goes, and other programs may delete it too; the next call then adds it again.
@@ -85,7 +85,6 @@ def entries_of(instances: Iterable[VrrpInstance]) -> list[Entry]:
 
 
 def has_routes(configuration: Configuration) -> bool:
-    """Whether a configuration has routes or rules."""
     instances = (static_network(configuration), *configuration.vrrp_instances)
     return any(instance.routes or instance.rules for instance in instances)
 
@@ -133,9 +132,7 @@ class _Index:
         return any(is_same(entry, member) for member in self._group(entry))
 
     def has_lost_source(self, route: Entry) -> bool:
-        """Whether ``route`` matches a member except for its source: when an IPv6 address is removed, Linux only clears that
-        field.
-        """
+        """Whether ``route`` matches a member except for its source, which Linux clears when that IPv6 address is removed."""
         if not isinstance(route, Route) or not route.is_ipv6 or route.source:
             return False
         return any(isinstance(member, Route) and is_same(route, replace(member, source="")) for member in self._group(route))

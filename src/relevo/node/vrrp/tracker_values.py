@@ -38,7 +38,6 @@ class TrackerValues:
         self._values = {key: value for key, value in self._values.items() if key in self._declared}
 
     def update(self, observation: Observation) -> None:
-        """Process an observation; one of a source that a reload removed is ignored."""
         key = (observation.kind, observation.name)
         if key in self._declared:  # a result may be in flight while a reload removes its source
             self._values[key] = observation.value
@@ -56,8 +55,7 @@ class TrackerValues:
     def pending_tracker(self, instance: VrrpInstance) -> str:
         """Return the source whose first value decides whether the instance has a fault; empty if all of those are known.
 
-        Until then the instance does not start: it must not become master and step down immediately (keepalived waits for
-        scripts).
+        Until then the instance does not start, or it might become master only to step down (keepalived waits for scripts).
         """
         for tracked in instance.tracked:
             key = (tracked.kind, tracked.name)

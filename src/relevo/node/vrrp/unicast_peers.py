@@ -33,7 +33,6 @@ class UnreachablePeer(msgspec.Struct):
     since: float
     last_at: float
     reported: bool = False
-    """Whether it has been reported as missing."""
 
 
 class UnicastPeerMonitor:
@@ -50,11 +49,9 @@ class UnicastPeerMonitor:
 
     @property
     def missing(self) -> dict[str, UnreachablePeer]:
-        """The peers that have been reported as missing."""
         return {address: peer for address, peer in self._errors.items() if peer.reported}
 
     def configure(self, configuration: Configuration, now: float) -> None:
-        """Apply a configuration."""
         unicast = any(instance.unicast_peers for instance in configuration.vrrp_instances)
         self._probe_at = (self._probe_at or now) if unicast else None
         self._directors = frozenset(configuration.directors.addresses)
@@ -76,9 +73,7 @@ class UnicastPeerMonitor:
         return [PeerChanged(address, "", heard=False, reason=reason)]
 
     def record_advert(self, address: str) -> list[PeerChanged]:
-        """Record that a peer has sent an advert, so it is running. A firewall's rejection of this node's adverts still
-        applies.
-        """
+        """Record that a peer has sent an advert, so it is running. An error from a firewall's rejection still applies."""
         peer = self._errors.get(address)
         if peer is None or peer.reason.kind == Why.PROHIBITED:
             return []
@@ -86,7 +81,6 @@ class UnicastPeerMonitor:
         return [PeerChanged(address, "", heard=True)] if peer.reported else []
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return earliest((self._probe_at, *(peer.last_at + self._quiet_s for peer in self._errors.values())))
 
     def expire(self, now: float) -> list[PeerChanged | ProbePeer]:

@@ -114,7 +114,6 @@ class VirtualRouters:
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
-        """Process a socket result, a planned failover, or an update from a tracker, the data plane or connection sync."""
         match observed:
             case inputs.Observation():
                 self._context.tracker_values.update(observed)
@@ -150,14 +149,12 @@ class VirtualRouters:
                 router.socket_backoff.record_failure(f"{reason} ({hint})" if hint else reason, now)
             case inputs.SendFailed(destination=destination, reason=reason):
                 router.record_send_failure(destination, reason, now)
-                # Reported as a problem, because a failure to one of several peers, or with dont_track_primary, does not cause
-                # FAULT.
+                # This is a problem of its own: a failure to one of several peers, or with dont_track_primary, causes no FAULT.
                 why = f"cannot send adverts to {destination}: {reason}"
                 lasts_s = 3 + 3 * router.instance.advert_interval_s
                 if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
-                    effects = self._context.raise_throttled(
-                        RaiseProblem(Kind.CANNOT_SEND, router.instance.name, why, expires_after_s=lasts_s), now
-                    )
+                    problem = RaiseProblem(Kind.CANNOT_SEND, router.instance.name, why, expires_after_s=lasts_s)
+                    effects = self._context.raise_throttled(problem, now)
         self.arm(router)
         return effects
 
@@ -188,11 +185,9 @@ class VirtualRouters:
         self._timers.set(router.instance.name, router.deadline())
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return self._timers.earliest()
 
     def expire(self, now: float) -> list[Effect]:
-        """Run the timers and retries that are due."""
         effects: list[Effect] = []
         placed = self._context.addresses.placed
         for router in [self._context.routers[name] for name in self._timers.due(now)]:
@@ -358,11 +353,8 @@ def _as_deletion(effect: Effect, name: str) -> Effect:
     return effect
 
 
-# Timer queue: only the routers whose deadlines are due are visited.
-
-
 class TimerQueue:
-    """Deadlines by name, at most one per name."""
+    """Deadlines by name, at most one per name, so that only the routers that are due are visited."""
 
     def __init__(self) -> None:
         self._at: dict[str, float] = {}
@@ -384,7 +376,6 @@ class TimerQueue:
             heapify(self._heap)
 
     def earliest(self) -> float | None:
-        """Return the earliest deadline."""
         while self._heap:
             at, name = self._heap[0]
             if self._at.get(name) == at:

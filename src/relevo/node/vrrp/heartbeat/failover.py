@@ -8,12 +8,12 @@ With adverts alone, a backup cannot distinguish a dead master from filtered adve
     none      none         no reply              takes over immediately
     none      none         replies               waits as in VRRP: the daemon may be stalled while its kernel forwards
 
-This module decides the second row, and ``fast_takeover`` the last two. Inputs only update the known state. ``match`` derives
+This module decides the second row, and ``fast_takeover`` the last two. Inputs only update the known state. ``evaluate`` derives
 every decision from that state again, and passes one of three inputs to a router's state machine:
 
     SetConfirmedMaster    this master is alive: wait for it, even without adverts (the state machine then *defers*)
-    Released      stop waiting
-    Outranked     step down in favour of another master
+    EarlyTakeover         stop waiting
+    PreferredMaster       step down in favour of another master
 
 A state machine that gets none of them follows VRRP, so missing information gives the same behaviour as without heartbeats.
 """
@@ -59,7 +59,7 @@ class HeartbeatFailover:
         self._routers = routers
         self._announcements = announcements
         self._grace_ends_at: dict[str, float] = {}  # by master that has a competing master
-        self._wake_at: set[float] = set()  # when a grace period or a wait ends, and ``match`` must run again
+        self._wake_at: set[float] = set()  # when a grace period or a wait ends, and ``evaluate`` must run again
 
         self.peers = HeartbeatPeers()  # the state that the peers report
         self.prober = ReachabilityProber(context)  # which hosts reply to ARP
@@ -82,7 +82,7 @@ class HeartbeatFailover:
                 router.machine.stall_detected_after_s = SHORTEST_LOSS_S
             else:
                 router.machine.stall_detected_after_s = math.inf
-                router.machine.confirmed_master = None  # ``match`` skips this router, which would wait for a dead master for ever
+                router.machine.confirmed_master = None  # ``evaluate`` skips it: it must not wait for a dead master for ever
                 uncovered.append(name)
         return self._warn_of_uncovered(uncovered) if configuration.directors.addresses and uncovered else []
 
@@ -93,7 +93,7 @@ class HeartbeatFailover:
         return self._context.warn_once(("beats", ""), text, IncidentKind.ADVICE)
 
     def receive(self, observed: PeerLiveness, now: float) -> list[Effect]:
-        """Record an update about a peer. The next ``match`` acts on it."""
+        """Record an update about a peer. The next ``evaluate`` acts on it."""
         previous = self.peers.receive(observed)
         if previous is not None and previous.is_bidirectional and not observed.is_bidirectional:
             self.fast_adverts.start(now)  # the peer is about to lose this node
@@ -101,11 +101,10 @@ class HeartbeatFailover:
         return []
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         return min(self._wake_at, default=None)
 
     def expire(self, now: float) -> list[Effect]:
-        """Make the engine call ``match`` if a grace period or a wait is over."""
+        """Make the engine call ``evaluate`` if a grace period or a wait is over."""
         if over := {at for at in self._wake_at if at <= now}:
             self._wake_at -= over
             self._context.needs_reconcile = True
@@ -198,13 +197,11 @@ class HeartbeatFailover:
             return None, Reason(Why.WORSE_CONNECTIVITY, (source,))
         if winner is Precedence.BOTH:
             return None, Reason(Why.CONNECTIVITY_UNKNOWN, (source,))
-        # Firm also while it is OPEN: a higher priority must not preempt until it is known which node reaches the clients.
+        # Firm also while it is PENDING: a higher priority must not preempt until it is known which node reaches the clients.
         return vrrp.ConfirmedMaster(source, competitor.status.priority, firm=winner is not Precedence.BY_PRIORITY), None
 
     def _master_has_stepped_down(self, router: Router) -> bool:
-        """Whether the heartbeats of a router's last master report that it has stepped down; its final advert may have been
-        lost.
-        """
+        """Whether the last master's heartbeats report that it has stepped down; its final advert may have been lost."""
         machine = router.machine
         statuses = (peer.status for peer in self.peers.instances_of(router) if peer.status.source == machine.master_address)
         return any(machine.defers or not status.priority for status in statuses)
@@ -218,9 +215,8 @@ class HeartbeatFailover:
         return effects
 
     def _set_live_master(self, router: Router, master: vrrp.ConfirmedMaster | None, now: float) -> list[Effect]:
-        return (
-            [] if master == router.machine.confirmed_master else self._routers.feed(router, vrrp.SetConfirmedMaster(master), now)
-        )
+        unchanged = master == router.machine.confirmed_master
+        return [] if unchanged else self._routers.feed(router, vrrp.SetConfirmedMaster(master), now)
 
     def _allow_takeover(self, router: Router, why: Reason, now: float, delay_s: float = 0.0) -> list[Effect]:
         """Let a backup take over, after a delay for each preferred backup."""

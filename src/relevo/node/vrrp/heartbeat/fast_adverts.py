@@ -52,7 +52,6 @@ class FastAdverts:
         self._announce_at: float | None = None
 
     def start(self, now: float) -> None:
-        """Start sending fast adverts for the masters."""
         self._fast_routers, self._send_at, self._fast_until = tuple(self._peers.numbers), now, now + FAST_DURATION_S
 
     def schedule_announcement(self, now: float) -> None:
@@ -76,13 +75,11 @@ class FastAdverts:
         return effects
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         if self._announce_at is None:  # the usual case, and this is called after every input
             return self._send_at
         return earliest((self._send_at, self._announce_at))
 
     def expire(self, now: float) -> list[Effect]:
-        """Send the adverts and announcements that are due."""
         if self._announce_at is not None and self._announce_at <= now:
             self._announce_at = None
             for router in self._masters_with_lost_heartbeats():

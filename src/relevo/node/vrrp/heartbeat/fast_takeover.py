@@ -36,7 +36,7 @@ class TakeoverDecision(NamedTuple):
 
 
 class FastTakeover:
-    """Evaluates the masters in ``others.lost``. It adds to ``wake_at`` the times at which it must be called again."""
+    """Evaluates the masters in ``peers.lost``. It adds to ``wake_at`` the times at which it must be called again."""
 
     def __init__(
         self,
@@ -74,11 +74,9 @@ class FastTakeover:
             return self._decide_with_fencing(router, lost, now)
         if lost.drops_incoming:
             # Its heartbeats stopped when its ARP entry for this node expired. Its adverts may continue: it cannot be preempted.
-            return (
-                self._take_over(router, lost, now)
-                if router.machine.defers
-                else TakeoverDecision(wait_for=_wait_unconditionally(lost))
-            )
+            if router.machine.defers:
+                return self._take_over(router, lost, now)
+            return TakeoverDecision(wait_for=_wait_unconditionally(lost))
         return self._take_over(router, lost, now) if self._seems_gone(router, lost) else TakeoverDecision()
 
     def _decide_with_fencing(self, router: Router, lost: PeerInstance, now: float) -> TakeoverDecision:
@@ -114,9 +112,8 @@ class FastTakeover:
     def _take_over(self, router: Router, lost: PeerInstance, now: float) -> TakeoverDecision:
         del self._peers.lost[router.instance.name]
         silence = f"{now - lost.peer.silent_since:.3g} s"
-        return TakeoverDecision(
-            take_over=Reason(Why.MASTER_TIMED_OUT, (lost.status.source, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
-        )
+        why = Reason(Why.MASTER_TIMED_OUT, (lost.status.source, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
+        return TakeoverDecision(take_over=why)
 
 
 def _wait_unconditionally(master: PeerInstance) -> ConfirmedMaster:

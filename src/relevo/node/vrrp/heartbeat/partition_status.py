@@ -3,9 +3,9 @@
 A heartbeat (``fsm.heartbeat``) has one ``InstanceStatus`` for each virtual router. Normally it contains the router's state and
 priority. During a partition each side probes by ARP (``reachability_probe``) and adds the results::
 
-    counterpart    the peer's router on the other side of the partition
-    together       whether the counterpart's host replies on this network
-    reach          whether this node reaches the clients
+    counterpart              the peer's router on the other side of the partition
+    counterpart_reachable    whether the counterpart's host replies on this network
+    reach                    whether this node reaches the clients
 
 Both nodes compute the master from the same two values (``fsm.split_brain_arbitration``), and so get the same result. This module
 does not change the state of a router: ``failover`` does.
@@ -37,9 +37,7 @@ class PartitionStatus:
 
     def __init__(self, context: VrrpContext, peers: HeartbeatPeers, prober: ReachabilityProber, quorum: QuorumAndFencing) -> None:
         self.yielded_by_reach: set[str] = set()
-        """The backups that stepped down for a master with better reachability. They must not preempt it, even with its
-        adverts.
-        """
+        """The backups that stepped down for a master with better reachability. They never preempt it, even with its adverts."""
         self._context = context
         self._peers = peers
         self._prober = prober
@@ -65,7 +63,7 @@ class PartitionStatus:
             reach = self._prober.reach(router.instance.interface)
             # False if the host cannot be probed: with ``None`` both nodes would wait for ever. False asserts nothing.
             together = self._prober.can_probe(hosts) and self._prober.any_reachable(hosts)
-        else:  # without a LAN, nodes that receive each other's heartbeats are together
+        else:  # without a LAN, a peer is reachable if its heartbeats arrive
             reach, together = Reachability.NOT_PROBED, bool(self._peers.instances_of(router))
         return replace(status, counterpart=counterpart.source, reach=reach, counterpart_reachable=together)
 

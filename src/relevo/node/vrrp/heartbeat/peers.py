@@ -50,10 +50,10 @@ class HeartbeatPeers:
     """
 
     def __init__(self) -> None:
-        self.by_address: dict[str, PeerLiveness] = {}  # by address; a lost peer stays, with its last reported state
+        self.by_address: dict[str, PeerLiveness] = {}  # a lost peer stays, with its last reported state
         self.numbers: dict[str, int] = {}
         self.lost: dict[str, PeerInstance] = {}
-        self._by_number: dict[int, list[PeerInstance]] = {}  # an index of ``directors``
+        self._by_number: dict[int, list[PeerInstance]] = {}  # an index of ``by_address``
 
     def configure(self, configuration: Configuration) -> None:
         """Select the routers that heartbeats cover."""

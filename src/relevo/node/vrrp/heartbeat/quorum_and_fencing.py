@@ -9,7 +9,7 @@ The configuration selects it:
 For each lost peer the script goes through these states; each of them ends when the peer is up again::
 
     fence() ─▶ running ── success ─▶ fenced
-                  └────── failure ─▶ pausing ── FENCE_AGAIN_S ─▶ ``fence`` may run the script again
+                  └────── failure ─▶ pausing ── FENCE_RETRY_S ─▶ ``fence`` may run the script again
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class _Fencing(NamedTuple):
 
 
 class QuorumAndFencing:
-    """Puts a node without quorum into FAULT, and runs the fence script. ``directors`` is the known state of the peers."""
+    """Puts a node without quorum into FAULT, and runs the fence script. ``peers`` is the known state of the peers."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (Fenced, PeerLiveness)
 
@@ -67,9 +67,7 @@ class QuorumAndFencing:
     # -- no_quorum_policy yield --------------------------------------------------------------------------------
 
     def configure(self, now: float) -> None:
-        """Start the grace period. A node that is in FAULT without quorum stays there, because a reload does not restore
-        quorum.
-        """
+        """Start the grace period. A node in FAULT without quorum stays there, because a reload does not restore quorum."""
         if self._context.configuration.directors.yields_without_proof and not self._context.faults:
             self._grace_ends_at = now + STARTUP_GRACE_S
 
@@ -102,12 +100,8 @@ class QuorumAndFencing:
         if unusable == self._unusable_witnesses:
             return []
         self._unusable_witnesses = unusable
-        why = (
-            f"{unusable} must be another host in the subnet of a non-virtual address on an instance's interface"
-            if unusable
-            else ""
-        )
-        return [raise_or_clear(Kind.NOT_IN_EFFECT, "witness", why)]
+        why = f"{unusable} must be another host in the subnet of a non-virtual address on an instance's interface"
+        return [raise_or_clear(Kind.NOT_IN_EFFECT, "witness", why if unusable else "")]
 
     # -- fence_script ------------------------------------------------------------------------------------------
 
@@ -150,7 +144,6 @@ class QuorumAndFencing:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         if not self._fencings:  # the usual case, and this is called after every input
             return self._grace_ends_at
         return earliest((self._grace_ends_at, *(fencing.retry_at for fencing in self._fencings.values())))

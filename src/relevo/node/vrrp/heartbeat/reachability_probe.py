@@ -3,11 +3,11 @@
 IP firewalls do not filter ARP, and a kernel replies regardless of its processes. The probes therefore provide two facts that
 heartbeats cannot:
 
-    answers(hosts)      whether a peer's host is on this network, although it is otherwise silent
-    reach(interface)    whether this node reaches the client side: a witness, or else a host from its neighbour table
+    any_reachable(hosts)    whether a peer's host is on this network, although it is otherwise silent
+    reach(interface)        whether this node reaches the client side: a witness, or else a host from its neighbour table
 
 Both are ``None`` while replies are pending, which must never be treated as "no". A changed result makes the engine reconcile. A
-node without its own IPv4 address on an interface cannot probe there: no reply ever arrives, and its reach is NOT_ASKED.
+node without its own IPv4 address on an interface cannot probe there: no reply ever arrives, and its reach is NOT_PROBED.
 """
 
 from __future__ import annotations
@@ -42,8 +42,6 @@ Host = tuple[str, str]
 
 
 class _Probe(msgspec.Struct):
-    """The probe state of one host."""
-
     probe_at: float
     unanswered: int = 0  # probes since its last reply
     reachable: bool | None = None  # ``None`` until it has replied or is considered unreachable
@@ -113,7 +111,7 @@ class ReachabilityProber:
         self._probes = {host: self._probes.get(host) or _Probe(now) for host in targets if host not in self._unprobed}
 
     def can_probe(self, hosts: Iterable[Host]) -> bool:
-        """Return whether these hosts can be probed, so that ``answers`` will have a result."""
+        """Return whether these hosts can be probed, so that ``any_reachable`` will have a result."""
         return self._unprobed.isdisjoint(hosts)
 
     def reprobe(self, now: float) -> None:
@@ -157,7 +155,6 @@ class ReachabilityProber:
         return Reachability.NOT_PROBED if interface in self._listed else None
 
     def receive(self, observed: AddressClaimed | NeighboursListed, now: float) -> list[Effect]:
-        """Process a reply, or the kernel's neighbour list."""
         if isinstance(observed, NeighboursListed):
             self._listed[observed.interface] = observed
             return []
@@ -170,7 +167,6 @@ class ReachabilityProber:
         return []
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         if not (self._probes or self._list_at):
             return None
         return min((*(probe.probe_at for probe in self._probes.values()), *self._list_at.values()))
@@ -194,9 +190,7 @@ class ReachabilityProber:
             probe.reachable = False
             self._context.needs_reconcile = True
         probe.unanswered += 1
-        probe.probe_at = now + (
-            REPROBE_S if probe.reachable is False else PROBE_INTERVAL_S
-        )  # an unreachable host is still probed: it may come back
+        probe.probe_at = now + (REPROBE_S if probe.reachable is False else PROBE_INTERVAL_S)  # an unreachable host may come back
 
     def _probe_effects(self, interface: str, address: str, virtual: frozenset[str]) -> list[Effect]:
         """Return the probe for a host, or none if it cannot be probed."""
