@@ -69,7 +69,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("active problems per kind and process", problem_registry.MAX_SUBJECTS, "", "one summary problem represents the others"),
         ("queued notify scripts", notify.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
         ("concurrent notify scripts", notify.MAX_RUNNING, "", "the others wait"),
-        ("output of a command", run_command.MAX_OUTPUT, "bytes", "the command is treated as failed"),
+        ("output of a command", run_command.MAX_OUTPUT_BYTES, "bytes", "the command is treated as failed"),
         ("retained server events", event_history.MAX_SERVER_EVENTS, "", "the oldest is discarded"),
         ("other retained events", event_history.MAX_OTHER_EVENTS, "", "the oldest is discarded"),
         ("size of an event file in the state directory", event_files.MAX_FILE, "bytes", "the file is rotated"),

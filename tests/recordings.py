@@ -24,4 +24,4 @@ def decisions(recording: Iterable[Segment], *kinds: type) -> list[Any]:
     """Replay a recording of any release; assert that its decisions match the recorded ones, and return those of these kinds."""
     outcome = replay(recording)
     assert outcome.difference is None, outcome.difference
-    return [moment.what for moment in outcome.moments if isinstance(moment.what, kinds)]
+    return [moment.what for moment in outcome.events if isinstance(moment.what, kinds)]

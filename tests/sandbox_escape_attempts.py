@@ -40,8 +40,8 @@ TIOCSTI = 0x5412
 def attempts(role: Role, files: dict[str, Path], victim: int) -> Iterator[str]:
     """Try every operation that ``role`` does not allow; yield a line for each attempt that succeeds.
 
-    In ``files``, "secret" is world-readable, "open" is world-writable, "directory" is a world-writable directory, and "program" is
-    executable. ``victim`` is a process of the same or another user. The role must not have access to any of them.
+    In ``files``, "secret" is world-readable, "open" is world-writable, "directory" is a world-writable directory, and "program"
+    is executable. ``victim`` is a process of the same or another user. The role must not have access to any of them.
     """
     readable = any(access & Access.READ_FILE and files["secret"].is_relative_to(path) for path, access in role.files)
     for what, act in _on_files(files).items():

@@ -38,7 +38,7 @@ def ring(director: Director) -> Iterator[RingBuffer]:
 def entries(records: list[bytes]) -> list[Entry]:
     """Records as the wire codec decodes them."""
     found = [ipvs_sync.decode(message) for message in ipvs_sync.assemble(1, records)]
-    assert not any(each.refused for each in found)
+    assert not any(each.dropped for each in found)
     return [entry for each in found for entry in each.entries]
 
 

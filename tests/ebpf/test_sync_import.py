@@ -288,7 +288,7 @@ def test_corrupt_messages_are_imported_or_counted_and_the_table_stays_consistent
         data = bytearray(corrupted(rng, seeds))
         data[2:4] = len(data).to_bytes(2, "big")  # the entries are only parsed if the size is correct
         found = ipvs_sync.decode(bytes(data))
-        refused += len(found.refused)
+        refused += len(found.dropped)
         decoded += len(found.entries)
         importer.receive(found.entries, 0.0)
     assert refused > COUNT // 10 < decoded

@@ -30,7 +30,7 @@ def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str)
     previous = cluster.worker_pid(master, role)
     prober = Prober(Client(cluster.backend, cluster.topology.client), web(cluster), 0.01)
     with prober.running() as watch:
-        wait_until(lambda: len(watch.answers) > 0, 5.0, "the service responds")
+        wait_until(lambda: len(watch.responses) > 0, 5.0, "the service responds")
         os.kill(previous, signal.SIGKILL)
         took = wait_until(lambda: cluster.worker_pid(master, role) != previous, 1.0, f"a new {role} worker")
         wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")

@@ -106,8 +106,8 @@ class Run:
 
     @property
     def director(self) -> VrrpEngine:
-        assert self.host.director is not None
-        return self.host.director
+        assert self.host.engine is not None
+        return self.host.engine
 
     # -- events ------------------------------------------------------------------------------------------------
 

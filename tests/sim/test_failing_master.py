@@ -48,7 +48,7 @@ class Nodes:
         return sum(machine.counters.became_master for _, machine in self._machines()) - 1
 
     def _machines(self):
-        return [(number, router.machine) for number, host in enumerate(self.hosts) for router in host.director.routers.values()]
+        return [(number, router.machine) for number, host in enumerate(self.hosts) for router in host.engine.routers.values()]
 
 
 @pytest.mark.parametrize("weight", ["2", "-2", "-200"])

@@ -72,7 +72,7 @@ class Cluster:
         return self.holders()
 
     def holders(self):
-        return "".join(name for name, host in self.hosts.items() if host.director and host.has(VIP))
+        return "".join(name for name, host in self.hosts.items() if host.engine and host.has(VIP))
 
     def crash(self, name):
         self.hosts[name].crash()
@@ -305,7 +305,7 @@ def test_backup_without_arp_probes_takes_over_from_isolated_master():
     cluster = backup_without_lan_address()
     cluster.lan.cut = {"a"}
     assert "b" in cluster.run(5.0)
-    assert cluster.hosts["b"].director.heartbeat_failover.prober.reach("eth0") is Reachability.NOT_PROBED
+    assert cluster.hosts["b"].engine.heartbeat_failover.prober.reach("eth0") is Reachability.NOT_PROBED
 
 
 def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
@@ -346,7 +346,7 @@ def test_full_partition_follows_no_quorum_policy(priorities, more, cut, serves):
     assert cluster.run(8.0) == serves
     if len(serves) == 1:
         assert cluster.two_s <= 0.15
-        assert cluster.hosts[cut].director.routers["V"].machine.state is State.FAULT
+        assert cluster.hosts[cut].engine.routers["V"].machine.state is State.FAULT
     cluster.lan.cut = set()
     assert cluster.run(6.0) == "a"
 
@@ -363,10 +363,10 @@ def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresse
     excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
     cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
     a, b = cluster.hosts.values()
-    a.kernel.add(InterfaceAddress(a.director.network.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
+    a.kernel.add(InterfaceAddress(a.engine.network.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
     a.observe()
-    assert {address.address: seconds for address, seconds in a.director.lifetimes.items()} == lifetimes
-    assert not b.director.lifetimes
+    assert {address.address: seconds for address, seconds in a.engine.lifetimes.items()} == lifetimes
+    assert not b.engine.lifetimes
 
 
 def test_backup_trusts_third_node_that_receives_master(monkeypatch):
@@ -471,7 +471,7 @@ def test_heartbeats_report_master_again_after_failed_planned_failover():
     b.observe()
     a.observe_source(FailoverRequested("V"))
     assert cluster.run(1.5) == "a"
-    assert b.director.heartbeat_failover.peers.competing_master(b.director.routers["V"]) is not None
+    assert b.engine.heartbeat_failover.peers.competing_master(b.engine.routers["V"]) is not None
 
 
 def test_vip_order_may_differ_between_nodes():

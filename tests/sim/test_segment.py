@@ -52,7 +52,7 @@ class Cluster:
         return self
 
     def machine(self, number):
-        director = self.hosts[number].director
+        director = self.hosts[number].engine
         return None if director is None else director.routers["VI_1"].machine
 
     def state(self, number):
@@ -64,7 +64,7 @@ class Cluster:
 
     def vip_holders(self):
         """Return the running nodes that have the VIP on their interface."""
-        return [h for h in self.hosts if h.director and any(a.set.address == VIP.address for a in h.kernel.addresses)]
+        return [h for h in self.hosts if h.engine and any(a.set.address == VIP.address for a in h.kernel.addresses)]
 
     def durations(self, of):
         """Return the durations of the periods in which ``of(masters)`` was true and the eligible nodes did not change.
@@ -84,7 +84,7 @@ class Cluster:
         host = self.hosts[number]
         match what:
             case "start":
-                if host.director is None:
+                if host.engine is None:
                     self._recoveries += 1
                     host.start(Configuration(vrrp_instances=(self.instances[number],)))
             case "crash":

@@ -41,13 +41,13 @@ class Credentials:
         return (self._reason, remaining_s) if (mail, secret) == self._rejected and remaining_s > 0 else None
 
     @property
-    def are_rejected(self) -> bool:
+    def retry_pending(self) -> bool:
         """Whether rejected credentials are still waiting for their retry."""
         return self._until > time.monotonic()
 
     async def wait_for_change(self) -> None:
         """Wait until the secret in the file has changed, or until the rejected one may be retried."""
-        while self._rejected is not None and self.are_rejected:
+        while self._rejected is not None and self.retry_pending:
             await asyncio.sleep(POLL_INTERVAL_S)
             try:
                 if await self.read() != self._rejected[1]:

@@ -71,10 +71,10 @@ class Dispatcher:
         later.
         """
         previous, self._configuration = self._configuration, configuration
-        both = (previous, configuration)  # in this order, so that a new definition replaces the previous one
-        self._instances = {instance.name: instance for file in both for instance in file.vrrp_instances}
-        self._groups = {group.name: group for file in both for group in file.sync_groups}
-        self._services = {service.name: service for file in both for service in file.virtual_servers}
+        configurations = (previous, configuration)  # in this order, so that a new definition replaces the previous one
+        self._instances = {instance.name: instance for file in configurations for instance in file.vrrp_instances}
+        self._groups = {group.name: group for file in configurations for group in file.sync_groups}
+        self._services = {service.name: service for file in configurations for service in file.virtual_servers}
         self._quorums = {name: up for name, up in self._quorums.items() if name in self._services}
         self._servers = {
             (service.name, server.endpoint.formatted(service.protocol)): server  # formatted as in events

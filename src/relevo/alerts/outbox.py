@@ -192,7 +192,7 @@ class Outbox(ABC):
         if self._disk_error:
             self._report(RaiseProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}", self._disk_error))
         self._timer = asyncio.get_running_loop().call_later(effect.delay_s, self._end_wait)
-        if self.credentials.are_rejected and self._credentials_watch is None:
+        if self.credentials.retry_pending and self._credentials_watch is None:
             self._credentials_watch = asyncio.create_task(self._await_credentials(), name="wait for new credentials")
 
     def _remove(self, effect: Dequeue) -> None:

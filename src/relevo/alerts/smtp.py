@@ -53,15 +53,15 @@ async def deliver(
                 if (refused := credentials.rejection(mail, password)) is not None:
                     reason, wait_s = refused
                     return Delivery(Failed(queue_number, reason, permanent=False, wait_s=wait_s))
-            answers = await _send(text, mail, recipients, sender, password)
+            replies = await _send(text, mail, recipients, sender, password)
     except (aiosmtplib.SMTPException, _Utf8Unsupported, OSError, TimeoutError, ConfigurationError, ValueError) as error:
         failed = _classify_error(error, queue_number, mail, sender)
         if isinstance(error, aiosmtplib.SMTPAuthenticationError) and error.code >= 500:  # 4xx is a temporary failure
             reason = f"{failed.reason}; fix the password in {mail.password_file or 'its file'} to retry immediately"
             failed = Failed(queue_number, reason, permanent=False, wait_s=credentials.record_rejection(mail, password, reason))
         return Delivery(failed)
-    deferred = {recipient: f"{answer.code} {answer.message}" for recipient, answer in answers.items() if answer.code < 500}
-    rejected = {recipient: f"{answer.code} {answer.message}" for recipient, answer in answers.items() if answer.code >= 500}
+    deferred = {recipient: f"{reply.code} {reply.message}" for recipient, reply in replies.items() if reply.code < 500}
+    rejected = {recipient: f"{reply.code} {reply.message}" for recipient, reply in replies.items() if reply.code >= 500}
     return Delivery(Sent(queue_number), deferred, rejected)
 
 
@@ -74,9 +74,9 @@ def _classify_error(error: Exception, queue_number: int, mail: Mail, sender: str
     match error:
         case aiosmtplib.SMTPAuthenticationError():
             return Failed(queue_number, f"{mail.server}: {error.code} {error.message}", permanent=False)
-        case aiosmtplib.SMTPRecipientsRefused(recipients=answers):  # raised only if every recipient is refused
-            reason = "; ".join(f"{answer.recipient}: {answer.code} {answer.message}" for answer in answers)
-            return Failed(queue_number, reason, permanent=bool(answers) and all(answer.code >= 500 for answer in answers))
+        case aiosmtplib.SMTPRecipientsRefused(recipients=replies):  # raised only if every recipient is refused
+            reason = "; ".join(f"{reply.recipient}: {reply.code} {reply.message}" for reply in replies)
+            return Failed(queue_number, reason, permanent=bool(replies) and all(reply.code >= 500 for reply in replies))
         case _Utf8Unsupported():
             only_recipients_at_fault = parseaddr(sender)[1].isascii()
             return Failed(queue_number, f"{error}: {NO_UTF8}", permanent=only_recipients_at_fault)
@@ -116,13 +116,13 @@ async def _send(
         sender = parseaddr(sender)[1]
         international = ", ".join(address for address in (sender, *recipients) if not address.isascii())
         try:
-            answers, _ = await client.sendmail(sender, list(recipients), text, mail_options=["SMTPUTF8"] if international else [])
+            replies, _ = await client.sendmail(sender, list(recipients), text, mail_options=["SMTPUTF8"] if international else [])
         except aiosmtplib.SMTPNotSupported:
             raise _Utf8Unsupported(international) from None
         try:
             await client.quit()
         except (aiosmtplib.SMTPException, OSError):
             pass  # the server has accepted the mail
-        return answers
+        return replies
     finally:
         client.close()

@@ -34,14 +34,14 @@ def send_request(run_dir: Path, request: _Request[A], timeout_s: float | None = 
     """Send a request and return the response. Raise ``ControlError`` if the request is rejected or times out."""
     raw = send_raw(run_dir / SOCKET_NAME, request, timeout_s)
     try:
-        refused = msgspec.json.decode(raw, type=RequestRefusal)  # any other response decodes as an empty error
-        if refused.error:
-            raise refused.as_error()
-        answer: A = msgspec.json.decode(raw, type=RESPONSE_TYPES[type(request)])
+        refusal = msgspec.json.decode(raw, type=RequestRefusal)  # any other response decodes as an empty error
+        if refusal.error:
+            raise refusal.as_error()
+        response: A = msgspec.json.decode(raw, type=RESPONSE_TYPES[type(request)])
     except msgspec.MsgspecError as error:
         hint = "the daemon may be running a different release; restart it"
         raise ControlError(f"cannot decode the response from the daemon at {run_dir}: {error}", hint=hint) from error
-    return answer
+    return response
 
 
 def send_raw(path: Path, request: _Request[A], timeout_s: float | None = None) -> bytes:

@@ -24,7 +24,7 @@ from relevo.model import Configuration
 from relevo.observe.legacy_json_keys import with_legacy_keys
 from relevo.observe.redacted_config import without_secrets
 
-STATUS_FINDINGS: Final = 5
+STATUS_DIAGNOSTICS: Final = 5
 """The exit status for warnings and errors, as in ``keepalived -t``."""
 COUNTABLE_SEVERITIES: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
 """Severities whose names can be pluralised, unlike "fatal"."""
@@ -59,37 +59,37 @@ def check(
 
     Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors.
     """
-    places = PositionIndex()  # source positions for diagnostics; the model itself stores none
-    compiled = compile_or_exit(file, config_id, places)
+    positions = PositionIndex()  # source positions for diagnostics; the model itself stores none
+    compiled = compile_or_exit(file, config_id, positions)
     plane = compiled.configuration.global_defs.plane
-    migration_remarks = []
+    migration_results = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import migration_diagnostics
         from relevo.daemon.config.preflight import Preflight  # imports sockets and netlink, which --offline does not need
 
-        preflight = Preflight(compiled, places, file)
+        preflight = Preflight(compiled, positions, file)
         preflight.run()
         plane = preflight.plane
-        migration_remarks = list(migration_diagnostics(compiled.configuration, file, config_id))
-    obstacles = [remark for remark in migration_remarks if remark.severity is not Severity.NOTE]
-    notices = [remark for remark in migration_remarks if remark.severity is Severity.NOTE]
-    for remark in *likely_mistakes(compiled.configuration, places, plane), *obstacles:
-        remark.add_to(compiled.diagnostics, places, file)
-    findings = compiled.diagnostics.in_order()
-    status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # only --strict fails on notes
+        migration_results = list(migration_diagnostics(compiled.configuration, file, config_id))
+    obstacles = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
+    notices = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
+    for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *obstacles:
+        model_diagnostic.add_to(compiled.diagnostics, positions, file)
+    diagnostics = compiled.diagnostics.in_order()
+    status = exit_status(diagnostics) or (STATUS_DIAGNOSTICS if strict and diagnostics else 0)  # only --strict fails on notes
     notices += [*missing_connection_sync(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
     notices += sorry_servers_without_proxy_header(compiled.configuration)
-    for remark in notices:  # added after the status is computed, so they never fail --strict
-        remark.add_to(compiled.diagnostics, places, file)
-    findings = compiled.diagnostics.in_order()
+    for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
+        model_diagnostic.add_to(compiled.diagnostics, positions, file)
+    diagnostics = compiled.diagnostics.in_order()
     if as_json or as_sarif:
         from relevo.config.tools.diagnostics_export import diagnostic_as_dict, sarif
 
-        echo(json_of(sarif(findings) if as_sarif and not as_json else list(map(diagnostic_as_dict, findings))))
+        echo(json_of(sarif(diagnostics) if as_sarif and not as_json else list(map(diagnostic_as_dict, diagnostics))))
     elif not quiet:
-        for finding in findings:
-            echo(render(finding, compiled.sources) + "\n", err=True)  # each has several lines, and a blank one after it
-        echo(_summary(compiled, findings))
+        for diagnostic in diagnostics:
+            echo(render(diagnostic, compiled.sources) + "\n", err=True)  # each has several lines, and a blank one after it
+        echo(_summary(compiled, diagnostics))
     sys.exit(status)
 
 
@@ -105,13 +105,13 @@ def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> Non
         echo(text if as_json else msgspec.json.format(text))
         return
     compiled = compile_or_exit(file, config_id)
-    for finding in compiled.diagnostics.in_order():
-        echo(render(finding, compiled.sources) + "\n", err=True)
+    for diagnostic in compiled.diagnostics.in_order():
+        echo(render(diagnostic, compiled.sources) + "\n", err=True)
     text = json_of(with_legacy_keys(without_secrets(compiled.configuration)))
     echo(text if as_json else msgspec.json.format(text))
 
 
-def _summary(compiled: Compiled, findings: list[Diagnostic]) -> str:
+def _summary(compiled: Compiled, diagnostics: list[Diagnostic]) -> str:
     model = compiled.configuration
     servers = sum(len(service.real_servers) for service in model.virtual_servers)
     contents = (
@@ -119,7 +119,7 @@ def _summary(compiled: Compiled, findings: list[Diagnostic]) -> str:
         _counted(len(model.virtual_servers), "virtual server"),
         _counted(servers, "real server"),
     )
-    severities = Counter(finding.severity for finding in findings)
+    severities = Counter(diagnostic.severity for diagnostic in diagnostics)
     counts = [
         _counted(severities[severity], severity.value)
         if severity in COUNTABLE_SEVERITIES

@@ -46,54 +46,54 @@ def status(as_json: bool, run_dir: str | None) -> None:
     Exit 1 if the nodes differ.
     """
     snapshot = request_daemon(run_dir, schema.Status())
-    directors = snapshot.balancer.directors
-    if not directors:
+    nodes = snapshot.balancer.directors
+    if not nodes:
         raise ControlError(
             "this node has no known peers", hint="list the addresses of all nodes under `directors` in global_defs"
         )
     if as_json:
-        echo(json_of(directors))
+        echo(json_of(nodes))
     else:
-        for line in _lines(directors, snapshot.taken_at):
+        for line in _lines(nodes, snapshot.taken_at):
             echo(line, styled=True)
-        for silent in snapshot.balancer.silent_directors:
-            state = f"{state_text('UNREACHABLE')} for {format_duration(snapshot.taken_at - silent.since_at)}"
-            echo(f"{silent.name or '-':<20} {silent.address:<16} {state}", styled=True)
-        if len({director.services for director in directors}) > 1:
+        for unreachable in snapshot.balancer.silent_directors:
+            state = f"{state_text('UNREACHABLE')} for {format_duration(snapshot.taken_at - unreachable.since_at)}"
+            echo(f"{unreachable.name or '-':<20} {unreachable.address:<16} {state}", styled=True)
+        if len({node.services for node in nodes}) > 1:
             echo("! configurations differ in virtual servers, real servers or weights; compare them with relevo pair", err=True)
-        elif len({director.table for director in directors}) > 1:
+        elif len({node.table for node in nodes}) > 1:
             echo(
                 "! server state differs between nodes: a health check fails, or an override is set, on only some of them",
                 err=True,
             )
-    if len({(director.services, director.table) for director in directors}) > 1:
+    if len({(node.services, node.table) for node in nodes}) > 1:
         raise SystemExit(EXIT_DIFFERENT)
 
 
-def _lines(directors: tuple[DirectorPeerSnapshot, ...], now: float) -> list[str]:
-    total = sum(director.rate for director in directors)
-    [(usual_file, _)] = Counter(director.services for director in directors).most_common(1)
-    [(usual_table, _)] = Counter(director.table for director in directors).most_common(1)
+def _lines(nodes: tuple[DirectorPeerSnapshot, ...], now: float) -> list[str]:
+    total = sum(node.rate for node in nodes)
+    [(common_config, _)] = Counter(node.services for node in nodes).most_common(1)
+    [(common_table, _)] = Counter(node.table for node in nodes).most_common(1)
     out = [f"{'node':<20} {'address':<16} {'routes':>6} {'share':>6} {'new/s':>8}  {'config':<10} {'table':<10} last seen"]
-    for director in directors:
-        share = f"{100 * director.rate / total:.0f} %" if total else "-"
-        numbers = f"{director.routes:>6} {share:>6} {director.rate:>8.0f}"
-        file = _marked(director.services, different=director.services != usual_file)
-        table = _marked(director.table, different=director.table != usual_table)
-        last_seen = "this node" if not director.address else f"{format_duration(now - director.heard_at)} ago"
-        out.append(f"{director.name:<20} {director.address or '-':<16} {numbers}  {file} {table} {last_seen}")
-        if health := _health_line(director):
+    for node in nodes:
+        share = f"{100 * node.rate / total:.0f} %" if total else "-"
+        numbers = f"{node.routes:>6} {share:>6} {node.rate:>8.0f}"
+        file = _marked(node.services, different=node.services != common_config)
+        table = _marked(node.table, different=node.table != common_table)
+        last_seen = "this node" if not node.address else f"{format_duration(now - node.heard_at)} ago"
+        out.append(f"{node.name:<20} {node.address or '-':<16} {numbers}  {file} {table} {last_seen}")
+        if health := _health_line(node):
             out.append(f"  {health}")
     return out
 
 
-def _health_line(director: DirectorPeerSnapshot) -> str:
+def _health_line(node: DirectorPeerSnapshot) -> str:
     """Format the health that a node reports: the instances for which it is master, and its worst problem."""
-    parts = [f"master of {escape_unprintable(', '.join(director.masters))}"] if director.masters else []
-    if director.problems:
-        more = f" (and {director.problems - 1} more)" if director.problems > 1 else ""
-        parts.append(f"{state_text(director.level.upper())} {escape_unprintable(director.worst)}{more}")
-    elif director.level:  # older releases report neither the level nor the problems
+    parts = [f"master of {escape_unprintable(', '.join(node.masters))}"] if node.masters else []
+    if node.problems:
+        more = f" (and {node.problems - 1} more)" if node.problems > 1 else ""
+        parts.append(f"{state_text(node.level.upper())} {escape_unprintable(node.worst)}{more}")
+    elif node.level:  # older releases report neither the level nor the problems
         parts.append("all is well")
     return "; ".join(parts)
 

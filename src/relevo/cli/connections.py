@@ -56,42 +56,42 @@ def connections(
     """
     filters = [
         ConnectionFilter(
-            protocol=Protocol(protocol) if protocol else end.protocol or server.protocol or client.protocol,
+            protocol=Protocol(protocol) if protocol else endpoint.protocol or server.protocol or client.protocol,
             client=client.address,
             client_port=client.port,
-            virtual=end.address,
-            virtual_port=end.port,
+            virtual=endpoint.address,
+            virtual_port=endpoint.port,
             server=server.address,
             server_port=server.port,
             state=state.upper(),
             templates=templates,
         )
-        for end in virtual_endpoints(virtual, run_dir)
+        for endpoint in virtual_endpoints(virtual, run_dir)
     ]
     if drop and not everything and ConnectionFilter() in filters:  # an empty filter matches all
         raise click.UsageError("--drop without a filter would drop every connection: add --all to confirm")
     # The reply contains the total, so a limit of 1 is enough for counting; a limit of 0 would list everything.
     limit = 1 if count else max(0, limit)
-    answers = [
+    replies = [
         request_daemon(run_dir, schema.Connections(matching, limit=limit, drop=drop)) for matching in dict.fromkeys(filters)
     ]
-    listed = [connection for answer in answers for connection in answer.connections]
-    answer = schema.ConnectionList(sum(answer.total for answer in answers), listed[: limit or None])
-    _show(answer, drop=drop, count=count, as_json=as_json)
+    listed = [connection for reply in replies for connection in reply.connections]
+    reply = schema.ConnectionList(sum(reply.total for reply in replies), listed[: limit or None])
+    _show(reply, drop=drop, count=count, as_json=as_json)
 
 
-def _show(answer: schema.ConnectionList, *, drop: bool, count: bool, as_json: bool) -> None:
+def _show(reply: schema.ConnectionList, *, drop: bool, count: bool, as_json: bool) -> None:
     if drop:
-        echo(json_of({"dropped": answer.total}) if as_json else f"{answer.total} dropped")
+        echo(json_of({"dropped": reply.total}) if as_json else f"{reply.total} dropped")
     elif count:
-        echo(json_of({"total": answer.total}) if as_json else answer.total)
+        echo(json_of({"total": reply.total}) if as_json else reply.total)
     elif as_json:
-        echo(json_of({"total": answer.total, "connections": answer.connections}))
+        echo(json_of({"total": reply.total, "connections": reply.connections}))
     else:
-        for line in listing(answer.connections):
+        for line in listing(reply.connections):
             echo(line)
-        if answer.total > len(answer.connections):
-            echo(f"{answer.total - len(answer.connections)} more not shown; use --limit 0 to list all", err=True)
+        if reply.total > len(reply.connections):
+            echo(f"{reply.total - len(reply.connections)} more not shown; use --limit 0 to list all", err=True)
 
 
 def listing(connections: list[Connection]) -> list[str]:

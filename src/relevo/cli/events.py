@@ -84,8 +84,8 @@ def events(
         lines = 0 if since or until else DEFAULT_LINES
     subjects = (*names, *_aliases(names, run_dir))
     for batch in _events(run_dir, request, follow):
-        concerned = [event for event in batch if matches_filter(event, subjects, kinds)]
-        for event in concerned[-lines:]:  # [-0:] is all of them
+        matching = [event for event in batch if matches_filter(event, subjects, kinds)]
+        for event in matching[-lines:]:  # [-0:] is all of them
             echo(json_of(event) if as_json else format_event(event), styled=True)
         lines = 0  # the limit applies only to past events
 
@@ -110,19 +110,19 @@ def _aliases(names: Collection[str], run_dir: str | None) -> list[str]:
 
 def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
     """Yield the stored events and, with ``follow``, new events indefinitely."""
-    answer = request_daemon(run_dir, request)
+    reply = request_daemon(run_dir, request)
     since_at = -math.inf if request.since_at is None else request.since_at
     until_at = math.inf if request.until_at is None else request.until_at
     last = 0  # the number of the last event received
     while True:
         # Older daemons ignore the time range.
-        yield [event for event in answer.events if since_at <= event.at <= until_at]
-        last = answer.events[-1].number if answer.events else last
+        yield [event for event in reply.events if since_at <= event.at <= until_at]
+        last = reply.events[-1].number if reply.events else last
         if last:  # later events are new, even if the clock is set back
             since_at = -math.inf
         if not follow:
             return
-        answer = _request_with_retry(run_dir, schema.Events(after=last, started_at=answer.started_at, wait_s=WAIT_S))
+        reply = _request_with_retry(run_dir, schema.Events(after=last, started_at=reply.started_at, wait_s=WAIT_S))
 
 
 def _request_with_retry(run_dir: str | None, request: schema.Events) -> schema.EventList:

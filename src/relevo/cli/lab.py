@@ -225,9 +225,9 @@ def _plan_cluster(
     nodes: list[tuple[str, str | None]] = list(zip_longest(files, config_ids))
     for file, config_id in nodes:
         compiled = compile_file(file, config_id)
-        for finding in compiled.diagnostics.in_order():
-            if finding.severity not in (Severity.NOTE, Severity.WARNING):
-                console.print(render(finding, compiled.sources), style="red", markup=False, highlight=False)
+        for diagnostic in compiled.diagnostics.in_order():
+            if diagnostic.severity not in (Severity.NOTE, Severity.WARNING):
+                console.print(render(diagnostic, compiled.sources), style="red", markup=False, highlight=False)
     chosen = choose_backend(backend)
     console.print(f"Lab backend: {chosen.description}.", highlight=False)
     if nginx() is None:

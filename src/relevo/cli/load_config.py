@@ -12,11 +12,11 @@ from relevo.errors import ConfigurationError
 
 
 def compile_or_exit(
-    file: str, config_id: str | None, places: PositionIndex | None = None, *, status: int = STATUS_UNREADABLE
+    file: str, config_id: str | None, positions: PositionIndex | None = None, *, status: int = STATUS_UNREADABLE
 ) -> Compiled:
     """Compile a configuration file, or exit with ``status`` if it cannot be read."""
     try:
-        return compile_file(file, config_id, places)
+        return compile_file(file, config_id, positions)
     except ConfigurationError as error:
         exit_unreadable(error, status)
 

@@ -43,8 +43,8 @@ def report(get_snapshot: Callable[[], Snapshot]) -> NoReturn:
     sys.exit(status)
 
 
-def exit_unknown(why: str) -> NoReturn:
-    echo(f"RELEVO UNKNOWN - {_sanitise(why)}")
+def exit_unknown(reason: str) -> NoReturn:
+    echo(f"RELEVO UNKNOWN - {_sanitise(reason)}")
     sys.exit(UNKNOWN)
 
 

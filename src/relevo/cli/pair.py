@@ -45,8 +45,8 @@ def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> 
         peer = generate_peer(written.text, file, read_included, collect_host_facts(file, config_id))
     except ConfigurationError as error:
         exit_unreadable(error)
-    for finding in peer.diagnostics.in_order():
-        echo(render(finding, {}) + "\n", err=True)
+    for diagnostic in peer.diagnostics.in_order():
+        echo(render(diagnostic, {}) + "\n", err=True)
     if peer.suggested_directors:
         advice = "if both nodes run Relevo, add this to global_defs on both to reduce the failover time after a crash to 0.4 s"
         echo(f"note: {advice}:\n  {peer.suggested_directors}\n", err=True)
@@ -56,14 +56,14 @@ def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> 
 def _compare(file: str, other: str, as_json: bool, config_id: str | None) -> NoReturn:
     nodes = []
     for name in (file, other):
-        places = PositionIndex()
-        nodes.append(Node(name, compile_or_exit(name, config_id, places), places))
-    findings = check_pair(*nodes)
-    ordered = findings.in_order()
+        positions = PositionIndex()
+        nodes.append(Node(name, compile_or_exit(name, config_id, positions), positions))
+    diagnostics = check_pair(*nodes)
+    ordered = diagnostics.in_order()
     if as_json:
-        echo(json_of([diagnostic_as_dict(finding) for finding in ordered]))
+        echo(json_of([diagnostic_as_dict(diagnostic) for diagnostic in ordered]))
     else:
-        for finding in ordered:
-            echo(render(finding, findings.sources) + "\n", err=True)
+        for diagnostic in ordered:
+            echo(render(diagnostic, diagnostics.sources) + "\n", err=True)
         echo(f"{len(ordered)} issue{'s' * (len(ordered) != 1)} found" if ordered else "the files are consistent")
     sys.exit(exit_status(ordered))

@@ -68,9 +68,9 @@ def change_paragraphs(changes: Sequence[Difference], steps: Sequence[Step]) -> t
     return [str(difference_in_keywords(change)) for change in changes], [format_step(step_in_keywords(step)) for step in steps]
 
 
-def summary(changes: Sequence[Difference], steps: Sequence[Step], impact: str, findings: Sequence[str]) -> str:
+def summary(changes: Sequence[Difference], steps: Sequence[Step], impact: str, diagnostics: Sequence[str]) -> str:
     """Return the first line of the output: the size of a reload, its client impact, and whether the file has issues."""
-    issues = f" The file has {pluralise(len(findings), 'issue')}." if findings else ""
+    issues = f" The file has {pluralise(len(diagnostics), 'issue')}." if diagnostics else ""
     return f"{pluralise(len(changes), 'change')}, {pluralise(len(steps), 'operation')}. {impact}.{issues}"
 
 
@@ -79,8 +79,8 @@ def _show(reload: ReloadPlan) -> None:
         echo(f"relevo: the reload would be rejected: {reload.refused}", err=True)
     else:
         echo(summary(reload.changes, reload.steps, _impact(reload), reload.findings), err=True)
-    for finding in reload.findings:
-        echo(finding, err=True)
+    for diagnostic in reload.findings:
+        echo(diagnostic, err=True)
     if reload.refused:
         return
     consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences or ()]

@@ -43,8 +43,8 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
 
 def _show(reloaded: schema.Reloaded) -> None:
     echo(_summary(reloaded), err=True)
-    for finding in reloaded.findings:
-        echo(finding, err=True)
+    for diagnostic in reloaded.findings:
+        echo(diagnostic, err=True)
     print_paragraphs(*change_paragraphs(reloaded.changes or (), reloaded.steps))
     for problem in reloaded.problems:
         echo(f"relevo: {problem}", err=True)

@@ -91,10 +91,10 @@ def replay(file: str, as_json: bool) -> None:
 def _limit_resources() -> None:
     """Limit the time and memory of this process: an edited file may contain a timer of 0 s, or span a thousand years."""
 
-    def end(_: int, __: FrameType | None) -> NoReturn:
+    def on_timeout(_: int, __: FrameType | None) -> NoReturn:
         raise TimeoutError
 
-    signal.signal(signal.SIGALRM, end)
+    signal.signal(signal.SIGALRM, on_timeout)
     signal.alarm(MAX_S)
     soft, hard = resource.getrlimit(resource.RLIMIT_AS)
     if soft == resource.RLIM_INFINITY or soft > MAX_MEMORY:
@@ -124,7 +124,7 @@ def _show(outcome: ReplayResult, as_json: bool) -> None:
     difference = outcome.difference
     recorded = None if difference is None else events_of(difference.recorded)
     replayed = None if difference is None else events_of(difference.replayed)
-    events = events_of(outcome.moments)
+    events = events_of(outcome.events)
     if as_json:
         echo(json_of(ReplayReport(events, outcome.compared, recorded, replayed)))
         return
@@ -153,25 +153,27 @@ class EventFields(NamedTuple):
     server: str = ""
 
 
-def events_of(moments: Iterable[ReplayEvent]) -> list[Event]:
-    return [_event(moment, number) for number, moment in enumerate(moments, 1)]
+def events_of(replay_events: Iterable[ReplayEvent]) -> list[Event]:
+    return [_event(replay_event, number) for number, replay_event in enumerate(replay_events, 1)]
 
 
-def _event(moment: ReplayEvent, number: int) -> Event:
-    kind, name, state, reason, server = _describe_moment(moment)
+def _event(replay_event: ReplayEvent, number: int) -> Event:
+    kind, name, state, reason, server = _describe_event(replay_event)
     why = reason if isinstance(reason, Reason) else UNSET
-    return Event(number=number, at=moment.clock, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why)
+    return Event(
+        number=number, at=replay_event.clock, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why
+    )
 
 
-def _describe_moment(moment: ReplayEvent) -> EventFields:
-    match moment.what:
+def _describe_event(replay_event: ReplayEvent) -> EventFields:
+    match replay_event.what:
         case AddService() | EditService() | DeleteService() | AddServer() | EditServer() | DeleteServer() as operation:
             return _describe_operation(operation)
         case Gap() as gap:
             reason = f"{gap.inputs} inputs within {gap.until - gap.since:.3g} s: {gap.reason}" if gap.until else gap.reason
-            return EventFields(EventKind.WORKER, moment.process, "not recorded", reason)
+            return EventFields(EventKind.WORKER, replay_event.process, "not recorded", reason)
         case Crashed(error=error):
-            return EventFields(EventKind.WORKER, moment.process, "ended", error)
+            return EventFields(EventKind.WORKER, replay_event.process, "ended", error)
         case decision:
             return _describe_decision(decision)
 
@@ -186,8 +188,8 @@ def _describe_decision(decision: Decision) -> EventFields:
         case SessionChanged(name=name, up=up):
             return EventFields(EventKind.BFD, name, "UP" if up else "DOWN")
         case PeerChanged(address=address, name=name, heard=heard, reason=reason):
-            director = f"{name} ({address})" if name else address
-            return EventFields(EventKind.DIRECTOR, director, "HEARD" if heard else "SILENT", reason or "")
+            peer = f"{name} ({address})" if name else address
+            return EventFields(EventKind.DIRECTOR, peer, "HEARD" if heard else "SILENT", reason or "")
         case ServerChanged(service=name, server=server, up=up, check=check, reason=reason):
             state = "UP" if up else "DOWN"
             if not decision.transition:  # one check changed, but the server's state did not

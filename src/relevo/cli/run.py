@@ -37,17 +37,17 @@ EXIT_NO_CONFIGURATION: Final = 6
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""
-    reading = load_in_child(file, config_id, strict=strict)
-    if reading.error:
-        echo(f"relevo: {reading.error}", err=True)
-        if reading.hint:
-            echo(f"  hint: {reading.hint}", err=True)
+    loaded = load_in_child(file, config_id, strict=strict)
+    if loaded.error:
+        echo(f"relevo: {loaded.error}", err=True)
+        if loaded.hint:
+            echo(f"  hint: {loaded.hint}", err=True)
         sys.exit(EXIT_NO_CONFIGURATION)
-    for finding in reading.rendered:
-        echo(finding, err=True)
-    if reading.blocking:
-        echo(f"relevo: not started: {reading.blocking}", err=True)
-        sys.exit(reading.status)
+    for diagnostic in loaded.rendered:
+        echo(diagnostic, err=True)
+    if loaded.blocking:
+        echo(f"relevo: not started: {loaded.blocking}", err=True)
+        sys.exit(loaded.status)
     runtime = runtime_directory(run_dir)
     options = Options(
         file,
@@ -55,8 +55,8 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         state_directory(state_dir, runtime),
         console=log_console or sys.stderr.isatty(),  # started interactively
         strict=strict,
-        ignored_errors=reading.ignored_errors,
+        ignored_errors=loaded.ignored_errors,
         config_id=config_id,
         notes=fallback_warnings(state_dir),
     )
-    send_to_daemon(Start(options, reading.configuration, texts=reading.texts))
+    send_to_daemon(Start(options, loaded.configuration, texts=loaded.texts))

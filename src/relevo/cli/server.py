@@ -69,19 +69,19 @@ def server(
     if (weight is not None) != (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and the other modes take none")
     request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
-    answer = request_daemon(run_dir, request)
-    overrides = answer.servers
+    reply = request_daemon(run_dir, request)
+    overrides = reply.servers
     for override in overrides:
         echo(f"{override.server} of {override.service}: {override}")
-    if answer.not_kept:
-        echo(f"relevo: cannot save the change: {answer.not_kept}", err=True)
+    if reply.not_kept:
+        echo(f"relevo: cannot save the change: {reply.not_kept}", err=True)
         echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)
     _print_remaining_capacity(run_dir, overrides, reduces_capacity=mode != ServerMode.READY)
     if wait and (mode in (ServerMode.DRAIN, ServerMode.MAINT) or weight == 0):
         _wait_for_drain(run_dir, overrides, timeout)
     elif wait:
         echo("relevo: --wait has no effect, because the server still receives new connections", err=True)
-    if answer.not_kept:
+    if reply.not_kept:
         sys.exit(1)
 
 

@@ -70,11 +70,11 @@ def simulate(files: tuple[str, ...], hours: int, timeout: int, seed: int | None,
         echo(f"relevo: {error}" + (f"\n  hint: {error.hint}" if error.hint else ""), err=True)
         sys.exit(STATUS_UNREADABLE)
     seeds = range(math.ceil(hours * 3600 / SCENARIO_S)) if seed is None else range(seed, seed + 1)
-    survey = _survey(cluster, seeds, timeout, keep_timeline=seed is not None)
-    if survey.timeline and not as_json:
-        echo("\n".join((f"Timeline of seed {seed}:", *_timeline(survey.timeline, len(survey.timeline)), "")))
-    echo(json_of(survey) if as_json else "\n".join(_report(survey, len(seeds))))
-    sys.exit(1 if survey.violations else 0)
+    report = _run_scenarios(cluster, seeds, timeout, keep_timeline=seed is not None)
+    if report.timeline and not as_json:
+        echo("\n".join((f"Timeline of seed {seed}:", *_timeline(report.timeline, len(report.timeline)), "")))
+    echo(json_of(report) if as_json else "\n".join(_report(report, len(seeds))))
+    sys.exit(1 if report.violations else 0)
 
 
 def _read(files: tuple[str, ...], ids: tuple[str, ...]) -> dict[str, Configuration]:
@@ -83,9 +83,9 @@ def _read(files: tuple[str, ...], ids: tuple[str, ...]) -> dict[str, Configurati
     configurations = {}
     for name, (file, config_id) in zip(_names(nodes), nodes, strict=True):
         compiled = compile_or_exit(file, config_id)
-        for finding in compiled.diagnostics.in_order():
-            if finding.severity is Severity.ERROR:  # the daemon would ignore the invalid part, and so does the simulation
-                echo(f"{finding.position}: error: {finding.message}", err=True)
+        for diagnostic in compiled.diagnostics.in_order():
+            if diagnostic.severity is Severity.ERROR:  # the daemon would ignore the invalid part, and so does the simulation
+                echo(f"{diagnostic.position}: error: {diagnostic.message}", err=True)
         if problem := blocking_error(compiled, strict=False):
             raise ConfigurationError(problem, hint=f"run relevo check {file} for details")
         configurations[name] = compiled.configuration
@@ -102,91 +102,91 @@ def _names(nodes: list[tuple[str, str | None]]) -> list[str]:
     raise ConfigurationError("two nodes have the same name", hint="give each node its own file or its own --config-id")
 
 
-def _survey(cluster: Cluster, seeds: range, timeout_s: int, *, keep_timeline: bool) -> WorstCaseReport:
+def _run_scenarios(cluster: Cluster, seeds: range, timeout_s: int, *, keep_timeline: bool) -> WorstCaseReport:
     """Run scenarios until the timeout or Ctrl-C. With ``keep_timeline``, the report keeps the last scenario's timeline."""
-    survey = WorstCaseReport(list(cluster.nodes), not_known(cluster))
+    report = WorstCaseReport(list(cluster.nodes), not_known(cluster))
     # The timeout acts like Ctrl-C. Checking the clock between scenarios is not enough: one can take minutes in a large cluster.
     previous = signal.signal(signal.SIGALRM, signal.default_int_handler)
     with suppress(KeyboardInterrupt):
         signal.alarm(timeout_s)
         for seed in seeds:
-            moments = survey.add(cluster, seed).timeline
-            survey.timeline = moments if keep_timeline else []
-            if survey.violated is not None and not survey.violated.events:
+            entries = report.add(cluster, seed).timeline
+            report.timeline = entries if keep_timeline else []
+            if report.violated is not None and not report.violated.events:
                 break  # the violation needs no fault, so every scenario would hit it
     signal.alarm(0)
     signal.signal(signal.SIGALRM, previous)
-    if not survey.histories:
+    if not report.histories:
         raise RelevoError("no scenario was completed", hint="increase --timeout if there are many instances or short intervals")
-    return survey
+    return report
 
 
-def _report(survey: WorstCaseReport, planned: int) -> Iterator[str]:
+def _report(report: WorstCaseReport, planned: int) -> Iterator[str]:
     """Yield the lines of the report, the most serious first. ``planned`` is the number of scenarios requested."""
-    violated = survey.violated
+    violated = report.violated
     if violated is not None and not violated.events:
         yield f"These configurations are incompatible even without any fault: {violated.violation.text}."
         yield from _timeline(violated.timeline)
         yield "Run relevo pair FILE OTHER to find the inconsistent settings."
         return
-    hours = (survey.simulated_s + survey.skipped_s) / 3600
-    yield f"{', '.join(survey.nodes)}: {hours:.0f} hours with {survey.events} random faults"
-    if survey.histories < planned:
-        yield f"Stopped after {survey.histories} of {planned} scenarios; increase --timeout to run more."
+    hours = (report.simulated_s + report.skipped_s) / 3600
+    yield f"{', '.join(report.nodes)}: {hours:.0f} hours with {report.events} random faults"
+    if report.histories < planned:
+        yield f"Stopped after {report.histories} of {planned} scenarios; increase --timeout to run more."
     if violated is not None:
-        yield f"\nVIOLATION in {survey.violations} of {survey.histories} scenarios: {violated.violation.text}."
+        yield f"\nVIOLATION in {report.violations} of {report.histories} scenarios: {violated.violation.text}."
         yield f"These faults from --seed {violated.seed} are enough to reproduce it:"
         yield from _timeline(violated.timeline)
-    yield from _longest_periods(survey)
-    yield from _table_by_fault(survey)
-    yield from _caveats(survey)
+    yield from _longest_periods(report)
+    yield from _table_by_fault(report)
+    yield from _caveats(report)
 
 
-def _longest_periods(survey: WorstCaseReport) -> Iterator[str]:
+def _longest_periods(report: WorstCaseReport) -> Iterator[str]:
     for masters in OutageKind:
-        if not any(longest.masters is masters for longest in survey.longest):
+        if not any(longest.masters is masters for longest in report.longest):
             yield f"\nNo period {_PERIODS[masters]} was observed."  # "observed": a random search is not a proof
-    for longest in survey.longest:
+    for longest in report.longest:
         where = "while adverts are lost" if longest.adverts_lost else "while adverts arrive"
         lasted = _seconds(longest.lasts_s) + (", until the fault was fixed" if longest.until_mended else "")
         yield f"\nLongest period {_PERIODS[longest.masters]} {where}: {lasted} ({longest.instance}, --seed {longest.seed})"
         yield from _timeline(longest.timeline)
 
 
-def _table_by_fault(survey: WorstCaseReport) -> Iterator[str]:
+def _table_by_fault(report: WorstCaseReport) -> Iterator[str]:
     yield "\n" + _row("Longest period by fault", _PERIODS.values())
     causes = {fault.value: words.summary for fault, words in FAULT_TEXTS.items()} | {SEVERAL: "several faults at once"}
     for cause, words in causes.items():
-        if cause in survey.costs:
-            yield _row(f"  {words}", map(_cost, survey.costs[cause].values()))
+        if cause in report.costs:
+            yield _row(f"  {words}", map(_cost, report.costs[cause].values()))
 
 
 def _row(head: str, cells: Iterable[str]) -> str:
     return (head.ljust(32) + "".join(cell.ljust(18) for cell in cells)).rstrip()
 
 
-def _caveats(survey: WorstCaseReport) -> Iterator[str]:
+def _caveats(report: WorstCaseReport) -> Iterator[str]:
     """Yield the ways in which the simulation differs from real hosts."""
-    skipped = survey.skipped_s / (survey.simulated_s + survey.skipped_s)
+    skipped = report.skipped_s / (report.simulated_s + report.skipped_s)
     yield ""
     yield textwrap.fill(
-        f"{_seconds(survey.simulated_s)} were simulated packet by packet. {skipped:.2%} of the time was skipped, "
+        f"{_seconds(report.simulated_s)} were simulated packet by packet. {skipped:.2%} of the time was skipped, "
         "because a round of adverts that changes no state or timer would only repeat. The nodes' clocks are paused "
         "during skipped time, so the silent periods that they report exclude it, and state that normally expires after "
         "a few quiet minutes may persist.",
         WIDTH,
     )
     yield "\nThe simulation does not model"
-    yield from (textwrap.fill(text, WIDTH, initial_indent="  - ", subsequent_indent="    ") for text in survey.not_known)
+    yield from (textwrap.fill(text, WIDTH, initial_indent="  - ", subsequent_indent="    ") for text in report.not_known)
 
 
-def _timeline(moments: list[TimelineEntry], limit: int = TIMELINE_LINES) -> Iterator[str]:
+def _timeline(entries: list[TimelineEntry], limit: int = TIMELINE_LINES) -> Iterator[str]:
     """Yield the last lines of a timeline, such as ``  2:46:07.250  lb1: crashes``."""
-    if len(moments) > limit:
-        yield f"  … {len(moments) - limit} earlier lines omitted"
-    for moment in moments[max(0, len(moments) - limit) :]:
-        minutes, milliseconds = divmod(round(moment.at * 1000), 60_000)
-        yield f"  {minutes // 60}:{minutes % 60:02}:{milliseconds / 1000:06.3f}  {moment.node}: {moment.text}"
+    if len(entries) > limit:
+        yield f"  … {len(entries) - limit} earlier lines omitted"
+    for entry in entries[max(0, len(entries) - limit) :]:
+        minutes, milliseconds = divmod(round(entry.at * 1000), 60_000)
+        yield f"  {minutes // 60}:{minutes % 60:02}:{milliseconds / 1000:06.3f}  {entry.node}: {entry.text}"
 
 
 def _cost(cost: Cost) -> str:

@@ -322,16 +322,19 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
     return lines + [_server_line(server, now) for server in service.servers]
 
 
-def _flood_protection_lines(shield: ShieldState, now: float) -> Iterator[str]:
-    if shield.above is not None:
-        counts = f"{shield.strangers_per_s} SYNs/s from unverified clients; {shield.asked} challenged, {shield.proven} verified"
-        if shield.since_at is None:
-            yield f"  SYN challenge inactive (threshold {shield.above} SYNs/s): {counts}"
+def _flood_protection_lines(protection: ShieldState, now: float) -> Iterator[str]:
+    if protection.above is not None:
+        counts = (
+            f"{protection.strangers_per_s} SYNs/s from unverified clients; {protection.asked} challenged, "
+            f"{protection.proven} verified"
+        )
+        if protection.since_at is None:
+            yield f"  SYN challenge inactive (threshold {protection.above} SYNs/s): {counts}"
         else:
-            yield f"  SYN challenge {state_text('ACTIVE')} for {format_duration(now - shield.since_at)}: {counts}"
-    if shield.refused_at is not None:
-        refused = f"{shield.refused} connections refused, the last one {format_duration(now - shield.refused_at)} ago"
-        offenders = ", ".join(f"{offender.source} {offender.refused}" for offender in shield.offenders)
+            yield f"  SYN challenge {state_text('ACTIVE')} for {format_duration(now - protection.since_at)}: {counts}"
+    if protection.refused_at is not None:
+        refused = f"{protection.refused} connections refused, the last one {format_duration(now - protection.refused_at)} ago"
+        offenders = ", ".join(f"{offender.source} {offender.refused}" for offender in protection.offenders)
         yield f"  per-source limits: {refused}" + (f": {offenders}" if offenders else "")
 
 

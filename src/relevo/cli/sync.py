@@ -34,16 +34,16 @@ def sync() -> None:
 @run_dir_option
 def status(as_json: bool, run_dir: str | None) -> None:
     """Show this node's sync role, interface, peers and counters. Exit 1 if connection sync is not working."""
-    answer = request_daemon(run_dir, schema.Sync())
-    state = answer.state
+    reply = request_daemon(run_dir, schema.Sync())
+    state = reply.state
     if as_json:
         echo(json_of(state))
     elif state is not None:
-        for line in lines(state, answer.taken_at):
+        for line in lines(state, reply.taken_at):
             echo(line)
     if state is None:
         raise ControlError(
-            f"connection sync is not running on the {answer.plane} data plane",
+            f"connection sync is not running on the {reply.plane} data plane",
             hint="add lvs_sync_daemon INTERFACE INSTANCE to global_defs; the proxy data plane does not support connection sync",
         )
     if state.problem:
@@ -61,12 +61,10 @@ def lines(state: SyncState, now: float) -> list[str]:
         out.append(f"  entries: {state.entries_sent} sent, {state.entries_received} received")
     if state.in_sync is not None and SyncRole.MASTER not in state.roles:  # a master is the source, so it cannot be behind
         out.append("  in sync: all connections of the masters have been received" if state.in_sync else "  not in sync")
-    for director in state.directors:
-        behind = f", {director.missing_here} messages behind" if director.missing_here else ""
-        unacknowledged = f", {director.missing_there} of our messages not acknowledged" if director.missing_there else ""
-        out.append(
-            f"  {director.address}: {director.state}; last message {now - director.heard_at:.1f} s ago{behind}{unacknowledged}"
-        )
+    for peer in state.directors:
+        behind = f", {peer.missing_here} messages behind" if peer.missing_here else ""
+        unacknowledged = f", {peer.missing_there} of our messages not acknowledged" if peer.missing_there else ""
+        out.append(f"  {peer.address}: {peer.state}; last message {now - peer.heard_at:.1f} s ago{behind}{unacknowledged}")
     for name, at in (("sent", state.last_sent_at), ("received", state.last_received_at)):
         if at is not None:
             out.append(f"  last message {name} {now - at:.1f} s ago")

@@ -76,25 +76,30 @@ def trace(
         raise click.UsageError("--watch cannot be combined with a firewall mark, because connections do not record marks")
     if virtual is None and not watch:
         raise click.UsageError("missing ADDRESS:PORT of the virtual server; only --watch works without it")
-    ends = virtual_endpoints(virtual or EndpointArg(), run_dir)
+    endpoints = virtual_endpoints(virtual or EndpointArg(), run_dir)
     if udp:
-        ends = list(dict.fromkeys(end._replace(protocol=Protocol.UDP) for end in ends))
+        endpoints = list(dict.fromkeys(endpoint._replace(protocol=Protocol.UDP) for endpoint in endpoints))
     if watch:
         of_client = ConnectionFilter(client=client.address, client_port=client.port, templates=False)
-        filters = [replace(of_client, protocol=end.protocol, virtual=end.address, virtual_port=end.port) for end in ends]
+        filters = [
+            replace(of_client, protocol=endpoint.protocol, virtual=endpoint.address, virtual_port=endpoint.port)
+            for endpoint in endpoints
+        ]
         _watch(run_dir, filters, as_json=as_json)
         return
-    reachable = [end for end in ends if (":" in end.address) is client_is_ipv6]  # a group may contain both address families
-    served = [_trace(client, end, mark, run_dir, as_json=as_json) for end in reachable or ends]
+    reachable = [
+        endpoint for endpoint in endpoints if (":" in endpoint.address) is client_is_ipv6
+    ]  # a group may contain both address families
+    served = [_trace(client, endpoint, mark, run_dir, as_json=as_json) for endpoint in reachable or endpoints]
     if not all(served):
         raise SystemExit(1)
 
 
 def _trace(client: EndpointArg, virtual: EndpointArg, mark: int, run_dir: str | None, *, as_json: bool) -> bool:
     """Print the trace of one connection, and return whether it would reach a server."""
-    ends = Endpoint(client.address, client.port), Endpoint(virtual.address, virtual.port)
+    endpoints = Endpoint(client.address, client.port), Endpoint(virtual.address, virtual.port)
     try:  # validated before the request, so that a typo is a usage error
-        flow = Flow(*ends, virtual.protocol or Protocol.TCP, mark).validated()
+        flow = Flow(*endpoints, virtual.protocol or Protocol.TCP, mark).validated()
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     report = request_daemon(run_dir, schema.Trace(flow))
@@ -218,5 +223,5 @@ def _show_changes(change: str, connections: list[Connection], *, as_json: bool) 
         if as_json:
             echo(json_of({"at": time.time(), "what": change, "connection": connection}))
         else:
-            ends = f"{connection.client} to {connection.virtual}, server {connection.server}"
-            echo(f"{datetime.now():%H:%M:%S}  {change:<6}  {connection.protocol.value} {ends}")
+            endpoints = f"{connection.client} to {connection.virtual}, server {connection.server}"
+            echo(f"{datetime.now():%H:%M:%S}  {change:<6}  {connection.protocol.value} {endpoints}")

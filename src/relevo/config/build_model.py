@@ -41,8 +41,8 @@ from relevo.model.web import Web
 def configuration(root: Fields, positions: PositionIndex, environment: HostEnvironment = EMPTY_ENVIRONMENT) -> Configuration:
     defaults: Fields = root.given(GLOBALS) or Fields(root.cursor, GLOBAL_DEFS)
     positions.record(_positions(root))
-    route_names = RouteBuilder(environment.tables)
-    instances = InstanceBuilder(defaults, root.given(GARP_GROUPS, []), positions, route_names)
+    route_builder = RouteBuilder(environment.tables)
+    instances = InstanceBuilder(defaults, root.given(GARP_GROUPS, []), positions, route_builder)
     built = instances.build(root.given(INSTANCES, []))
 
     # Health checks need data from other blocks. It is stored in global_defs, from which every block inherits.
@@ -77,7 +77,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
         sync_groups=tuple(group for group, _ in groups),
         trackers=used(trackers, built),
         bfd_sessions=trackers.sessions,
-        static=static_network(root, defaults, route_names),
+        static=static_network(root, defaults, route_builder),
         link_delays=link_delays(root, built),
         virtual_servers=virtual_servers,
         tls=tls,

@@ -70,13 +70,13 @@ class AsyncChannel(Generic[M]):
         self._unpacker: Unpacker[M] = Unpacker(kind, self.send if worker else None)
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
-        self._early = bytearray()  # messages sent before ``open``
+        self._queued_before_open = bytearray()  # messages sent before ``open``
         self._duplicate: socket.socket | None = None  # see ``messages``
 
     async def open(self) -> None:
         self._duplicate = self._socket.dup()
         self._reader, self._writer = await asyncio.open_connection(sock=self._socket)
-        self._writer.write(bytes(self._early))
+        self._writer.write(bytes(self._queued_before_open))
 
     @property
     def closed(self) -> bool:
@@ -86,7 +86,7 @@ class AsyncChannel(Generic[M]):
     def send(self, message: Any) -> None:
         """Queue a message. After the other side has ended it is dropped; ``messages`` reports the end."""
         if self._writer is None:
-            self._early += pack(message)
+            self._queued_before_open += pack(message)
         elif not self.closed:
             self._writer.write(pack(message))
 

@@ -19,9 +19,9 @@ class Clock:
     @property
     def offset(self) -> float:
         """The value to add to a monotonic time to get Unix time."""
-        present = time.time() - time.monotonic()
-        if abs(present - self._offset) > STEP_S:
-            self._offset = present
+        current = time.time() - time.monotonic()
+        if abs(current - self._offset) > STEP_S:
+            self._offset = current
         return self._offset
 
 

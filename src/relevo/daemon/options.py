@@ -81,9 +81,9 @@ def lock_directories(options: Options) -> Options:
     if not lock_directory(state) and options.directory_suffix:
         state = private_directory(state / options.directory_suffix)
         lock_directory(state)
-    mark = state_format.read_marker(state)
+    marker = state_format.read_marker(state)
     notes = options.notes
-    if mark is not None and mark.format > state_format.FORMAT:
+    if marker is not None and marker.format > state_format.FORMAT:
         notes += (
             f"{state} was written by a later release and is left unchanged; this daemon's state will not survive a restart",
         )

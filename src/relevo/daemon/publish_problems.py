@@ -60,7 +60,7 @@ class ProblemsComponent(Component):
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
-        self._alarms = AlertDebouncer()
+        self._debouncer = AlertDebouncer()
         self._first_seen: dict[Key, float] = {}  # for the problems derived from the snapshot
         self._counts: Counter[str] = Counter()  # in the current window: changes by subject, the rest by kind
         self._window_ends = 0.0
@@ -175,28 +175,28 @@ class ProblemsComponent(Component):
         for condition, begun in _grouped(changes):
             state = condition.level.upper() if begun else "OVER"
             self.daemon.history_store.add(EventKind.PROBLEM, condition.subject, state, condition.predicate)
-        for condition, begun in _grouped(self._alarms.process(changes, now)):
+        for condition, begun in _grouped(self._debouncer.process(changes, now)):
             if self._count(condition.kind) <= MAX_PUBLISHED:
-                self._alert(condition, begun=begun)
-        self._publish_at(earliest((registry.deadline(), self._alarms.deadline())))
+                self._alert(condition, raised=begun)
+        self._publish_at(earliest((registry.deadline(), self._debouncer.deadline())))
 
-    def _alert(self, condition: Condition, *, begun: bool) -> None:
+    def _alert(self, condition: Condition, *, raised: bool) -> None:
         configuration = self.daemon.configuration
         # As in keepalived, no email is sent without smtp_alert. An email delivery problem goes only to the webhook.
         blocks = configuration.vrrp_instances + configuration.sync_groups + configuration.virtual_servers
         by_mail = any(block.smtp_alert for block in blocks) and condition.subject != MAILS
         if by_mail or condition.subject != WEBHOOK_ALERTS:
-            self.daemon.find(AlertsComponent).pending_alerts.send(condition_alert(condition, raised=begun), mail=by_mail)
+            self.daemon.find(AlertsComponent).pending_alerts.send(condition_alert(condition, raised=raised), mail=by_mail)
 
 
 def _grouped(changes: list[Change]) -> list[Change]:
     """Return one change per cause, up to a limit: raised problems first, then cleared ones that were not raised again."""
     begun: dict[Key, Condition] = {}
     ended: dict[Key, Condition] = {}
-    for condition, has_begun in changes:
+    for condition, is_raised in changes:
         key = condition.kind, condition.subject
         ended.pop(key, None)
-        (begun if has_begun else ended)[key] = condition
+        (begun if is_raised else ended)[key] = condition
     raised = [Change(condition, raised=True) for condition in truncate_fairly(group_by_cause(begun.values()), MAX_PUBLISHED)]
     return raised + [
         Change(condition, raised=False) for condition in truncate_fairly(group_by_cause(ended.values()), MAX_PUBLISHED)

@@ -95,7 +95,7 @@ class WorkerComponent(Component, Generic[To]):
         self._listening: asyncio.Task[None] | None = None
         self._fixed_settings: object = None
         self._ready = False
-        self._renewing = False  # it was stopped so that a replacement with new settings can start
+        self._replacing = False  # it was stopped so that a replacement with new settings can start
         self._given_up = False  # it is dead, and ``_retry`` is scheduled
 
         # State of previous workers.
@@ -170,7 +170,7 @@ class WorkerComponent(Component, Generic[To]):
     def reloaded(self) -> None:
         """Replace the worker if a setting that it cannot change at run time has changed."""
         if self.process is not None and self.needed and self._fixed_settings != self.fixed_settings():
-            self._renewing = True
+            self._replacing = True
             self.daemon.start_task(self.stop(Stop()), f"renew {self.name}")
 
     def force_stop(self) -> None:
@@ -212,7 +212,7 @@ class WorkerComponent(Component, Generic[To]):
         self._ready = Ready not in get_args(self.from_worker)  # a worker without that message is ready at once
         if self._ready:
             self._on_ready()
-        self._renewing = self._given_up = False
+        self._replacing = self._given_up = False
         self.daemon.broadcast(ProcessStarted(self.name, process.pid))
         self._listening = self.daemon.start_task(process.listen(self._handle, self._report_error), f"{self.name} messages")
         self.daemon.start_task(self._await_exit(process, self._listening), f"{self.name} process")
@@ -224,7 +224,7 @@ class WorkerComponent(Component, Generic[To]):
         await asyncio.wait({listening}, timeout=LAST_MESSAGES_S)  # they update the state that the replacement starts from
         if self.daemon.stopping:
             return
-        if self._renewing and self.needed:
+        if self._replacing and self.needed:
             self.process = None
             self._spawn()
             return

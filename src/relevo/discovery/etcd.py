@@ -153,7 +153,7 @@ async def _events(source: Source, auth: Authenticator, revision: int) -> AsyncIt
     body = json.dumps({"create_request": {**_key_range(source.name), "start_revision": str(revision)}}).encode()
     url, headers = _url(source, "watch"), await auth.headers()
     async for document in stream_documents(
-        url, method="POST", headers=headers, body=body, authority=source.authority, duration_s=WATCH_RESTART_S
+        url, method="POST", headers=headers, body=body, ca_file=source.authority, duration_s=WATCH_RESTART_S
     ):
         if "error" in document:
             error = document["error"]

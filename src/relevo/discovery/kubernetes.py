@@ -66,7 +66,7 @@ async def _list(source: Source, token: Token) -> tuple[Slices, str]:
 async def _changes(source: Source, token: Token, version: str) -> AsyncIterator[dict[str, Any]]:
     """Yield an empty event when the watch has started, then each event after ``version``. Return when a re-list is due."""
     url = _url(source, watch="1", resourceVersion=version, allowWatchBookmarks="true")
-    async for change in stream_documents(url, headers=bearer(token()), authority=source.authority):
+    async for change in stream_documents(url, headers=bearer(token()), ca_file=source.authority):
         if change.get("type") == "ERROR":
             status = change.get("object") or {}
             if status.get("code") == HTTPStatus.GONE:  # the version is too old

@@ -35,7 +35,7 @@ async def stream_documents(
     method: str = "GET",
     headers: Mapping[str, str],
     body: bytes = b"",
-    authority: str = "",
+    ca_file: str = "",
     duration_s: float = RELIST_INTERVAL_S,
 ) -> AsyncIterator[dict[str, Any]]:
     """Yield an empty document when the response has begun, then each of its documents, for ``duration_s`` at most.
@@ -44,7 +44,7 @@ async def stream_documents(
     """
     async with contextlib.AsyncExitStack() as connection:
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            connecting = request(url, method=method, headers=headers, body=body, ca_file=authority)
+            connecting = request(url, method=method, headers=headers, body=body, ca_file=ca_file)
             response = await connection.enter_async_context(connecting)
         if response.status == HTTPStatus.GONE:  # the server has discarded the changes since the list: list again
             return

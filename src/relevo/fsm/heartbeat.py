@@ -132,9 +132,9 @@ class HeartbeatMachine:
 
     # -- sending -----------------------------------------------------------------------------------------------
 
-    def set_statuses(self, stances: tuple[InstanceStatus, ...], now: float) -> None:
+    def set_statuses(self, statuses: tuple[InstanceStatus, ...], now: float) -> None:
         """Set the instance statuses that every heartbeat carries, and send the next heartbeat immediately."""
-        self._statuses = stances
+        self._statuses = statuses
         for peer in self._peers.values():
             peer.heartbeat_at = now
 
@@ -158,10 +158,10 @@ class HeartbeatMachine:
         elif peer.unanswered == LOST_AFTER:
             peer.status, peer.poll_at = replace(previous, hearing=Liveness.LOST), math.inf
         peer.unanswered += 1
-        poll = self._heartbeat(peer, now, asks=True)
+        poll = self._heartbeat(peer, now, requests_reply=True)
         return [poll] if peer.status is previous else [poll, peer.status]
 
-    def _heartbeat(self, peer: _Peer, now: float, *, asks: bool = False) -> SendHeartbeat:
+    def _heartbeat(self, peer: _Peer, now: float, *, requests_reply: bool = False) -> SendHeartbeat:
         """Return a heartbeat for the peer, and schedule the next."""
         if peer.read_at is None:
             age_s, pause_s = 0.0, DISCOVERY_INTERVAL_S
@@ -169,13 +169,13 @@ class HeartbeatMachine:
             age_s, pause_s = now - peer.read_at, HEARTBEAT_INTERVAL_S + _LAG_S if peer.in_step else HEARTBEAT_INTERVAL_S
         peer.sent_at, peer.heartbeat_at, peer.in_step = now, now + pause_s, False
         self._clock = max(self._origin + now, self._clock + _TICK_S)
-        address, hears = peer.status.address, peer.status.hearing is Liveness.HEARD
+        address, receives_peer = peer.status.address, peer.status.hearing is Liveness.HEARD
         message = HeartbeatMessage(
             self._clock,
             echo=peer.read_clock + age_s,
             echo_age_s=age_s,
-            receives_peer=hears,
-            requests_reply=asks,
+            receives_peer=receives_peer,
+            requests_reply=requests_reply,
             statuses=self._statuses,
         )
         return SendHeartbeat(address, heartbeat.encode(message, self._key, self._own, address))
@@ -199,8 +199,8 @@ class HeartbeatMachine:
             self._accept(peer, message, now)
 
         if is_first or (accepted and (message.requests_reply or not was_alive)):
-            answer_at = max(now, peer.sent_at + POLL_INTERVAL_S / 2)  # a flood of polls must not cause a flood of replies
-            peer.heartbeat_at = min(peer.heartbeat_at, answer_at)
+            reply_at = max(now, peer.sent_at + POLL_INTERVAL_S / 2)  # a flood of polls must not cause a flood of replies
+            peer.heartbeat_at = min(peer.heartbeat_at, reply_at)
         elif accepted and now - peer.sent_at > HEARTBEAT_INTERVAL_S / 2:
             peer.heartbeat_at, peer.in_step = now, True  # sending right after receiving saves every other wake-up
         return [] if peer.status == previous else [peer.status]

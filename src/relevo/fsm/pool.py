@@ -257,19 +257,19 @@ class PoolMachine:
         effects += self._update_quorum(now, log_sorry=False)  # logged below: the reload may have replaced the sorry server
         return effects + self._reload_sorry(old_sorry)
 
-    def _reload_server(self, before: ServerHealth | None, health: ServerHealth, now: float) -> list[Effect]:
+    def _reload_server(self, previous: ServerHealth | None, health: ServerHealth, now: float) -> list[Effect]:
         """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
         server = health.server
-        if before is None:
+        if previous is None:
             health.record_transition(now)
             health.awaits_first_result = not health.up
             return self._report_change(server, True, BY_RELOAD, Reason(Why.ADDED)) if health.up else []
-        if before.up is not health.up:
+        if previous.up is not health.up:
             health.record_transition(now)
             reason = Reason(Why.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
             return self._report_change(server, health.up, BY_RELOAD, reason)
-        health.continue_from(before)
-        return [self._weight_line(health, before.weight)] if health.up and before.weight != health.weight else []
+        health.continue_from(previous)
+        return [self._weight_line(health, previous.weight)] if health.up and previous.weight != health.weight else []
 
     def _reload_sorry(self, old: Endpoint | None) -> list[Effect]:
         """Log the change if the sorry server in use is no longer ``old``."""

@@ -49,8 +49,8 @@ def unshare(flags: int) -> None:
     _check(_libc.unshare(flags), "unshare")
 
 
-def setns(descriptor: int, kind: int) -> None:
-    _check(_libc.setns(descriptor, kind), "setns")
+def setns(descriptor: int, namespace_type: int) -> None:
+    _check(_libc.setns(descriptor, namespace_type), "setns")
 
 
 def make_mounts_private() -> None:
@@ -58,8 +58,8 @@ def make_mounts_private() -> None:
     _check(_libc.mount(b"none", b"/", None, _MS_REC | _MS_PRIVATE, None), "mount --make-rprivate /")
 
 
-def mount(source: str, target: str, kind: str) -> None:
-    _check(_libc.mount(source.encode(), os.fsencode(target), kind.encode(), 0, None), f"mount {target}")
+def mount(source: str, target: str, file_system: str) -> None:
+    _check(_libc.mount(source.encode(), os.fsencode(target), file_system.encode(), 0, None), f"mount {target}")
 
 
 # -- files -------------------------------------------------------------------------------------------------------------

@@ -66,16 +66,16 @@ class Client:
 
     def open_connections(self, service: Endpoint, count: int) -> list[socket.socket]:
         """Open ``count`` connections and return those that received a response. They stay open."""
-        held = []
+        connections = []
         for number in range(FIRST_LONG_LIVED_CLIENT, FIRST_LONG_LIVED_CLIENT + count):
             sock = self.open(number)
             with contextlib.suppress(OSError):
                 sock.connect((service.address, service.port))
                 if read_server_name(sock, service, close=False):
-                    held.append(sock)
-            if sock not in held:
+                    connections.append(sock)
+            if sock not in connections:
                 sock.close()
-        return held
+        return connections
 
 
 def read_server_name(sock: socket.socket, service: Endpoint, *, close: bool = True) -> str:
@@ -109,13 +109,13 @@ class ProbeResults(msgspec.Struct):
     interval_s: float
     started_at: float = 0.0
     ended_at: float = 0.0
-    answers: list[float] = []
+    responses: list[float] = []
     sent: int = 0
     failed: int = 0
 
     def longest_gap_s(self) -> float:
         """Return the longest time without a response, including that after the last one: the service may never recover."""
-        return max(later - earlier for earlier, later in pairwise((self.started_at, *self.answers, self.ended_at)))
+        return max(later - earlier for earlier, later in pairwise((self.started_at, *self.responses, self.ended_at)))
 
 
 _PROBE_TIMEOUT_S = 1.0
@@ -182,7 +182,7 @@ class Prober:
         except OSError:
             answered = False
         if answered:
-            self.probes.answers.append(time.monotonic())
+            self.probes.responses.append(time.monotonic())
         self._end(poll, waiting, descriptor, failed=not answered)
 
     def _end(self, poll: select.epoll, waiting: PendingProbes, descriptor: int, *, failed: bool) -> None:

@@ -115,7 +115,7 @@ def plan_topology(files: list[tuple[str, Configuration]]) -> Topology:
 
 def _servers(models: list[Configuration]) -> dict[str, Host]:
     """Return the hosts of real and sorry servers, by address."""
-    programs: dict[str, list[Service]] = {}
+    lab_services: dict[str, list[Service]] = {}
     sorry_addresses: set[str] = set()
     for service in (service for model in models for service in model.virtual_servers):
         endpoints = [server.endpoint for server in service.real_servers]
@@ -123,12 +123,12 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
             endpoints.append(service.sorry_server)
             sorry_addresses.add(service.sorry_server.address)
         for endpoint in endpoints:
-            running = programs.setdefault(endpoint.address, [])
-            program = Service(service_kind(endpoint.port, service.protocol), endpoint.port)
-            if endpoint.port and program not in running:  # several virtual servers may share a real server
-                running.append(program)
+            running = lab_services.setdefault(endpoint.address, [])
+            lab_service = Service(service_kind(endpoint.port, service.protocol), endpoint.port)
+            if endpoint.port and lab_service not in running:  # several virtual servers may share a real server
+                running.append(lab_service)
     hosts: dict[str, Host] = {}
-    for address, running in programs.items():
+    for address, running in lab_services.items():
         role = "sorry" if address in sorry_addresses else _role(running)
         octets = address.split(".")
         name = f"{role}-{octets[-1]}"
@@ -138,8 +138,8 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
     return hosts
 
 
-def _role(programs: list[Service]) -> str:
-    return {"http": "web", "smtp": "mail", "udp": "udp"}[programs[0].kind] if programs else "server"
+def _role(lab_services: list[Service]) -> str:
+    return {"http": "web", "smtp": "mail", "udp": "udp"}[lab_services[0].kind] if lab_services else "server"
 
 
 def _addresses_on_lan(models: list[Configuration]) -> set[str]:

@@ -99,7 +99,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         *,
         sorry: bool = False,
     ) -> ServerSnapshot:
-        server, order = health.server, health.override
+        server, override = health.server, health.override
         # Checks are keyed by the configured endpoint, which may have no port.
         names = [CheckKey(service.name, server.endpoint, name) for name, _ in check_names(server)]
         runners = [self.balancer.services.checks.runners.get(name) for name in names]
@@ -121,10 +121,10 @@ class ServiceView(msgspec.Struct, frozen=True):
             since_at=health.since + self.offset,
             sorry=sorry,
             source=server.source,
-            order=str(order) if order else "",
-            ordered_by=order.by if order else "",
-            ordered_at=order.at if order else None,
-            order_reason=order.reason if order else "",
+            order=str(override) if override else "",
+            ordered_by=override.by if override else "",
+            ordered_at=override.at if override else None,
+            order_reason=override.reason if override else "",
             kept=health.kept_since is not None,
             grows=health.next_step_at() is not None,
             unused=unused or UNSET,

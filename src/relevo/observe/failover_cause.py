@@ -49,17 +49,17 @@ class _Hello(msgspec.Struct, frozen=True):
 class _Claim(msgspec.Struct, frozen=True):
     """The last time that a peer's hello listed it as master of an instance."""
 
-    director: str
+    peer_address: str
     at: float
 
 
 class _Unexplained(msgspec.Struct):
-    """A takeover whose cause may still be found. ``director`` is the source address of the master's hellos, if any."""
+    """A takeover whose cause may still be found. ``peer_address`` is the source address of the master's hellos, if any."""
 
     reason: Reason
     router_id: int
     at: float
-    director: str
+    peer_address: str
 
 
 class Takeovers:
@@ -76,9 +76,9 @@ class Takeovers:
         if reason.kind not in (Why.MASTER_TIMED_OUT, Why.MASTER_STEPPED_DOWN):
             return reason
         silence_s = _silence_s(reason)
-        director = self._director_of(instance, master_of(reason), last_advert_at=now - silence_s)
-        takeover = _Unexplained(reason, router_id, now, director)
-        if (received := self._last_hellos.get(director)) is not None:
+        peer_address = self._hello_source_of(instance, master_of(reason), last_advert_at=now - silence_s)
+        takeover = _Unexplained(reason, router_id, now, peer_address)
+        if (received := self._last_hellos.get(peer_address)) is not None:
             if (cause := _reported_cause(received, takeover)) is not None:
                 return _with_cause(reason, cause)
             # A crashed master can have sent hellos for one interval after its last advert, but not in the last third of the
@@ -88,24 +88,24 @@ class Takeovers:
         self._unexplained[instance] = takeover
         return reason
 
-    def _director_of(self, instance: str, master: str, last_advert_at: float) -> str:
+    def _hello_source_of(self, instance: str, master: str, last_advert_at: float) -> str:
         """Return the source address of a master's hellos. Its adverts may use another address, such as a link-local one."""
         if master in self._last_hellos:
             return master
         claim = self._claims.get(truncate(instance, MAX_NAME))
-        return claim.director if claim is not None and last_advert_at - claim.at <= LOST_S else ""
+        return claim.peer_address if claim is not None and last_advert_at - claim.at <= LOST_S else ""
 
-    def receive(self, director: str, hello: Hello, now: float) -> list[Amended]:
+    def receive(self, peer_address: str, hello: Hello, now: float) -> list[Amended]:
         """Process a peer's hello; return the takeovers from that peer that it explains."""
-        before, received = self._last_hellos.get(director), _Hello(hello, now)
-        self._last_hellos[director] = received
-        self._update_claims(director, hello, now)
+        before, received = self._last_hellos.get(peer_address), _Hello(hello, now)
+        self._last_hellos[peer_address] = received
+        self._update_claims(peer_address, hello, now)
         if before is None:
             return []
         is_same_daemon = hello.started_at == before.hello.started_at
         amended = []
         for instance, takeover in list(self._unexplained.items()):
-            if takeover.director != director:
+            if takeover.peer_address != peer_address:
                 continue
             cause = _reported_cause(received, takeover)
             if cause is None and is_same_daemon and takeover.reason.kind == Why.MASTER_TIMED_OUT:
@@ -116,12 +116,12 @@ class Takeovers:
                 del self._unexplained[instance]
         return amended
 
-    def _update_claims(self, director: str, hello: Hello, now: float) -> None:
+    def _update_claims(self, peer_address: str, hello: Hello, now: float) -> None:
         """Renew a peer's master claims, and remove those that were not repeated within ``LOST_S``."""
         for instance, claim in list(self._claims.items()):
-            if claim.director == director and now - claim.at > LOST_S:
+            if claim.peer_address == peer_address and now - claim.at > LOST_S:
                 del self._claims[instance]
-        self._claims |= dict.fromkeys(hello.masters, _Claim(director, now))
+        self._claims |= dict.fromkeys(hello.masters, _Claim(peer_address, now))
 
     def add_evidence(self, master: str, cause: Why, now: float) -> list[Amended]:
         """Process network evidence about a previous master's host; ``cause`` is one of ``NETWORK_CAUSES``."""
@@ -137,9 +137,9 @@ class Takeovers:
                 amended.append(Amended(instance, previous, takeover.reason))
         return amended
 
-    def exit_reason_of(self, director: str) -> Reason | None:
+    def exit_reason_of(self, peer_address: str) -> Reason | None:
         """Return why a peer's daemon exited, if its last hello reported that."""
-        last = self._last_hellos.get(director)
+        last = self._last_hellos.get(peer_address)
         return _sanitised(last.hello.ending) if last is not None and last.hello.ending is not None else None
 
 

@@ -96,8 +96,8 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
     if error:
         yield Condition.of(Level.CRITICAL, Kind.PLANE_FAILED, f"data plane {plane}", error, ask="relevo doctor")
     if snapshot.reload_error:
-        ask = f"relevo check {snapshot.file}"
-        yield Condition.of(Level.WARNING, Kind.RELOAD_REJECTED, snapshot.file, snapshot.reload_error, ask=ask)
+        command = f"relevo check {snapshot.file}"
+        yield Condition.of(Level.WARNING, Kind.RELOAD_REJECTED, snapshot.file, snapshot.reload_error, ask=command)
     if snapshot.state_error:
         yield Condition.of(Level.WARNING, Kind.STATE_NOT_SAVED, "state folder", snapshot.state_error)
     yield from _alerts(MAILS, snapshot.mail)
@@ -118,9 +118,9 @@ def _bgp(snapshot: Snapshot) -> Iterator[Condition]:
         yield Condition.of(Level.CRITICAL, Kind.ROUTES_FAIL, snapshot.bgp.daemon, snapshot.bgp.error)
     for route in snapshot.bgp.routes:
         if route.reason in ("different", "flapping"):  # other reasons are intended, or raise their own problem
-            ask = f"relevo explain {route.prefix}"
+            command = f"relevo explain {route.prefix}"
             yield Condition.of(
-                Level.WARNING, Kind.ROUTE_NOT_ANNOUNCED, route.prefix, route.detail, since_at=route.since_at, ask=ask
+                Level.WARNING, Kind.ROUTE_NOT_ANNOUNCED, route.prefix, route.detail, since_at=route.since_at, ask=command
             )
 
 
@@ -131,8 +131,8 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
         no_master_yet = router.state == "BACKUP" and cause == Why.STARTED and not router.master_address
         if no_master_yet or (router.state == "INIT" and cause != Why.STOPPED):
             why = Reason(Why.NO_MASTER_DETECTED) if no_master_yet else router.why or router.reason
-            ask = f"relevo explain {router.name}"
-            yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=ask)
+            command = f"relevo explain {router.name}"
+            yield Condition.of(Level.WARNING, Kind.STARTING, router.name, why, since_at=router.since_at, ask=command)
     for service in snapshot.balancer.services:
         if service.waits:
             why = Reason(Why.AWAITS_CHECKS)
@@ -145,28 +145,28 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
 
 
 def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
-    balancer, ask = snapshot.balancer, "relevo cluster status"
+    balancer, command = snapshot.balancer, "relevo cluster status"
     if balancer.sync is not None:
         yield from _synchronisation(balancer.sync)
-    for silent in balancer.silent_directors:
-        name = f"director {silent.name or silent.address}"
-        yield Condition.of(Level.WARNING, Kind.PEER_UNREACHABLE, name, since_at=silent.since_at, ask=ask)
+    for unreachable in balancer.silent_directors:
+        name = f"director {unreachable.name or unreachable.address}"
+        yield Condition.of(Level.WARNING, Kind.PEER_UNREACHABLE, name, since_at=unreachable.since_at, ask=command)
     for peer in snapshot.director.missing_peers:
         name, why = f"director {peer.address}", peer.why or peer.reason
         yield Condition.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at)
-    for director in balancer.directors[1:]:  # the first is this node
-        if director.services != balancer.directors[0].services:
-            yield Condition.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {director.name}", ask=ask)
+    for node in balancer.directors[1:]:  # the first is this node
+        if node.services != balancer.directors[0].services:
+            yield Condition.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {node.name}", ask=command)
 
 
 def _synchronisation(sync: SyncState) -> Iterator[Condition]:
-    ask = "relevo sync status"
+    command = "relevo sync status"
     if sync.problem:
-        yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=command)
     elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: unknown to the data plane
-        behind = [director.address for director in sync.directors if director.missing_here]
+        behind = [peer.address for peer in sync.directors if peer.missing_here]
         why = Reason(Why.CONNECTIONS_MISSING, (_first_names(behind),)) if behind else Reason(Why.NO_MASTER_DETECTED)
-        yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
+        yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=command)
 
 
 # -- virtual routers --------------------------------------------------------------------------------------------------
@@ -174,21 +174,21 @@ def _synchronisation(sync: SyncState) -> Iterator[Condition]:
 
 def _instances(snapshot: Snapshot) -> Iterator[Condition]:
     for router in snapshot.director.instances:
-        ask = f"relevo explain {router.name}"
+        command = f"relevo explain {router.name}"
         if router.state == "FAULT":
             # Clients are unaffected while another node holds the VIPs.
             level = Level.WARNING if router.master_address or _other_masters(router, snapshot) else Level.CRITICAL
             why = router.why or "; ".join(router.faults) or router.reason
-            yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
+            yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=command)
         if split_brain := _split_brain_from_adverts(router, snapshot.taken_at) or _split_brain_from_hellos(router, snapshot):
-            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, split_brain, ask=ask)
+            yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, split_brain, ask=command)
         # A weighted tracker causes a failover only if another node then has a higher priority and may preempt.
         down = [tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse]
         failures = [
             Reason(_TRACKER_FAILURES[tracker.kind], (tracker.name,)) for tracker in down if tracker.kind in _TRACKER_FAILURES
         ]
         if failures and router.state != "FAULT":
-            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, join_reasons(failures), ask=ask)
+            yield Condition.of(Level.WARNING, Kind.TRACKER_FAILS, router.name, join_reasons(failures), ask=command)
 
 
 def _split_brain_from_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
@@ -214,7 +214,7 @@ def _split_brain_from_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Re
 def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
     """Return the peers that report being master of an instance."""
     name = truncate(router.name, MAX_NAME)  # as sent in hellos
-    return [director.name for director in snapshot.balancer.directors[1:] if name in director.masters]
+    return [node.name for node in snapshot.balancer.directors[1:] if name in node.masters]
 
 
 # -- virtual servers --------------------------------------------------------------------------------------------------
@@ -302,17 +302,17 @@ def _denied(snapshot: Snapshot) -> Iterator[Condition]:
 
 def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
     for service in snapshot.balancer.services:
-        shield = service.shield
-        if shield is None:
+        protection = service.shield
+        if protection is None:
             continue
-        if shield.above and shield.up:  # an always-on challenge (0) is not a problem
-            why = f"{shield.strangers_per_s} SYNs per second from unverified clients"
-            since_at = shield.since_at
+        if protection.above and protection.up:  # an always-on challenge (0) is not a problem
+            why = f"{protection.strangers_per_s} SYNs per second from unverified clients"
+            since_at = protection.since_at
             yield Condition.of(
                 Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_explain_command(service)
             )
-        if shield.offenders:
-            why = _first_names([f"{offender.source} ({offender.refused} rejected)" for offender in shield.offenders])
+        if protection.offenders:
+            why = _first_names([f"{offender.source} ({offender.refused} rejected)" for offender in protection.offenders])
             yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_explain_command(service))
 
 

@@ -133,7 +133,7 @@ def _services(snapshot: Snapshot, matches: Matcher) -> Iterator[ServiceSnapshot]
 
 def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
     """Select an instance by its address, interface or tracker, a service by its sorry server, a BFD session, or a peer."""
-    director, balancer = snapshot.director, snapshot.balancer
+    vrrp, balancer = snapshot.director, snapshot.balancer
     empty = _emptied(snapshot)
     reachable = [peer for peer in balancer.directors if matches(*names_of_director(peer.name, peer.address))]
     unreachable = [peer for peer in balancer.silent_directors if matches(*names_of_director(peer.name, peer.address))]
@@ -142,8 +142,8 @@ def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
         workers=_responsive_workers(snapshot),
         director=replace(
             empty.director,
-            instances=tuple(router for router in director.instances if matches(*secondary_names_of_instance(router))),
-            sessions=tuple(session for session in director.sessions if matches(session.name, session.neighbour)),
+            instances=tuple(router for router in vrrp.instances if matches(*secondary_names_of_instance(router))),
+            sessions=tuple(session for session in vrrp.sessions if matches(session.name, session.neighbour)),
         ),
         balancer=replace(
             empty.balancer,
@@ -171,9 +171,9 @@ def _responsive_workers(snapshot: Snapshot) -> tuple[WorkerSnapshot, ...]:
 
 
 def _has_anything(snapshot: Snapshot) -> bool:
-    director, balancer = snapshot.director, snapshot.balancer
-    peers = director.sessions or balancer.directors or balancer.silent_directors
-    return bool(director.instances or balancer.services or balancer.other_services or snapshot.bgp.routes or peers)
+    vrrp, balancer = snapshot.director, snapshot.balancer
+    peers = vrrp.sessions or balancer.directors or balancer.silent_directors
+    return bool(vrrp.instances or balancer.services or balancer.other_services or snapshot.bgp.routes or peers)
 
 
 def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[Condition, ...]:

@@ -21,21 +21,21 @@ from relevo.observe.snapshot import (
 )
 
 
-def vrrp_snapshot(director: VrrpEngine, offset: float, realtime: str) -> VrrpSnapshot:
+def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str) -> VrrpSnapshot:
     """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
     return VrrpSnapshot(
-        instances=tuple(_instance(router, _trackers(director, router), offset) for router in director.routers.values()),
+        instances=tuple(_instance(router, _trackers(engine, router), offset) for router in engine.routers.values()),
         groups=tuple(
             GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
-            for group in director.virtual_routers.groups.machines.values()
+            for group in engine.virtual_routers.groups.machines.values()
         ),
-        sessions=tuple(_session(machine, offset) for machine in director.sessions.machines.values()),
+        sessions=tuple(_session(machine, offset) for machine in engine.sessions.machines.values()),
         missing_peers=tuple(
             MissingPeerSnapshot(address=address, reason=str(peer.reason), why=peer.reason, since_at=peer.since + offset)
-            for address, peer in director.peers.missing.items()
+            for address, peer in engine.peers.missing.items()
         ),
-        refused_bfd={str(reason): count for reason, count in director.sessions.refused.items()},
-        unknown_adverts=dict(director.receiver.unknown),
+        refused_bfd={str(reason): count for reason, count in engine.sessions.refused.items()},
+        unknown_adverts=dict(engine.receiver.unknown),
         realtime=realtime,
     )
 
@@ -87,23 +87,25 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         unanswered=counters.unanswered,
         latest_advert_s=counters.latest_advert_s,
         refused={str(reason): count for reason, count in counters.refused.items()},
-        dropped=None if dropped is None else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.pace_s),
+        dropped=None
+        if dropped is None
+        else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.interval_s),
     )
 
 
-def _trackers(director: VrrpEngine, router: Router) -> tuple[TrackerSnapshot, ...]:
+def _trackers(engine: VrrpEngine, router: Router) -> tuple[TrackerSnapshot, ...]:
     """Return an instance's trackers. Each contribution is calculated by the same function that the state machine uses."""
-    observed = director.context.tracker_values.lookup(director.network)
-    shares = [tracker_effect(tracked, observed(tracked)) for tracked in router.instance.tracked]
+    observed = engine.context.tracker_values.lookup(engine.network)
+    effects = [tracker_effect(tracked, observed(tracked)) for tracked in router.instance.tracked]
     return tuple(
         TrackerSnapshot(
-            kind=share.tracked.kind.value,
-            name=share.tracked.name,
-            weight=share.tracked.weight,
-            reverse=share.tracked.reverse,
-            value=share.value,
-            contribution=share.weight,
-            fault=share.fault is not None,
+            kind=effect.tracked.kind.value,
+            name=effect.tracked.name,
+            weight=effect.tracked.weight,
+            reverse=effect.tracked.reverse,
+            value=effect.value,
+            contribution=effect.weight,
+            fault=effect.fault is not None,
         )
-        for share in shares
+        for effect in effects
     )

@@ -68,7 +68,7 @@ class Templates(dict[int, Template]):
         for network in expired:
             self.remove(network)
 
-    def forget(self, server: Server) -> None:
+    def remove_server(self, server: Server) -> None:
         if server.templates:
             for network in [network for network, template in self.items() if template.server is server]:
                 self.remove(network)

@@ -87,7 +87,7 @@ class ServiceTable:
 
     def __init__(self, removed: Removed = lambda server: None) -> None:
         self.services: dict[ServiceKey, Service] = {}
-        self._removed = removed
+        self._on_removed = removed
         self._retained: RetainedServers = frozenset()
 
     # -- operations --------------------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class ServiceTable:
         if service is None:
             return Refusal(Kind.NO_SERVICE)
         for server in (*service.servers, *service.retained.values()):
-            self._removed(server)
+            self._on_removed(server)
         return None
 
     def _add_server(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
@@ -188,7 +188,7 @@ class ServiceTable:
         service.scheduler.changed(service.servers, removed=server)  # before the removal: round robin continues from its position
         service.servers.remove(server)
         del service.by_endpoint[endpoint]
-        service.templates.forget(server)
+        service.templates.remove_server(server)
         if (key, endpoint) in self._retained:
             service.retained[endpoint] = server
         else:
@@ -196,7 +196,7 @@ class ServiceTable:
         return None
 
     def _end_connections(self, service: Service, server: Server) -> None:
-        self._removed(server)  # first, so that its connections add their last bytes
+        self._on_removed(server)  # first, so that its connections add their last bytes
         service.removed_bytes_in += server.bytes_in
         service.removed_bytes_out += server.bytes_out
 

@@ -94,7 +94,7 @@ def _with_gateways_as_witnesses(node: Node) -> Node:
     file = node.configuration
     if not file.directors.witnesses:
         return node
-    gateways = tuple(port.gateway for port in node.interfaces.values() if port.gateway)
+    gateways = tuple(interface.gateway for interface in node.interfaces.values() if interface.gateway)
     global_defs = replace(file.global_defs, directors=replace(file.global_defs.directors, witnesses=gateways))
     return replace(node, configuration=replace(file, global_defs=global_defs))
 
@@ -137,7 +137,7 @@ def _interfaces(
     """Return an ``Interface`` for each link in a node's file. ``number`` is the host part of its generated addresses."""
     links = sorted(link for link, is_virtual in links_to_observe(file, NetworkState()).items() if not is_virtual)
     segments = sorted({router.segment for router in routers})
-    ports = {}
+    interfaces = {}
     for position, link in enumerate(links):
         on_link = routers_on(node, link, routers)
         segment = on_link[0].segment if on_link else link
@@ -147,8 +147,8 @@ def _interfaces(
         known += [_addresses_from_peers(router).get(node, "") for router in on_link]
         own = [address for address in known if address and address not in taken]
         own += [f"198.18.{subnet}.{number}", f"fe80::{subnet + 1}:{number}", f"2001:db8:{subnet + 1}::{number}"]
-        ports[link] = Interface(segment, tuple(map(_with_prefix_length, dict.fromkeys(own))), gateway=f"198.18.{subnet}.254")
-    return ports
+        interfaces[link] = Interface(segment, tuple(map(_with_prefix_length, dict.fromkeys(own))), gateway=f"198.18.{subnet}.254")
+    return interfaces
 
 
 def _addresses_from_peers(router: VirtualRouter) -> dict[str, str]:
@@ -168,14 +168,14 @@ def _addresses_from_peers(router: VirtualRouter) -> dict[str, str]:
 
 def _assign_directors(nodes: Collection[Node]) -> None:
     """Give each node an address from ``directors`` unless it has one. Every file lists all, so assign them in file order."""
-    taken = {address for node in nodes for port in node.interfaces.values() for address, _ in port.addresses}
+    taken = {address for node in nodes for interface in node.interfaces.values() for address, _ in interface.addresses}
     for node in nodes:
         free = [address for address in node.configuration.directors.addresses if address not in taken]
         if free and not node.heartbeat_link():
             taken.add(free[0])
             link = _link_for(free[0], node.configuration)
-            port = node.interfaces.get(link, Interface(_HEARTBEATS_LINK, ()))
-            node.interfaces[link] = replace(port, addresses=(*port.addresses, _with_prefix_length(free[0])))
+            interface = node.interfaces.get(link, Interface(_HEARTBEATS_LINK, ()))
+            node.interfaces[link] = replace(interface, addresses=(*interface.addresses, _with_prefix_length(free[0])))
 
 
 def _link_for(address: str, configuration: Configuration) -> str:

@@ -31,8 +31,8 @@ class Cluster(msgspec.Struct, frozen=True):
         return next((router for router in on_node if router.instances[node].name == instance), None)
 
     def nodes_by_address(self) -> dict[str, str]:
-        ports = [(name, port) for name, node in self.nodes.items() for port in node.interfaces.values()]
-        return {address: name for name, port in ports for address, _ in port.addresses}
+        interfaces = [(name, interface) for name, node in self.nodes.items() for interface in node.interfaces.values()]
+        return {address: name for name, interface in interfaces for address, _ in interface.addresses}
 
 
 class VirtualRouter(msgspec.Struct, frozen=True):
@@ -60,8 +60,8 @@ class Node(msgspec.Struct, frozen=True):
 
     def heartbeat_link(self) -> str:
         """Return the link that carries the heartbeats, whose address is listed in ``directors``; empty if there is none."""
-        for link, port in self.interfaces.items():
-            if any(address in self.configuration.directors.addresses for address, _ in port.addresses):
+        for link, interface in self.interfaces.items():
+            if any(address in self.configuration.directors.addresses for address, _ in interface.addresses):
                 return link
         return ""
 

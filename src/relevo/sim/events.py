@@ -102,5 +102,5 @@ class Event(msgspec.Struct, frozen=True):
 
     def describe(self, *, begins: bool) -> str:
         """Return the text for the start or the end of the event. An instantaneous event has no text for its end."""
-        words = FAULT_TEXTS[self.trouble]
-        return (words.beginning if begins else words.end).format(subject=self.subject, amount=self.amount)
+        texts = FAULT_TEXTS[self.trouble]
+        return (texts.beginning if begins else texts.end).format(subject=self.subject, amount=self.amount)

@@ -141,13 +141,13 @@ class SimulatedCluster:
         """Give a host the links and addresses that it has after a boot. A link that is down stays down."""
         host.kernel = Kernel()
         down = [event.subject for event in self.active_faults if (event.trouble, event.node) == (Fault.LINK_DOWN, host.name)]
-        for name, port in self.cluster.nodes[host.name].interfaces.items():
+        for name, interface in self.cluster.nodes[host.name].interfaces.items():
             link = host.kernel.add_link(name, up=name not in down)
-            host.attach(name, port.segment)
-            if port.gateway:
-                host.neighbours[name] = NeighboursListed(name, (port.gateway,), ())
-                self.simulation.segment(port.segment).gateways.add(port.gateway)
-            for address, prefix_length in port.addresses:
+            host.attach(name, interface.segment)
+            if interface.gateway:
+                host.neighbours[name] = NeighboursListed(name, (interface.gateway,), ())
+                self.simulation.segment(interface.segment).gateways.add(interface.gateway)
+            for address, prefix_length in interface.addresses:
                 host.kernel.add(InterfaceAddress(link.index, address, prefix_length))
 
     # -- ground truth ------------------------------------------------------------------------------------------
@@ -158,14 +158,14 @@ class SimulatedCluster:
     def engine(self, node: str) -> VrrpEngine | None:
         """Return a node's VRRP engine; ``None`` while its daemon is not running or is paused."""
         host = self.hosts[node]
-        if host.director is None or host.director.finished or host.paused_at is not None:
+        if host.engine is None or host.engine.finished or host.paused_at is not None:
             return None
-        return host.director
+        return host.engine
 
     def state_machine(self, node: str, router: VirtualRouter) -> VrrpMachine | None:
         """Return a node's state machine for a router; ``None`` if it has no ``engine``."""
-        director = self.engine(node)
-        return None if director is None else director.routers[router.instances[node].name].machine
+        engine = self.engine(node)
+        return None if engine is None else engine.routers[router.instances[node].name].machine
 
     def masters(self, router: VirtualRouter) -> list[str]:
         """Return the nodes whose state machines claim a router's VIPs."""
@@ -231,7 +231,7 @@ class SimulatedCluster:
 def _run_failover(host: Host, configuration: Configuration, *, back: bool) -> None:
     """Run ``relevo failover`` for every instance. Without ``--back`` the command rejects an instance that is not master."""
     for instance in configuration.vrrp_instances:
-        if back or (host.director and host.director.routers[instance.name].machine.state is State.MASTER):
+        if back or (host.engine and host.engine.routers[instance.name].machine.state is State.MASTER):
             host.observe_source(FailoverRequested(instance.name, back=back))
 
 

@@ -59,7 +59,7 @@ class Host(HostNetwork):
     def __init__(self, name: str, simulation: Simulation) -> None:
         super().__init__(name, simulation)
         self.heartbeats = HeartbeatChannel(name, simulation, self._segment_with, self._send_input)
-        self.director: VrrpEngine | None = None  # ``None`` before the start and after a crash
+        self.engine: VrrpEngine | None = None  # ``None`` before the start and after a crash
         self.recorder: VrrpRecorder  # every call to the engine goes through it
 
         # Recorded effects.
@@ -117,28 +117,26 @@ class Host(HostNetwork):
             hold_s=hold_s,
         )
         self.recorder = VrrpRecorder(start, self.recording, utc=lambda: self.simulation.now + self.clock_s)
-        self.director = self.recorder.engine
+        self.engine = self.recorder.engine
         self._configure_heartbeats(configuration)
         self._execute(self.recorder.start(self.simulation.now))
 
     def plan(self, configuration: Configuration) -> list[Step]:
         """Return the steps that a reload would take."""
-        if self.director is None:
+        if self.engine is None:
             return []
-        return dry_run_vrrp(
-            self.director, inputs.Configure(configuration, self.network_state(configuration)), self.simulation.now
-        )
+        return dry_run_vrrp(self.engine, inputs.Configure(configuration, self.network_state(configuration)), self.simulation.now)
 
     def reload(self, configuration: Configuration) -> list[Step] | None:
         """Reload the configuration; return the steps taken, or ``None`` if the kernel rejected one of them."""
-        if self.director is None:
+        if self.engine is None:
             return []
         self._configure_heartbeats(configuration)
-        before = EngineBefore(self.director)
+        before = EngineBefore(self.engine)
         self._executed, self._failed = [], False
         self._send_input(inputs.Configure(configuration, self.network_state(configuration)))
         executed, self._executed = self._executed, None
-        steps = None if self._failed else vrrp_steps(before, executed, self.director)
+        steps = None if self._failed else vrrp_steps(before, executed, self.engine)
         self.observe()  # the kernel's notification arrives after the reload
         return steps
 
@@ -150,14 +148,14 @@ class Host(HostNetwork):
     def network_state(self, configuration: Configuration) -> NetworkState:
         """Return the network state as the worker reads it: only the links that are configured or that the engine has created."""
         network = self.kernel.network_state()
-        names = links_to_observe(configuration, self.director.network if self.director is not None else NetworkState())
+        names = links_to_observe(configuration, self.engine.network if self.engine is not None else NetworkState())
         return replace(network, links={name: link for name, link in network.links.items() if name in names})
 
     def observe(self) -> None:
         """Pass the network state to the engine, as a netlink notification would. Call this after changing ``kernel``."""
         self.kernel.drop_routes()
-        if self.director is not None:
-            self._send_input(inputs.NetworkObserved(self.network_state(self.director.configuration)))
+        if self.engine is not None:
+            self._send_input(inputs.NetworkObserved(self.network_state(self.engine.configuration)))
 
     def observe_source(self, observed: Observation | inputs.PlaneReady | inputs.Synced | inputs.FailoverRequested) -> None:
         """Pass a supervisor message to the engine: a tracker value, the data plane state, or a failover request."""
@@ -171,7 +169,7 @@ class Host(HostNetwork):
 
     def crash(self) -> None:
         """Kill the engine. Its sockets close, its addresses stay on the links, and no peer is notified."""
-        self.director = None
+        self.engine = None
         self._close(*self._sockets, *self._senders)
         self.heartbeats.crash()
 
@@ -199,12 +197,12 @@ class Host(HostNetwork):
     # -- called by the simulation -------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        if self.director is None or self.paused_at is not None:
+        if self.engine is None or self.paused_at is not None:
             return None
         return self._due if self.heartbeats.heartbeat is None else earliest((self._due, self.heartbeats.deadline()))
 
     def expire(self) -> None:
-        if self.director is None or self.paused_at is not None:
+        if self.engine is None or self.paused_at is not None:
             return
         if (due := self.heartbeats.deadline()) is not None and due <= self.simulation.now:
             self._woke_at = self.simulation.now
@@ -230,12 +228,12 @@ class Host(HostNetwork):
 
     def _send_input(self, observed: Input) -> None:
         """Pass an input to the engine. While it is dead or paused, the input is dropped, not queued."""
-        if self.director is not None and self.paused_at is None:
+        if self.engine is not None and self.paused_at is None:
             self._execute(self.recorder.receive(observed, self.simulation.now))
 
     def _execute(self, effects: list[do.Effect]) -> None:
         """Execute effects in order. Then pass all replies to the engine in one call, followed by the new network state."""
-        self._due = self.director.deadline() if self.director is not None else None
+        self._due = self.engine.deadline() if self.engine is not None else None
         self._woke_at = self.simulation.now
         if self._executed is not None:
             self._executed += effects
@@ -246,7 +244,7 @@ class Host(HostNetwork):
                 replies.append(reply)
             self.listener(effect)
         self._failed |= any(isinstance(reply, _FAILURES) for reply in replies)
-        if replies and self.director is not None:
+        if replies and self.engine is not None:
             self._execute(self.recorder.receive_all(replies, self.simulation.now))
         # The kernel reports only changes. This ends the recursion, as a network in the desired state causes no effects.
         if self._executed is None and (self.kernel.addresses, self.kernel.links, self.kernel.entries) != before:
@@ -269,8 +267,8 @@ class Host(HostNetwork):
                 return inputs.Fenced(address, self.fence(address))
             case do.SendGarp() | do.ProbeAddress() | do.WatchAddresses():
                 self._handle_arp(effect)
-            case do.PublishInstanceStatus(stances=stances):
-                self.heartbeats.set_statuses(stances)
+            case do.PublishInstanceStatus(statuses=statuses):
+                self.heartbeats.set_statuses(statuses)
             case _:
                 self._record(effect)
         return None

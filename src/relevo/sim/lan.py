@@ -119,9 +119,9 @@ class Simulation:
         lan = self.segment(segment)
         holders = [host.name for host in self._others(requester) if host.answers_arp(address)]
         for name in [NEIGHBOURS] if address in lan.gateways else holders:
-            answer = partial(requester.receive_arp, segment, name, address, announced=False)
+            reply = partial(requester.receive_arp, segment, name, address, announced=False)
             # The request and the reply can each be dropped.
-            self.send(lan, requester.name, name, partial(self.send, lan, name, requester.name, answer))
+            self.send(lan, requester.name, name, partial(self.send, lan, name, requester.name, reply))
 
     def _others(self, sender: Member) -> list[Member]:
         return [host for host in self.hosts.values() if host is not sender]

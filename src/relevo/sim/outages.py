@@ -65,9 +65,9 @@ class OutageTracker:
         for outage in list(self._open.values()):
             if (outage.kind, outage.router) not in wrong:
                 self._end(outage, now)
-        for masters, router in wrong:
-            if masters is not None:
-                self._open.setdefault((masters, router), Outage(masters, router, at=now, last_settled_at=self._settled_at))
+        for kind, router in wrong:
+            if kind is not None:
+                self._open.setdefault((kind, router), Outage(kind, router, at=now, last_settled_at=self._settled_at))
 
     def on_settled(self, now: float) -> None:
         """Record that the cluster has settled. Faults that have ended cannot cause later outages."""

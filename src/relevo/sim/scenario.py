@@ -169,8 +169,8 @@ class _Run:
         self._checker.before_event(event, self.now, begins=begins)
         if begins:
             self._outages.record_fault(event)
-        if words := event.describe(begins=begins):
-            self._timeline.append(TimelineEntry(self.now, event.node, words, event))
+        if text := event.describe(begins=begins):
+            self._timeline.append(TimelineEntry(self.now, event.node, text, event))
         self._sim.apply(event, begins=begins)
         self._check()
 
@@ -279,19 +279,19 @@ def phase_of(sim: SimulatedCluster) -> Phase | None:
     """Return the phase of the running daemons; ``None`` while ``interface_up_down_delays`` is delaying a link change."""
     phase: list[InstancePhase] = []
     for node, host in sim.hosts.items():
-        director = sim.engine(node)
-        if director is None:
+        engine = sim.engine(node)
+        if engine is None:
             continue
-        if any(link.up != host.kernel.links[name].up for name, link in director.network.links.items()):
+        if any(link.up != host.kernel.links[name].up for name, link in engine.network.links.items()):
             return None
-        phase += _instance_phases(director, sim.simulation.now)
+        phase += _instance_phases(engine, sim.simulation.now)
     return tuple(phase)
 
 
-def _instance_phases(director: VrrpEngine, now: float) -> Iterator[InstancePhase]:
+def _instance_phases(engine: VrrpEngine, now: float) -> Iterator[InstancePhase]:
     # A sync group member that has requested the MASTER state keeps requesting it, regardless of its timer.
-    requesting = {name for group in director.virtual_routers.groups.machines.values() for name in group.requesting}
-    for name, router in director.routers.items():
+    requesting = {name for group in engine.virtual_routers.groups.machines.values() for name in group.requesting}
+    for name, router in engine.routers.items():
         machine, due = router.machine, router.deadline()
         timer_s = delayed_s = None
         if (

@@ -96,7 +96,7 @@ class WorstCaseReport(msgspec.Struct):
         return result
 
     def _costs_of(self, cause: str) -> dict[OutageKind, Cost]:
-        return self.costs.setdefault(cause, {masters: Cost() for masters in OutageKind})
+        return self.costs.setdefault(cause, {kind: Cost() for kind in OutageKind})
 
     def _record_cost(self, outage: Outage) -> None:
         cause = outage.causes[0].trouble if len(outage.causes) == 1 else SEVERAL

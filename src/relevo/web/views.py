@@ -157,9 +157,9 @@ def service(virtual: ServiceSnapshot, samples: Sequence[Sample]) -> ServiceRow:
     )
 
 
-def worst_first(lines: list[ServiceRow]) -> list[ServiceRow]:
+def worst_first(rows: list[ServiceRow]) -> list[ServiceRow]:
     """Sort virtual servers by severity. Healthy ones keep the order of the configuration file."""
-    return sorted(lines, key=lambda line: (line.state == "UP", line.up >= line.total))
+    return sorted(rows, key=lambda row: (row.state == "UP", row.up >= row.total))
 
 
 def server(real: ServerSnapshot, service_row: ServiceRow, now: float) -> ServerRow:
@@ -171,12 +171,12 @@ def server(real: ServerSnapshot, service_row: ServiceRow, now: float) -> ServerR
 
 def servers(service_row: ServiceRow, number: int, text: str, now: float) -> Page:
     """Return one page of a service's servers with ``text`` in their address, state or reason, those out of service first."""
-    lines = [server(real, service_row, now) for real in service_row.of.servers]
-    lines = [line for line in lines if text.lower() in f"{line.address} {line.state} {line.result}".lower()]
-    lines.sort(key=lambda line: line.state == "UP")
-    pages = max(1, math.ceil(len(lines) / PER_PAGE))
+    rows = [server(real, service_row, now) for real in service_row.of.servers]
+    rows = [row for row in rows if text.lower() in f"{row.address} {row.state} {row.result}".lower()]
+    rows.sort(key=lambda row: row.state == "UP")
+    pages = max(1, math.ceil(len(rows) / PER_PAGE))
     number = min(max(1, number), pages)  # the number of pages may have shrunk
-    return Page(lines[(number - 1) * PER_PAGE : number * PER_PAGE], number, pages, len(lines))
+    return Page(rows[(number - 1) * PER_PAGE : number * PER_PAGE], number, pages, len(rows))
 
 
 def link_to(problem: Condition) -> str:

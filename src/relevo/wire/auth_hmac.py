@@ -21,10 +21,10 @@ from typing import Final
 
 import msgspec
 
-LENGTH: Final = 28
+TRAILER_SIZE: Final = 28
 _TYPE: Final = 1
 _HEAD: Final = struct.Struct("!BBHQ")
-_DIGEST_SIZE: Final = LENGTH - _HEAD.size
+_DIGEST_SIZE: Final = TRAILER_SIZE - _HEAD.size
 _CHECKSUM: Final = slice(6, 8)
 _BINDING: Final = struct.Struct("!BBBx16s")
 """The fields that bind a signature to its sender: IP version, VRRP version, virtual router id, source address."""
@@ -53,7 +53,7 @@ def sign(advert: bytes, source: str, key_id: int, key: bytes, sequence: int) -> 
 def decode(data: bytes) -> Trailer | None:
     """Decode a trailer; ``None`` if it has another type or length."""
     kind, key, reserved, sequence = _HEAD.unpack_from(data)
-    if kind != _TYPE or reserved or len(data) != LENGTH:
+    if kind != _TYPE or reserved or len(data) != TRAILER_SIZE:
         return None
     return Trailer(key, sequence, data[_HEAD.size :])
 

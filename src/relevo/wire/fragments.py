@@ -34,7 +34,7 @@ def complete_checksum(packet: bytes) -> bytes:
 
     A partial checksum is the sum of the pseudo-header. If a complete one happens to equal that sum, the result is the same.
     """
-    header, segment = _split(packet)
+    header, segment = _header_and_payload(packet)
     if _is_ipv4(header):
         protocol, addresses = header[_IPV4_PROTOCOL], header[_IPV4_ADDRESSES]
     else:
@@ -53,7 +53,7 @@ def fragment_packet(packet: bytes, size: int, identification: int) -> list[bytes
     """Split a packet into fragments of at most ``size`` bytes. ``identification`` is for IPv6, whose header has none."""
     if len(packet) <= size:
         return [packet]
-    header, payload = _split(packet)
+    header, payload = _header_and_payload(packet)
     room = size - len(header) - (0 if _is_ipv4(header) else _IPV6_FRAGMENT_HEADER.size)
     room -= room % _OFFSET_UNIT
     fragments = []
@@ -87,6 +87,6 @@ def _is_ipv4(packet: bytes) -> bool:
     return packet[0] >> 4 == 4
 
 
-def _split(packet: bytes) -> tuple[bytes, bytes]:
+def _header_and_payload(packet: bytes) -> tuple[bytes, bytes]:
     header_size = (packet[0] & 0x0F) * 4 if _is_ipv4(packet) else IPV6_HEADER.size
     return packet[:header_size], packet[header_size:]

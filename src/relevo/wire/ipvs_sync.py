@@ -117,11 +117,11 @@ class DecodedMessage(NamedTuple):
     """The valid entries of a message, and a reason for each that was dropped."""
 
     entries: list[Entry]
-    refused: list[SyncDropReason]
+    dropped: list[SyncDropReason]
 
     def add(self, entry: Entry | SyncDropReason) -> None:
         if isinstance(entry, SyncDropReason):
-            self.refused.append(entry)
+            self.dropped.append(entry)
         else:
             self.entries.append(entry)
 

@@ -49,11 +49,11 @@ def ignore_pause(host: Host) -> None:
 
 def renew_timers(host: Host) -> None:
     """Restart the timers as keepalived does on a reload. Its master also sends an advert before and after the reload."""
-    for router in host.director.routers.values():
+    for router in host.engine.routers.values():
         router.machine.preemption.reset()
         is_backup = router.machine.state is State.BACKUP
         event = GroupCommand(State.BACKUP) if is_backup else Reconfigure(router.instance, router.machine.grouped)
-        host.director.virtual_routers.feed(router, event, host.simulation.now)
+        host.engine.virtual_routers.feed(router, event, host.simulation.now)
     host.observe()
     host.expire()
 

@@ -205,7 +205,7 @@ def test_master_with_nopreempt_or_preempt_delay_passes(tmp_path: Path, line: str
 
 @pytest.mark.parametrize(("answers", "gap_s"), [([], 10.0), ([4.0, 5.0, 9.0], 4.0), ([1.0, 2.0], 8.0), ([7.0, 9.0], 7.0)])
 def test_longest_gap_includes_start_and_end(answers: list[float], gap_s: float) -> None:
-    assert client.ProbeResults(0.1, started_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s
+    assert client.ProbeResults(0.1, started_at=0.0, ended_at=10.0, responses=answers).longest_gap_s() == gap_s
 
 
 def test_pair_without_virtual_servers_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -50,10 +50,10 @@ def test_server_responds_keeps_connections_and_its_stop_is_detected(
         assert [still_alive(sock, service) for sock in held] == [True, True]
         assert held[0].getsockname()[0] != held[1].getsockname()[0]
         with Prober(CLIENT, service, 0.005).running() as answered:
-            until(lambda: len(answered.answers) > 2)
+            until(lambda: len(answered.responses) > 2)
     with Prober(CLIENT, service, 0.005).running() as refused:
         until(lambda: refused.failed > 2)
-    assert (answered.failed, refused.answers, CLIENT.identify_server(service)) == (0, [], "")
+    assert (answered.failed, refused.responses, CLIENT.identify_server(service)) == (0, [], "")
     assert [still_alive(sock, service) for sock in held] == [False, False]
     for sock in held:
         sock.close()

@@ -177,7 +177,7 @@ def test_flood_is_detected_again_after_the_socket_is_reopened():
 def test_shared_filter_is_removed_after_its_first_router_is_deleted():
     shared = {"source_address": "10.0.0.1", "unicast_peers": (PEER,), "transport": VrrpTransport(udp_port=1985)}
     both = [instance(name, virtual_router_id=vrid, addresses=(), **shared) for name, vrid in (("A", 51), ("B", 52))]
-    director = started(*both, settle=0.5).director
+    director = started(*both, settle=0.5).engine
     packet = PacketReceived(frozenset(("A", "B")), bytes([0x31, 77, 1, 0, 0, 1, 0, 0]), Envelope("10.0.0.77", "10.0.0.1"))
     for n in range(USELESS_PER_S + 5):
         effects = director.receive(packet, 10.0 + n / 10_000)
@@ -192,7 +192,7 @@ def test_shared_filter_is_removed_after_its_first_router_is_deleted():
 
 
 def test_flood_on_a_closed_socket_is_cleared_without_a_filter_change():
-    director = started(instance(), settle=0.5).director
+    director = started(instance(), settle=0.5).engine
     packet = PacketReceived(frozenset(("V",)), bytes([0x31, 77, 1, 0, 0, 1, 0, 0]), Envelope("10.0.0.77", "224.0.0.18", 255))
     for n in range(USELESS_PER_S + 5):
         director.receive(packet, 10.0 + n / 10_000)
@@ -202,7 +202,7 @@ def test_flood_on_a_closed_socket_is_cleared_without_a_filter_change():
 
 
 def test_shared_filter_is_removed_when_a_router_reopens_the_socket():
-    director = started(instance(), settle=0.5).director
+    director = started(instance(), settle=0.5).engine
     packet = PacketReceived(frozenset(("V",)), bytes([0x31, 77, 1, 0, 0, 1, 0, 0]), Envelope("10.0.0.77", "224.0.0.18", 255))
     for n in range(USELESS_PER_S + 5):
         director.receive(packet, 10.0 + n / 10_000)

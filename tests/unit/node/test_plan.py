@@ -86,7 +86,7 @@ def test_dry_run_changes_nothing():
     host.plan(configuration_of())
     host.plan(configuration_of(instance(virtual_router_id=60, priority=1)))
     wait(host, 5.0)
-    assert host.director.routers["V"].machine.counters.became_master == 1
+    assert host.engine.routers["V"].machine.counters.became_master == 1
     assert host.plan(configuration_of(instance())) == []
 
 

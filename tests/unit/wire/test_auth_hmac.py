@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.wire.auth_hmac import LENGTH, decode, is_authentic, sign
+from relevo.wire.auth_hmac import TRAILER_SIZE, decode, is_authentic, sign
 from relevo.wire.vrrp import Advert, Envelope, split, with_trailer
 from relevo.wire.vrrp import decode as decode_advert
 
@@ -29,7 +29,7 @@ RECORDED = [
 @pytest.mark.parametrize(("recorded", "envelope", "advert"), RECORDED)
 def test_signatures_match_keepalived(recorded, envelope, advert):
     packet = bytes.fromhex(recorded)
-    encoded, trailer = split(packet, envelope, LENGTH)
+    encoded, trailer = split(packet, envelope, TRAILER_SIZE)
     assert decode_advert(encoded, envelope, trailer=trailer) == advert
     signature = decode(trailer)
     assert is_authentic(signature, encoded, envelope.source, KEY)
@@ -44,7 +44,7 @@ def test_every_flipped_bit_is_detected_except_in_the_checksum(recorded, envelope
     for bit in range(8 * len(packet)):
         changed = bytearray(packet)
         changed[bit // 8] ^= 1 << bit % 8
-        encoded, trailer = split(bytes(changed), envelope, LENGTH)
+        encoded, trailer = split(bytes(changed), envelope, TRAILER_SIZE)
         signature = decode(trailer) if trailer else None
         genuine = signature is not None and is_authentic(signature, encoded, envelope.source, KEY)
         assert genuine is (bit // 8 in (6, 7)), bit
@@ -52,5 +52,5 @@ def test_every_flipped_bit_is_detected_except_in_the_checksum(recorded, envelope
 
 def test_signature_is_bound_to_the_sender():
     packet, envelope, _ = RECORDED[0]
-    encoded, trailer = split(bytes.fromhex(packet), envelope, LENGTH)
+    encoded, trailer = split(bytes.fromhex(packet), envelope, TRAILER_SIZE)
     assert not is_authentic(decode(trailer), encoded, "192.168.6.3", KEY)

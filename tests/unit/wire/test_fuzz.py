@@ -101,7 +101,7 @@ def read_sync(data):
     # With the correct length in the header, the entries are decoded.
     resized = data[:2] + struct.pack("!H", len(data)) + data[4:] if len(data) >= 4 else data
     again = ipvs_sync.decode(resized, 5)
-    return [*found.refused, *again.refused, *("accepted" for _ in again.entries)]
+    return [*found.dropped, *again.dropped, *("accepted" for _ in again.entries)]
 
 
 def netlink_seeds():

@@ -95,7 +95,7 @@ def entries(draw):
 
 def test_a_message_of_the_kernel_is_decoded():
     received = decode(CAPTURED)
-    assert received.refused == []
+    assert received.dropped == []
     assert [(e.state, e.seconds, e.flags) for e in received.entries] == [(1, 900, 0), (7, 60, 0x100), (5, 120, 0x100)]
     assert received.entries[0] == CONNECTION
 
@@ -158,11 +158,11 @@ BAD = [
 @pytest.mark.parametrize(("message", "refused", "taken"), BAD)
 def test_an_invalid_value_drops_the_entry_and_a_wrong_length_drops_the_rest(message, refused, taken):
     received = decode(message)
-    assert (received.refused, len(received.entries)) == (refused, taken)
+    assert (received.dropped, len(received.entries)) == (refused, taken)
 
 
 def test_other_sync_id_is_rejected_and_0_accepts_all():
-    assert decode(CAPTURED, 5).refused == []
+    assert decode(CAPTURED, 5).dropped == []
     assert decode(CAPTURED, 6) == ([], [SyncDropReason.SYNC_ID])
     assert len(decode(CAPTURED, 0).entries) == 3
 
@@ -175,13 +175,13 @@ def option(kind, data):
 
 
 def test_an_unknown_option_drops_its_entry_unless_it_may_be_ignored():
-    assert option(9, b"abc").refused == [SyncDropReason.OPTION]
-    assert option(0x49, b"abc").refused == []
+    assert option(9, b"abc").dropped == [SyncDropReason.OPTION]
+    assert option(0x49, b"abc").dropped == []
     assert option(2, b"call").entries[0].engine_data == b"call"
     assert option(3, b"sip").entries[0].engine == "sip"
-    assert option(1, bytes(23)).refused == [SyncDropReason.OPTION]
-    assert option(3, b"x" * 17).refused == [SyncDropReason.OPTION]
-    assert option(2, b"").refused == [SyncDropReason.OPTION]
+    assert option(1, bytes(23)).dropped == [SyncDropReason.OPTION]
+    assert option(3, b"x" * 17).dropped == [SyncDropReason.OPTION]
+    assert option(2, b"").dropped == [SyncDropReason.OPTION]
 
 
 def test_version_0_is_decoded():
@@ -191,10 +191,10 @@ def test_version_0_is_decoded():
     assert [(e.client, e.client_port, e.state, e.flags, e.seconds) for e in received.entries] == [
         (at("10.1.0.2"), 0xCEE8, 1, 256, 0)
     ] * 2
-    assert decode(message[:-1]).refused == [SyncDropReason.SIZE]
+    assert decode(message[:-1]).dropped == [SyncDropReason.SIZE]
     short = bytes((3, 5)) + (4 + 2 * 24).to_bytes(2, "big") + entry * 2
-    assert decode(short).refused == [SyncDropReason.TRUNCATED]
-    assert decode(message, 6).refused == [SyncDropReason.SYNC_ID]
+    assert decode(short).dropped == [SyncDropReason.TRUNCATED]
+    assert decode(message, 6).dropped == [SyncDropReason.SYNC_ID]
 
 
 @given(st.binary(max_size=200))
@@ -207,4 +207,4 @@ def test_random_bytes_are_rejected_without_raising(noise):
 def test_random_bytes_after_a_valid_header_are_rejected_without_raising(noise, count):
     header = bytes((0, 5)) + (8 + len(noise)).to_bytes(2, "big") + bytes((count, 1, 0, 0))
     received = decode(header + noise)
-    assert len(received.entries) + len(received.refused) <= count or (count == 0 and not received.entries)
+    assert len(received.entries) + len(received.dropped) <= count or (count == 0 and not received.entries)

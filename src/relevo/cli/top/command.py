@@ -99,13 +99,13 @@ def _poll(run_dir: Path, delay: float, updates: UpdateQueue) -> None:
 
 def _send(run_dir: Path, request: schema.Server, updates: UpdateQueue) -> None:
     try:
-        answer = send_request(run_dir, request)
+        reply = send_request(run_dir, request)
     except ControlError as error:
         updates.put((str(error), Style.BAD))
         return
-    applied = "; ".join(f"{override.server}: {override}" for override in answer.servers)
-    if answer.not_kept:
-        updates.put((f"{applied}, but a restart would undo it: {answer.not_kept}", Style.WARN))
+    applied = "; ".join(f"{override.server}: {override}" for override in reply.servers)
+    if reply.not_kept:
+        updates.put((f"{applied}, but a restart would undo it: {reply.not_kept}", Style.WARN))
     else:
         updates.put((applied, Style.GOOD))
 
@@ -119,13 +119,13 @@ def _run(window: curses.window, run_dir: Path, updates: UpdateQueue) -> None:
     screen = Screen()
     while not screen.is_closed:
         while not updates.empty():
-            answer = updates.get()
-            if isinstance(answer, Snapshot):
-                screen.show(answer)
-            elif isinstance(answer, ControlError):
-                screen.show_error(str(answer), time.time())
+            update = updates.get()
+            if isinstance(update, Snapshot):
+                screen.show(update)
+            elif isinstance(update, ControlError):
+                screen.show_error(str(update), time.time())
             else:
-                screen.notice = answer
+                screen.notice = update
         _draw(window, screen, attributes)
         try:
             key = window.get_wch()

@@ -59,11 +59,11 @@ HELP: Final = (
 
 
 class Prompt(NamedTuple):
-    """An override that awaits confirmation. ``remains`` is the remaining capacity that the prompt showed."""
+    """An override that awaits confirmation. ``impact`` is the remaining capacity that the prompt showed."""
 
     row_name: RowName
     mode: ServerMode
-    remains: Impact
+    impact: Impact
 
 
 class Screen:
@@ -152,7 +152,7 @@ class Screen:
         elif mode is ServerMode.READY and not row.server.order:
             self.notice = (f"nothing to undo: {row.server.endpoint} has no override", Style.WARN)
         else:
-            self._prompt = Prompt(row.name, mode, _remains_without(row))
+            self._prompt = Prompt(row.name, mode, _removal_impact(row))
 
     def _handle_prompt_key(self, prompt: Prompt, key: str) -> None:
         """Queue the override if the user confirms. Prompt again if the capacity that a drain would leave has changed."""
@@ -162,8 +162,8 @@ class Screen:
             self.notice = ("nothing was changed", Style.PLAIN)
         elif self._error:
             self.notice = ("nothing was changed: the daemon is not responding, so the remaining capacity is unknown", Style.BAD)
-        elif prompt.mode is ServerMode.DRAIN and prompt.remains.fingerprint != _remains_without(row).fingerprint:
-            self._prompt = prompt._replace(remains=_remains_without(row))
+        elif prompt.mode is ServerMode.DRAIN and prompt.impact.fingerprint != _removal_impact(row).fingerprint:
+            self._prompt = prompt._replace(impact=_removal_impact(row))
             self.notice = ("the remaining capacity has changed: y to confirm, any other key to cancel", Style.WARN)
         else:
             self.pending_overrides.append(schema.Server(row.service.name, row.server.endpoint, prompt.mode))
@@ -241,11 +241,11 @@ def _prompt_lines(row: Row, mode: ServerMode) -> list[str]:
     """Return the confirmation prompt, which the dashboard also uses, and the facts needed to decide."""
     service = f"the group {row.service.group}" if row.service.group else row.name.service
     prompt = Sentence(PROMPTS[mode], server=f"{row.name.server} of {service}")
-    facts = _remains_without(row).sentences if mode is ServerMode.DRAIN else [row.reason]
+    facts = _removal_impact(row).sentences if mode is ServerMode.DRAIN else [row.reason]
     return [str(prompt), *map(str, facts), "The change applies only to this node, not to its peers."]
 
 
-def _remains_without(row: Row) -> Impact:
+def _removal_impact(row: Row) -> Impact:
     return impact_of_removal(row.service, [row.server.endpoint])
 
 

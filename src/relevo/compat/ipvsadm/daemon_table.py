@@ -85,14 +85,14 @@ class DaemonTable:
 
     def _request(self, request: schema.Table) -> schema.TableAnswer:
         """Send a request and cache the returned table; raise ``ControlError`` if the data plane rejects the timeouts."""
-        answer = send_request(self._run_dir, request)
-        if answer.problem:
-            raise ControlError(answer.problem)
+        reply = send_request(self._run_dir, request)
+        if reply.problem:
+            raise ControlError(reply.problem)
         self._current = None
-        if answer.table is not None:
-            services = {convert.identity_of(state.service.key): state for state in answer.table.services}
-            self._current = _Snapshot(time.monotonic(), answer.table.settings, services)
-        return answer
+        if reply.table is not None:
+            services = {convert.identity_of(state.service.key): state for state in reply.table.services}
+            self._current = _Snapshot(time.monotonic(), reply.table.settings, services)
+        return reply
 
     def _read(self) -> _Snapshot:
         if self._current is None:
@@ -197,9 +197,9 @@ class DaemonTable:
             except OSError as error:
                 errors[index] = error.errno or errno.EINVAL
         if operations:
-            answer = self._request(schema.Table(operations=list(operations.values()), show=False))
-            kinds = answer.kinds or [""] * len(operations)  # a daemon of an older release sends none
-            for index, reason, kind in zip(operations, answer.refused, kinds, strict=True):
+            reply = self._request(schema.Table(operations=list(operations.values()), show=False))
+            kinds = reply.kinds or [""] * len(operations)  # a daemon of an older release sends none
+            for index, reason, kind in zip(operations, reply.refused, kinds, strict=True):
                 errors[index] = _ERRNOS.get(kind, errno.EINVAL) if reason else 0
         return errors
 

@@ -131,43 +131,43 @@ def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
 
 def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> Start:
     """Return the daemon's start parameters; exit with keepalived's status if the daemon must not start."""
-    reading = _read_or_exit(file, config_id)
-    pid_files = pid_files_of(arguments, reading.configuration.global_defs.processes)
+    loaded = _read_or_exit(file, config_id)
+    pid_files = pid_files_of(arguments, loaded.configuration.global_defs.processes)
     with contextlib.suppress(OSError):  # the daemon also runs without a PID file, and logs that it cannot write it
         pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     other_pid = running_daemon(pid_files["main"])
     if other_pid is not None:
         _fail(f"daemon is already running with PID {other_pid}")
     if arguments.has("dump-conf"):
-        dump = msgspec.json.encode(without_secrets(reading.configuration))
+        dump = msgspec.json.encode(without_secrets(loaded.configuration))
         sys.stderr.write(msgspec.json.format(dump).decode() + "\n")
     return Start(
-        _options(arguments, file, config_id, reading, pid_files),
-        reading.configuration,
+        _options(arguments, file, config_id, loaded, pid_files),
+        loaded.configuration,
         background=not arguments.has("dont-fork"),
         core_dumps=arguments.has("core-dump") or arguments.has("core-dump-pattern"),
-        texts=reading.texts,
+        texts=loaded.texts,
     )
 
 
 def _read_or_exit(file: str, config_id: str | None) -> LoadResult:
     """Load the configuration and print its diagnostics; exit if the daemon cannot start with it."""
-    reading = load_in_child(file, config_id, strict=False)
-    if reading.error:
-        _fail(f"keepalived: {reading.error}", EXIT_NO_CONFIG)
-    for diagnostic in reading.rendered:
+    loaded = load_in_child(file, config_id, strict=False)
+    if loaded.error:
+        _fail(f"keepalived: {loaded.error}", EXIT_NO_CONFIG)
+    for diagnostic in loaded.rendered:
         sys.stderr.write(diagnostic + "\n")
-    if reading.blocking:
-        _fail(f"keepalived: {reading.blocking}", EXIT_CONFIG)
-    return reading
+    if loaded.blocking:
+        _fail(f"keepalived: {loaded.blocking}", EXIT_CONFIG)
+    return loaded
 
 
-def _options(arguments: Arguments, file: str, config_id: str | None, reading: LoadResult, pid_files: dict[str, Path]) -> Options:
+def _options(arguments: Arguments, file: str, config_id: str | None, loaded: LoadResult, pid_files: dict[str, Path]) -> Options:
     """Translate keepalived's options into the daemon's, and create the daemon's directories."""
     umask = _parse_umask(arguments.value("umask")) if arguments.has("umask") else None
     if umask is not None:
         os.umask(umask)  # for the directories below; the daemon is another process and sets its own
-    processes = reading.configuration.global_defs.processes
+    processes = loaded.configuration.global_defs.processes
     name = daemon_name(arguments, processes, pid_files["main"])
     runtime, state = make_directories(processes, name)
     return Options(
@@ -176,7 +176,7 @@ def _options(arguments: Arguments, file: str, config_id: str | None, reading: Lo
         state,
         console=arguments.has("no-syslog"),
         echo=arguments.has("log-console"),
-        ignored_errors=reading.ignored_errors,
+        ignored_errors=loaded.ignored_errors,
         config_id=config_id,
         scope=_scope(arguments),
         pid_files=pid_files,

@@ -136,11 +136,11 @@ def _sysctls(cursor: Cursor) -> tuple[Sysctl, ...]:
         numbers = tuple(int(word) for word in line.args if is_decimal(word, MAX_UINT))
         # Any invalid word invalidates the line.
         sysctl = Sysctl(str(line.keyword), numbers if len(numbers) == len(line.args) else ())
-        fault = sysctls.validate_sysctl(sysctl)
-        if fault is None:
+        error = sysctls.validate_sysctl(sysctl)
+        if error is None:
             usable[sysctl.name] = sysctl
         else:
-            message, hint = fault
+            message, hint = error
             cursor.diagnostics.add(Severity.ERROR, line.position(0), f"{message}: ignored", hint, "lvs_sysctls")
     return tuple(usable.values())
 

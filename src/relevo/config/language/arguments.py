@@ -97,7 +97,7 @@ def integer(
     top = high if clamp_max is None else clamp_max
 
     def read(cursor: Cursor) -> int:
-        value = cursor.integer(low, high, expected, lenient=lenient, words=True)
+        value = cursor.integer(low, high, expected, lenient=lenient, non_numeric_as_zero=True)
         used = min(top, max(bottom, value))
         if used != value:
             side = "at least" if used > value else "at most"

@@ -133,7 +133,9 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
 
     # -- numbers -----------------------------------------------------------------------------------------------
 
-    def integer(self, low: int, high: int, expected: str = "a number", *, lenient: bool = True, words: bool = False) -> int:
+    def integer(
+        self, low: int, high: int, expected: str = "a number", *, lenient: bool = True, non_numeric_as_zero: bool = False
+    ) -> int:
         """Return a decimal integer from ``low`` to ``high``.
 
         With ``lenient``, text after the digits is only a warning, as for most of keepalived's keywords. With ``words`` too, a
@@ -141,7 +143,7 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         """
         text = self.word(expected)
         number = _INTEGER.match(text)
-        if number is None and lenient and words and low <= 0 <= high:
+        if number is None and lenient and non_numeric_as_zero and low <= 0 <= high:
             self.report(Severity.ERROR, f"'{text}' is not {expected}: using 0, as in keepalived", "write a decimal number")
             return 0
         if number is None or (number[0] != text and not lenient):

@@ -62,10 +62,10 @@ def evaluate(statements: list[Statement], fields: Fields) -> None:
 
                 report_unknown(fields.block, statement, fields.diagnostics)
             continue
-        known, args = keyword.value_cache, statement.args
-        if len(args) == 1 and args[0] in known and statement.block is None:  # a repeated `weight 1` needs no cursor
+        cached, args = keyword.value_cache, statement.args
+        if len(args) == 1 and args[0] in cached and statement.block is None:  # a repeated `weight 1` needs no cursor
             key = keyword.key
-            fields[key], origin[key] = known[args[0]], statement
+            fields[key], origin[key] = cached[args[0]], statement
         elif keyword.is_list_item:  # `real_server … { … }`: none of the rules of ``_evaluate_statement`` applies to it
             cursor = Cursor(statement, fields.cursor.diagnostics)
             try:
@@ -119,16 +119,16 @@ def _cache_value(keyword: Keyword[Any], word: str, value: Any) -> None:
 
 def _store(fields: Fields, keyword: Keyword[Any], value: Any, cursor: Cursor) -> None:
     """Store a value according to the keyword's repeat policy, and record its statement for later diagnostics."""
-    key, again = keyword.key, keyword.repeat
-    if again is Repeat.EACH:
+    key, repeat = keyword.key, keyword.repeat
+    if repeat is Repeat.EACH:
         fields.setdefault(key, []).append(value)
     elif key not in fields:
         fields[key] = value
     elif keyword.merge is not None:
         fields[key] = keyword.merge(fields[key], value, cursor)
-    elif again is Repeat.JOIN:
+    elif repeat is Repeat.JOIN:
         fields[key] = (*fields[key], *value)
-    elif again is Repeat.FIRST:
+    elif repeat is Repeat.FIRST:
         message = f"duplicate '{keyword.name}' is ignored: the first occurrence applies, as in keepalived"
         cursor.report(Severity.WARNING, message, "remove one of the two", word=0)
         return

@@ -48,7 +48,7 @@ class EnclosingBlocks(msgspec.Struct, eq=False):
     """All of these blocks, by the keyword that opens them."""
     by_plan: dict[FieldPlan, Inherited] = {}
     """The cache of ``inherited``."""
-    checks: dict[Hashable, Any] = {}
+    check_cache: dict[Hashable, Any] = {}
     """A cache of the health checks that were built below these blocks, by their settings."""
 
     def with_block(self, fields: BlockValues) -> EnclosingBlocks:

@@ -83,11 +83,11 @@ class RouteBuilder:
             fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
 
 
-def static_network(root: Fields, defaults: Fields, names: RouteBuilder) -> StaticNetwork:
+def static_network(root: Fields, defaults: Fields, builder: RouteBuilder) -> StaticNetwork:
     """Return the static addresses, routes and rules. An address without ``dev`` is on ``default_interface``."""
     interface = defaults.effective(DEFAULT_INTERFACE)
     written = (line.value for line in root.given(STATIC_ADDRESSES, ()))
     addresses = dict.fromkeys(with_device(address, address.device or interface) for address in written)
     return StaticNetwork(
-        addresses=tuple(addresses), routes=names.routes(root, STATIC_ROUTES), rules=names.rules(root, STATIC_RULES)
+        addresses=tuple(addresses), routes=builder.routes(root, STATIC_ROUTES), rules=builder.rules(root, STATIC_RULES)
     )

@@ -20,7 +20,7 @@ from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
 from relevo.config.services.checkers.smtp import SMTP_CHECK
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.discovery import DISCOVER
-from relevo.config.services.flood_protection import shield
+from relevo.config.services.flood_protection import flood_protection_settings
 from relevo.config.services.forwarding import Method
 from relevo.config.services.groups import Group, Member
 from relevo.config.services.keywords import (
@@ -60,19 +60,19 @@ def services(
     defaults: Fields,
     groups: Mapping[str, Group],
     local_groups: Mapping[str, Group],
-    places: PositionIndex,
+    positions: PositionIndex,
 ) -> tuple[VirtualServer, ...]:
     """Return the usable services. ``groups`` are the ``virtual_server_group``s by name, ``local_groups`` those for FULLNAT."""
     table = _ServiceTable()
-    above_services = above_servers = NO_BLOCKS.with_block(defaults)
+    service_enclosing = server_enclosing = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
-        fields.enclosing = above_services
-        if not above_servers.is_reusable_for(fields):  # many services can share the settings that their servers inherit
-            above_servers = above_services.with_block(fields)
-        declared = _service(fields, above_servers, groups, local_groups)
+        fields.enclosing = service_enclosing
+        if not server_enclosing.is_reusable_for(fields):  # many services can share the settings that their servers inherit
+            server_enclosing = service_enclosing.with_block(fields)
+        declared = _service(fields, server_enclosing, groups, local_groups)
         service = None if declared is None else table.add(declared, fields)
         if service is not None:
-            places.record(_positions(fields, service))
+            positions.record(_positions(fields, service))
     return tuple(table.by_declared_keys.values())
 
 
@@ -143,7 +143,7 @@ def _positions(fields: Fields, service: VirtualServer) -> Iterator[DeclarationSi
 
 
 def _service(
-    fields: Fields, above_servers: EnclosingBlocks, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
+    fields: Fields, server_enclosing: EnclosingBlocks, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
 ) -> VirtualServer | None:
     """Build a virtual server from its block. If it is unusable, report that and return ``None``."""
     apply_line_order(fields)
@@ -160,7 +160,7 @@ def _service(
         return None
     method = fields.effective(KIND)
     sorry_method = fields.given(SORRY_METHOD)
-    servers = real_servers(fields, above_servers, endpoint, client_ports)
+    servers = real_servers(fields, server_enclosing, endpoint, client_ports)
     template = discovered(fields, endpoint, client_ports) if sources else None
     persistence_timeout_s, granularity = persistence(fields, members)
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
@@ -174,7 +174,7 @@ def _service(
         group=fields.get("group", ""),
         members=keys_of(members, protocol) if "group" in fields else (),
         scheduler_flags=tuple(dict.fromkeys(fields.get("scheduler_flags", ()))),
-        shield=shield(fields, protocol),
+        shield=flood_protection_settings(fields, protocol),
         forwarding=method.forwarding,
         tunnel=method.tunnel,
         local_addresses=_local_addresses(fields, local_groups),

@@ -184,10 +184,10 @@ def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Che
     blocks = server.get(CHECKS)
     if not blocks:
         return ()
-    above = server.enclosing.with_block_if_inheritable(server)
+    enclosing = server.enclosing.with_block_if_inheritable(server)
     built: list[Check] = []
     for fields in blocks:
-        fields.enclosing = above
+        fields.enclosing = enclosing
         check = _check(fields, declared, inherited_port)
         fields.enclosing = NO_BLOCKS  # a cycle would keep the whole tree in memory
         if isinstance(check, list):  # an old-style SMTP_CHECK yields a check for each ``host``
@@ -200,7 +200,7 @@ def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Che
 def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | list[Check] | None:
     kind = CHECK_TYPES[fields.block.name]
     # Within the same outer blocks, checks with the same settings differ only in their server, so the first one is copied.
-    cache = fields.enclosing.checks
+    cache = fields.enclosing.check_cache
     settings = (kind.name, *fields.items()) if kind.copyable and declared.port else None
     original: Check | None = cache.get(settings)
     if original is not None:

@@ -106,17 +106,17 @@ FLOOD_PROTECTION_KEYWORDS: Final = (SYN_CHALLENGE, _OLD_NAME, SRC_CONN_RATE, SRC
 _KEYS: Final = frozenset(keyword_def.key for keyword_def in FLOOD_PROTECTION_KEYWORDS)
 
 
-def shield(fields: Fields, protocol: Protocol) -> Shield:
+def flood_protection_settings(fields: Fields, protocol: Protocol) -> Shield:
     v4, v6 = fields.effective(SRC_IPMASK)
     if _KEYS.isdisjoint(fields):  # the common case; there may be ten thousand services
         return Shield(src_prefix_v4=v4, src_prefix_v6=v6)
-    syn_proof, rate, max_open = fields.effective(SYN_CHALLENGE), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
-    if syn_proof is not None and protocol is not Protocol.TCP:
+    syn_challenge, rate, max_open = fields.effective(SYN_CHALLENGE), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
+    if syn_challenge is not None and protocol is not Protocol.TCP:
         fields.report(Severity.WARNING, SYN_CHALLENGE.key, "syn_challenge applies only to TCP: ignored", "remove the line")
-        syn_proof = None
+        syn_challenge = None
     if SRC_IPMASK.key in fields and rate is None and not max_open:
         message = "src_ipmask has no effect without src_conn_rate or src_conn_cur"
         fields.report(Severity.WARNING, SRC_IPMASK.key, message, "remove the line")
         v4, v6 = default_of(fields.block, SRC_IPMASK)
     limits = {} if rate is None else {"src_conn_rate": rate.rate, "src_conn_burst": rate.burst}
-    return Shield(syn_proof=syn_proof, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits)
+    return Shield(syn_proof=syn_challenge, src_conn_cur=max_open, src_prefix_v4=v4, src_prefix_v6=v6, **limits)

@@ -230,9 +230,9 @@ def _flag_name(cursor: Cursor) -> str:
 def _scheduler_flag(name: str) -> Keyword[str]:
     """Declare a scheduler flag. A flag of a specific scheduler applies only after its ``lb_algo`` line."""
     scheduler = name.partition("-")[0]
-    below = ("lb_algo", scheduler) if scheduler in SCHEDULERS else None
+    prerequisite = ("lb_algo", scheduler) if scheduler in SCHEDULERS else None
     return Keyword(
-        name, Argument(_flag_name), _SCHEDULER_FLAGS[name], sets="scheduler_flags", repeat=Repeat.EACH, prerequisite=below
+        name, Argument(_flag_name), _SCHEDULER_FLAGS[name], sets="scheduler_flags", repeat=Repeat.EACH, prerequisite=prerequisite
     )
 
 

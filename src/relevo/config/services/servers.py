@@ -49,10 +49,10 @@ _TCP_CHECKS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
 _UDP_CHECKS: Final = (UdpCheck, DnsCheck)
 
 
-def real_servers(fields: Fields, above: EnclosingBlocks, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
+def real_servers(fields: Fields, enclosing: EnclosingBlocks, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
     """Return the real servers of a service. Duplicates, and servers of an IP version that cannot be reached, are rejected.
 
-    The servers inherit from ``above``. ``client_ports`` are the ports of the service's addresses; a firewall-mark service has none.
+    The servers inherit from ``enclosing``. ``client_ports`` are the ports of the service's addresses; a firewall-mark service has none.
     """
     servers: dict[Endpoint, RealServer] = {}
     blocks: list[Fields] = fields.given(REAL_SERVERS, [])
@@ -64,7 +64,7 @@ def real_servers(fields: Fields, above: EnclosingBlocks, service: Endpoint, clie
             if DISCOVER.key not in fields:
                 block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "add a discover line")
             continue
-        block.enclosing = above
+        block.enclosing = enclosing
         server = _server(block, declared, service, defaults)
         server = _with_proxy_header(server, fields, server.endpoint.port or service.port)
         block.enclosing = NO_BLOCKS  # a cycle would keep the whole tree in memory

@@ -116,8 +116,8 @@ class _Parser:
 
     def finish(self) -> None:
         """Report the brace errors. A file that is empty or ends inside a block is marked as truncated, so a reload rejects it."""
-        for fault in self.brace_errors:
-            self.diagnostics.add(Severity.ERROR, fault.line.position(fault.index), fault.message, fault.hint)
+        for error in self.brace_errors:
+            self.diagnostics.add(Severity.ERROR, error.line.position(error.index), error.message, error.hint)
         for opener in self._never_closed():
             message = f"block '{opener.keyword}' is never closed"
             self.diagnostics.add(Severity.ERROR, opener.position(), message, "add a '}' after its last line", opener.keyword)

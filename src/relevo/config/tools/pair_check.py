@@ -40,7 +40,7 @@ def check_pair(first: Node, second: Node) -> Diagnostics:
         _instances(first, second, pairs),
         _own_addresses(first, second),
         _sync_groups(first, second, pairs),
-        _directors(first, second),
+        _cluster_settings(first, second),
         _sync_daemons(first, second),
         _services(first, second),
     ):
@@ -120,7 +120,7 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic
         yield node.diagnostic(Severity.WARNING, message, _USE_SAME_LIST, "vrrp_sync_group", name, "group")
 
 
-def _directors(first: Node, second: Node) -> Iterator[Diagnostic]:
+def _cluster_settings(first: Node, second: Node) -> Iterator[Diagnostic]:
     one, other = first.configuration.directors, second.configuration.directors
     for keyword, differs, consequence in (
         ("directors", set(one.addresses) != set(other.addresses), "the nodes may not receive each other's heartbeats"),

@@ -48,16 +48,16 @@ def with_trackers(
     groups: Sequence[tuple[SyncGroup, Fields]],
     declared: DeclaredTrackers,
     services: Sequence[VirtualServer],
-    places: PositionIndex,
+    positions: PositionIndex,
 ) -> tuple[VrrpInstance, ...]:
     """Return the instances with their ``tracked`` sources. ``blocks`` has the block of each instance by its name."""
-    sources = TrackerResolver(declared, services)
+    resolver = TrackerResolver(declared, services)
     by_name = {instance.name: instance for instance in instances}
     group_lines: dict[str, list[TrackLine]] = {}  # by member
     without_weights: set[str] = set()  # members whose own weights are ignored
     for group, fields in groups:
-        lines = _group_lines([by_name[name] for name in group.members], sources.lines(fields), fields)
-        places.record(_positions(lines, "vrrp_sync_group", group.name))
+        lines = _group_lines([by_name[name] for name in group.members], resolver.lines(fields), fields)
+        positions.record(_positions(lines, "vrrp_sync_group", group.name))
         group_lines.update(dict.fromkeys(group.members, lines))
         if not fields.effective(TRACKING_WEIGHT):
             without_weights.update(group.members)
@@ -66,12 +66,12 @@ def with_trackers(
     tracking = []
     for instance in instances:
         name, fields = instance.name, blocks[instance.name]
-        lines = _without_own_interface(instance, sources.lines(fields), fields)
+        lines = _without_own_interface(instance, resolver.lines(fields), fields)
         if instance.priority == PRIORITY_OWNER or name in without_weights:
             lines = _drop_weighted(instance, lines, fields, in_group=name in without_weights)
         # A virtual link is down on a backup, so an instance that tracked it would stay in FAULT.
         routed = [line for line in _interfaces_of_routes(fields) if line.tracked.name not in (instance.interface, *virtual_links)]
-        places.record(_positions([*lines, *routed], "vrrp_instance", name))
+        positions.record(_positions([*lines, *routed], "vrrp_instance", name))
         own = _unweight_needed_interfaces(instance, lines, routed, fields)
         from_group = _unweight_needed_interfaces(instance, group_lines.get(name, []), routed, fields)
         tracking.append(msgspec.structs.replace(instance, tracked=_merged([*own, *routed], from_group, fields)))

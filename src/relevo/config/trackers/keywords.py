@@ -58,7 +58,7 @@ def weight(low: int, high: int) -> Argument[Weight]:
     """``N [reverse]``."""
 
     def read(cursor: Cursor) -> Weight:
-        value = cursor.integer(low, high, "a weight", words=True)
+        value = cursor.integer(low, high, "a weight", non_numeric_as_zero=True)
         option = cursor.word() if cursor.has_more() else None
         if option not in (None, "reverse"):  # the weight still applies, as in keepalived
             cursor.report(Severity.ERROR, f"unknown weight option '{option}': ignored", "the only option is reverse")

@@ -70,7 +70,7 @@ def _reference(line: Cursor, expected: str, max_weight: int, read_name: Callable
 def _weight(line: Cursor, max_weight: int) -> int | None:
     line.require_value("weight", "a number")
     try:
-        weight = line.integer(-MAX_FILE_OR_PROCESS_WEIGHT, MAX_FILE_OR_PROCESS_WEIGHT, "a weight", words=True)
+        weight = line.integer(-MAX_FILE_OR_PROCESS_WEIGHT, MAX_FILE_OR_PROCESS_WEIGHT, "a weight", non_numeric_as_zero=True)
     except Rejected:
         line.warn("the weight is ignored, as in keepalived", f"use a weight in -{max_weight}..{max_weight}")
         return None

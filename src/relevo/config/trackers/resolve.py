@@ -82,14 +82,14 @@ class TrackerResolver:
 
     def _declared_weight(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> Weight | None:
         """Return the weight in the declaration of a tracker; ``None`` if it is not declared."""
-        name, keyword, place = entry.value.name, TRACKS[kind].name, entry.at.position(1)
+        name, keyword, position = entry.value.name, TRACKS[kind].name, entry.at.position(1)
         weight = self._declared.weights[kind].get(name)
         if weight is None:
             message = f"{keyword} '{name}' is not declared: ignored, as in keepalived"
-            fields.diagnostics.add(Severity.ERROR, place, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
+            fields.diagnostics.add(Severity.ERROR, position, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
         elif self._declared.is_declared_after(kind, name, fields.cursor.statement):
             message = f"{keyword} '{name}' is declared after this line: Relevo tracks it, but keepalived ignores this line"
-            fields.diagnostics.add(Severity.WARNING, place, message, "move the declaration before this block", keyword)
+            fields.diagnostics.add(Severity.WARNING, position, message, "move the declaration before this block", keyword)
         return weight
 
     @cached_property

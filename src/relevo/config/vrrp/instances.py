@@ -49,13 +49,15 @@ class InstanceBuilder:
     ``blocks`` holds the blocks of the usable instances by name. Trackers are added later, because they depend on sync groups.
     """
 
-    def __init__(self, defaults: Fields, garp_groups: Sequence[Fields], places: PositionIndex, tables: RouteBuilder) -> None:
+    def __init__(
+        self, defaults: Fields, garp_groups: Sequence[Fields], positions: PositionIndex, route_builder: RouteBuilder
+    ) -> None:
         self.sync_daemon: SyncDaemon | None = None
         self.blocks: dict[str, Fields] = {}
         self._defaults = defaults
         self._pauses = pauses_by_interface(garp_groups)
-        self._places = places
-        self._tables = tables
+        self._position_index = positions
+        self._route_builder = route_builder
         self._senders: dict[tuple[str, int, str], str] = {}  # the name of the instance for each of ``adverts.destinations``
 
     def build(self, blocks: Sequence[Fields]) -> tuple[VrrpInstance, ...]:
@@ -77,7 +79,7 @@ class InstanceBuilder:
                 continue
             instances[name] = with_links(instance, fields, link_names)
             self.blocks[name] = fields
-            self._places.record(_positions(fields, name))
+            self._position_index.record(_positions(fields, name))
             self._record_sync_daemon(fields)
         daemon = self._defaults.given(SYNC_DAEMON)
         if blocks and daemon is not None and daemon.instance and daemon.instance not in instances:
@@ -151,8 +153,8 @@ class InstanceBuilder:
             notify=fields.into(VrrpNotify),
             notify_deleted="notify_deleted" in fields,
             accept=accepts(fields, priority, version, strict=strict),
-            routes=self._tables.routes(fields, VIRTUAL_ROUTES, interface),
-            rules=self._tables.rules(fields, VIRTUAL_RULES),
+            routes=self._route_builder.routes(fields, VIRTUAL_ROUTES, interface),
+            rules=self._route_builder.rules(fields, VIRTUAL_RULES),
         )
         return apply_strict_mode(instance, fields) if strict else instance
 

@@ -148,10 +148,10 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         self._first = False
         keys = read_keys(configuration.key_files())
         self.send(read_tls_files(configuration))  # before the checks that use them start
-        answer = self.request(lambda number: Reload(number, configuration, keys))
+        response = self.request(lambda number: Reload(number, configuration, keys))
         self.overrides.configure(configuration)  # after the reload, so that a removed server in maint gets no traffic meanwhile
         self._read_access_files()
-        return answer
+        return response
 
     def dry_run(self, configuration: Configuration) -> StepsFuture:
         return self.request(lambda number: DryRun(number, configuration))
@@ -210,9 +210,9 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         match message:
             case messages.RunCheck() | messages.CancelCheck():
                 self._commands.handle(message)
-            case messages.ResultsChanged(changed=changed, removed=gone):
+            case messages.ResultsChanged(changed=changed, removed=removed):
                 self._results.update(changed)
-                for key in gone:
+                for key in removed:
                     self._results.pop(key, None)
             case QuorumChanged():
                 self._record_quorum(message)
@@ -278,19 +278,19 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         """Send a data plane request to the balancer. Raise ``ControlError`` if it fails or times out."""
         if self.process is None:
             raise ControlError("the configuration has no virtual server")
-        response = self.request(lambda number: messages.PlaneCall(number, request))
-        if response is None:
+        pending = self.request(lambda number: messages.PlaneCall(number, request))
+        if pending is None:
             raise NoResponse("the balancer process is not running: see the log for the cause")
         try:
             async with asyncio.timeout(limit_s):
-                answer: messages.PlaneResponse | None = await response
+                reply: messages.PlaneResponse | None = await pending
         except TimeoutError:
             raise NoResponse(f"the balancer process did not respond within {limit_s:g} s") from None
-        if answer is None:
+        if reply is None:
             raise NoResponse("the balancer process died")
-        if answer.error:
-            raise ControlError(answer.error)
-        return answer
+        if reply.error:
+            raise ControlError(reply.error)
+        return reply
 
     # -- moving traffic away -----------------------------------------------------------------------------------
 
@@ -342,11 +342,11 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
 
     async def shutdown(self) -> None:
         # The callbacks run in reverse order, and continue after one raises.
-        async with contextlib.AsyncExitStack() as ending:
-            ending.callback(self.overrides.save)  # last attempt, in case earlier writes failed
-            ending.callback(self._echo_range.restore)
-            ending.push_async_callback(self._commands.stop)
-            ending.push_async_callback(super().shutdown)
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self.overrides.save)  # last attempt, in case earlier writes failed
+            stack.callback(self._echo_range.restore)
+            stack.push_async_callback(self._commands.stop)
+            stack.push_async_callback(super().shutdown)
 
 
 # ``deny_file`` and ``allow_file``: only the supervisor can read them, so it sends their lines to the balancer.
@@ -380,7 +380,7 @@ async def _send_file(access: Access, path: str, call: Call) -> str:
     first, lines = True, next(chunks, b"")  # an empty file is sent too, to clear the previous list
     while True:
         next_chunk = next(chunks, b"")
-        answer = await call(ReadAccess(AccessPart(access=access, file=path, lines=lines, first=first, last=not next_chunk)))
+        response = await call(ReadAccess(AccessPart(access=access, file=path, lines=lines, first=first, last=not next_chunk)))
         if not next_chunk:
-            return answer.invalid_lines
+            return response.invalid_lines
         first, lines = False, next_chunk

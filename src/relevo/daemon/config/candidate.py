@@ -28,21 +28,21 @@ async def read_candidate(
 
     ``current`` and ``plane`` are in use and limit what can change. ``refused`` holds the data planes that the system rejected.
     """
-    reading = await load_async(file, options)
-    if reading.error or reading.blocking:
-        return LoadResult(diagnostics=reading.diagnostics, error=reading.error or reading.blocking)
-    if reading.truncated:
-        return LoadResult(diagnostics=reading.diagnostics, error=f"{reading.truncated}: the file may still be being written")
-    configuration = apply_options(reading.configuration, options)
+    loaded = await load_async(file, options)
+    if loaded.error or loaded.blocking:
+        return LoadResult(diagnostics=loaded.diagnostics, error=loaded.error or loaded.blocking)
+    if loaded.truncated:
+        return LoadResult(diagnostics=loaded.diagnostics, error=f"{loaded.truncated}: the file may still be being written")
+    configuration = apply_options(loaded.configuration, options)
     try:
         chosen = registry.choose(configuration, refused).name
     except PlaneError as error:
-        return LoadResult(diagnostics=reading.diagnostics, error=str(error))
+        return LoadResult(diagnostics=loaded.diagnostics, error=str(error))
     rejection = _restart_required(current, configuration)
     # Connections live in the current data plane. A file that stops the balancer needs none, whichever `auto` would choose.
     if chosen != plane and current.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
         rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
-    return msgspec.structs.replace(reading, configuration=configuration, error=rejection)
+    return msgspec.structs.replace(loaded, configuration=configuration, error=rejection)
 
 
 def _restart_required(previous: Configuration, new: Configuration) -> str:

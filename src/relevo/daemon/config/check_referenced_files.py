@@ -38,8 +38,8 @@ def check_prefix_lists(configuration: Configuration) -> Iterator[ModelDiagnostic
     settings = configuration.global_defs
     for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
         path = ("global_defs", keyword)
-        if file and (remark := permission_note(file, path) or _check_prefix_list(file, path)):
-            yield remark
+        if file and (diagnostic := permission_note(file, path) or _check_prefix_list(file, path)):
+            yield diagnostic
 
 
 def permission_note(file: str, path: KeywordPath) -> ModelDiagnostic | None:
@@ -97,8 +97,8 @@ def _check_sources(configuration: Configuration) -> Iterator[ModelDiagnostic]:
             files.setdefault(("the token", source.token_file, read_token), path)
             files.setdefault(("the CA file", source.authority, read_ca_file), path)
             files.setdefault(("the server list", source.at if source.kind is SourceKind.FILE else "", _require_file), path)
-    for (purpose, file, read), place in files.items():
-        yield from _check_file(purpose, file, read, place)
+    for (purpose, file, read), keyword_path in files.items():
+        yield from _check_file(purpose, file, read, keyword_path)
 
 
 def _check_web(web: Web) -> Iterator[ModelDiagnostic]:
@@ -118,8 +118,8 @@ def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
 
     path = ("web", "certificate")
     for file in filter(None, (web.certificate, web.key)):
-        if remarks := list(_check_file("the certificate", file, _require_file, path)):
-            yield from remarks
+        if diagnostics := list(_check_file("the certificate", file, _require_file, path)):
+            yield from diagnostics
             return
     files = read_files(Web(certificate=web.certificate, key=web.key))
     for problem in files.problems:
@@ -132,27 +132,27 @@ def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
 def _check_prefix_list(file: str, path: KeywordPath) -> ModelDiagnostic | None:
     from relevo.host.files.prefix_lists import LineCounts, parse_prefixes, read_chunks
 
-    tally = LineCounts()
+    counts = LineCounts()
     try:
         for lines in read_chunks(file):
-            for _ in parse_prefixes(lines, tally):
+            for _ in parse_prefixes(lines, counts):
                 pass
     except OSError as error:
         message = f"cannot read {file}: {error.strerror or error}" if os.path.exists(file) else f"{file} does not exist"
         hint = f"the file is read at startup and by relevo reload; {OFFLINE_HINT}"
         return ModelDiagnostic(Severity.WARNING, message, hint, path)
-    if not tally.invalid:
+    if not counts.invalid:
         return None
-    consequence = "no line is valid, so the previous list stays in effect" if tally.is_invalid else "the other lines are used"
+    consequence = "no line is valid, so the previous list stays in effect" if counts.is_invalid else "the other lines are used"
     hint = "each line must be an address, a prefix such as 192.0.2.0/24, or a range such as 192.0.2.10-192.0.2.19"
-    return ModelDiagnostic(Severity.WARNING, f"{file}: {tally.describe_errors()}: {consequence}", hint, path)
+    return ModelDiagnostic(Severity.WARNING, f"{file}: {counts.describe_errors()}: {consequence}", hint, path)
 
 
 def _check_secret(purpose: str, file: str, read: Callable[[str], bytes], path: KeywordPath) -> Iterator[ModelDiagnostic]:
     """Yield the diagnostics of ``_check_file``, or a note about trailing whitespace, which is an invisible part of the secret."""
-    remarks = list(_check_file(purpose, file, read, path))
-    yield from remarks
-    secret = read(file) if file and not remarks else b""
+    diagnostics = list(_check_file(purpose, file, read, path))
+    yield from diagnostics
+    secret = read(file) if file and not diagnostics else b""
     is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a space by chance
     if is_text and secret[-1:] in (b" ", b"\t"):
         message = f"{file} ends with whitespace, which is part of the secret"
@@ -163,8 +163,8 @@ def _check_file(purpose: str, file: str, read: Callable[[str], object], path: Ke
     """Yield a diagnostic if ``read`` rejects a file, or if the daemon's user may not read it."""
     if not file:
         return
-    if unknown := permission_note(file, path):
-        yield unknown
+    if note := permission_note(file, path):
+        yield note
         return
     try:
         read(file)

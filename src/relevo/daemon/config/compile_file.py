@@ -29,9 +29,9 @@ def blocking_error(compiled: Compiled, *, strict: bool) -> str:
 
     As in keepalived, unknown keywords and blocks are ignored, and a missing argument is fatal.
     """
-    for finding in compiled.diagnostics.in_order():
-        if finding.severity in BLOCKING:
-            return f"{finding.position}: {finding.message}"
+    for diagnostic in compiled.diagnostics.in_order():
+        if diagnostic.severity in BLOCKING:
+            return f"{diagnostic.position}: {diagnostic.message}"
     if strict and exit_status(compiled.diagnostics):
         worst = compiled.diagnostics.in_order()[0]
         return f"{worst.position}: {worst.message} (--strict)"

@@ -141,13 +141,15 @@ class _Reader:
 def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]) -> LoadResult:
     from relevo.config import Severity, exit_status, render
 
-    findings = compiled.diagnostics.in_order()
-    errors = [f"{finding.position}: {finding.message}" for finding in findings if finding.severity is Severity.ERROR]
+    diagnostics = compiled.diagnostics.in_order()
+    errors = [
+        f"{diagnostic.position}: {diagnostic.message}" for diagnostic in diagnostics if diagnostic.severity is Severity.ERROR
+    ]
     more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
     return LoadResult(
         configuration=compiled.configuration,
         diagnostics=(*sandbox_errors, *_log_lines(compiled)),
-        rendered=(*sandbox_errors, *(_encodable(render(finding, compiled.sources)) for finding in findings)),
+        rendered=(*sandbox_errors, *(_encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics)),
         blocking=_encodable(blocking),
         status=exit_status(compiled.diagnostics),
         truncated=_encodable(compiled.diagnostics.truncation_reason),
@@ -156,8 +158,8 @@ def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]
 
 
 def _log_lines(compiled: Compiled) -> list[str]:
-    findings = compiled.diagnostics.in_order()
-    return [_encodable(f"{finding.position}: {finding.severity.value}: {finding.message}") for finding in findings]
+    diagnostics = compiled.diagnostics.in_order()
+    return [_encodable(f"{diagnostic.position}: {diagnostic.severity.value}: {diagnostic.message}") for diagnostic in diagnostics]
 
 
 def _encodable(text: str) -> str:

@@ -40,7 +40,7 @@ class HostCheckRequest(msgspec.Struct, frozen=True):
 class HostCheckResponse(msgspec.Struct, frozen=True):
     """The diagnostics, and the data plane that the configuration would use on this host."""
 
-    remarks: list[ModelDiagnostic]
+    diagnostics: list[ModelDiagnostic]
     plane: str
 
 
@@ -54,9 +54,9 @@ def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, sen
     response: HostCheckResponse = (
         decoder(HostCheckResponse)(body) if body else HostCheckResponse([NOT_CHECKED], model.global_defs.plane)
     )
-    for remark in (*response.remarks, *likely_mistakes(model, positions, response.plane)):
-        if remark.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
-            remark.add_to(compiled.diagnostics, positions, file)
+    for diagnostic in (*response.diagnostics, *likely_mistakes(model, positions, response.plane)):
+        if diagnostic.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
+            diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.hide_secrets()
 
 
@@ -66,6 +66,6 @@ def serve(reader: socket.socket) -> None:
 
     if body := next_frame(reader, Deframer()):
         request: HostCheckRequest = decoder(HostCheckRequest)(body)
-        inspection = HostChecks(request.model, request.sync_path)
-        inspection.run_in_daemon()
-        reader.sendall(msgspec.msgpack.encode(HostCheckResponse(inspection.diagnostics, inspection.plane)))
+        checks = HostChecks(request.model, request.sync_path)
+        checks.run_in_daemon()
+        reader.sendall(msgspec.msgpack.encode(HostCheckResponse(checks.diagnostics, checks.plane)))

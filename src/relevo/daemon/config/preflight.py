@@ -162,8 +162,8 @@ class HostChecks:
 
         tls = self.model.tls
         for file in filter(None, (tls.authorities, tls.certificate, tls.key)):
-            if unknown := permission_note(file, ("SSL",)):
-                self.diagnostics.append(unknown)
+            if note := permission_note(file, ("SSL",)):
+                self.diagnostics.append(note)
                 return
         for problem in TlsContexts(read_tls_files(self.model)).problems:
             self._add(Severity.WARNING, f"SSL: {problem}", f"provide files in PEM format; {OFFLINE_HINT}", "SSL")

@@ -35,17 +35,17 @@ class EventPersistence(Component):
 
     def start(self) -> None:
         """Start writing only once the daemon runs, so that a failed start is not recorded as a crash."""
-        record = self.daemon.history_store
-        if record.files is not None:  # a reload
+        store = self.daemon.history_store
+        if store.files is not None:  # a reload
             return
         crash_reason = self._files.crash_reason()
         self.daemon.broadcast(Recovered(tuple(self._files.transitions()), crash_reason))
-        record.files, record.persist = self._files, self._enqueue
-        for event in record.history.latest(record.history.last):
+        store.files, store.persist = self._files, self._enqueue
+        for event in store.history.latest(store.history.last):
             self._enqueue(event)
         if crash_reason is not None:
             self.daemon.log(f"the previous run on this node ended abnormally: {crash_reason}")
-            record.add(EventKind.DAEMON, "relevo", "had died", crash_reason)
+            store.add(EventKind.DAEMON, "relevo", "had died", crash_reason)
 
     async def shutdown(self) -> None:
         self._write()

@@ -102,10 +102,10 @@ async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
 
 @dispatch.register
 async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
-    memories = {"director": daemon.find(VrrpComponent).recording, "balancer": daemon.find(BalancerComponent).recording}
+    recordings = {"director": daemon.find(VrrpComponent).recording, "balancer": daemon.find(BalancerComponent).recording}
     node = daemon.configuration.global_defs.router_id or gethostname()
     # This takes about a second, so it runs in a thread to avoid delaying other requests.
-    content = await asyncio.to_thread(encode_recording, memories, __version__, node, time.time())
+    content = await asyncio.to_thread(encode_recording, recordings, __version__, node, time.time())
     return schema.Recording(content.decode())
 
 

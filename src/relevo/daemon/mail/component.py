@@ -56,7 +56,7 @@ class AlertsComponent(Component):
                 self.dispatcher.receive(event)
 
     async def snapshot(self) -> Mapping[str, Any]:
-        mail, webhook = self.pending_alerts.snapshot(), self.pending_alerts.webhook_snapshot()
+        mail, webhook = self.pending_alerts.mail_snapshot(), self.pending_alerts.webhook_snapshot()
         return {
             "router_id": self.pending_alerts.router_id,
             "mail": mail,
@@ -65,7 +65,7 @@ class AlertsComponent(Component):
         }
 
     async def shutdown(self) -> None:
-        async with contextlib.AsyncExitStack() as ending:
-            ending.push_async_callback(self._fifos.close, FLUSH_TIMEOUT_S)
-            ending.push_async_callback(self.pending_alerts.flush, FLUSH_TIMEOUT_S)
-            ending.push_async_callback(self._notifier.flush, SCRIPTS_TIMEOUT_S)
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self._fifos.close, FLUSH_TIMEOUT_S)
+            stack.push_async_callback(self.pending_alerts.flush, FLUSH_TIMEOUT_S)
+            stack.push_async_callback(self._notifier.flush, SCRIPTS_TIMEOUT_S)

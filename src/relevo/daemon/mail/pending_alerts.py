@@ -107,10 +107,10 @@ class PendingAlerts:
             self._lost += 1
             return
         self._number += 1
-        post = QueueAlert(self._number, alert.subject, alert.body, time.time(), mail)
-        self._unstored.append(post)
+        message = QueueAlert(self._number, alert.subject, alert.body, time.time(), mail)
+        self._unstored.append(message)
         if self._process is not None:
-            self._process.channel.send(post)
+            self._process.channel.send(message)
         elif self._restart is None:
             self._start()
 
@@ -126,7 +126,7 @@ class PendingAlerts:
         await asyncio.wait({self._running}, timeout=limit_s + 1.0)
         process.kill()
 
-    def snapshot(self) -> MailSnapshot:
+    def mail_snapshot(self) -> MailSnapshot:
         return self._with_unstored(self._exited_counters.mail, self._counters.mail)
 
     def webhook_snapshot(self) -> MailSnapshot:
@@ -150,8 +150,8 @@ class PendingAlerts:
             self._start_later(f"failed to start ({error.strerror})")
             return
         process.channel.send(self._settings)
-        for post in self._unstored:  # includes alerts that a previous process received but did not store
-            process.channel.send(post)
+        for message in self._unstored:  # includes alerts that a previous process received but did not store
+            process.channel.send(message)
         self._process = process
         self._running = asyncio.create_task(self._run(process), name="mail messages")
 

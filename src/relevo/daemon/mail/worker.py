@@ -47,14 +47,14 @@ def serve(directory: Path, sock: socket.socket) -> None:
     """Run the process. ``directory`` is the queue directory."""
     from relevo.alerts.mail import DefaultSender
 
-    origin = DefaultSender()  # while this process has the daemon's user
+    default_sender = DefaultSender()  # while this process has the daemon's user
     queue_errors = _enter_queue_directory(directory)
     errors = sandbox.confine(ROLE, ((directory, OWN), *sandbox.extra_resolver_paths()))
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     channel.send(process_limits_report("mail", errors))
     for problem in queue_errors:
         channel.send(Incident(problem, kind=IncidentKind.NOT_WRITTEN))
-    asyncio.run(Mailer(channel, origin).run())
+    asyncio.run(Mailer(channel, default_sender).run())
 
 
 def _enter_queue_directory(directory: Path) -> list[str]:
@@ -76,7 +76,7 @@ def _enter_queue_directory(directory: Path) -> list[str]:
 
 
 class Mailer:
-    def __init__(self, channel: AsyncChannel[ToWorker], origin: DefaultSender) -> None:
+    def __init__(self, channel: AsyncChannel[ToWorker], default_sender: DefaultSender) -> None:
         from relevo.alerts import legacy_queue
         from relevo.alerts.mail import MailOutbox
         from relevo.alerts.spool import Spool
@@ -84,14 +84,14 @@ class Mailer:
 
         self.channel = channel
         spool = Spool(Path(), legacy_format=(legacy_queue.SUFFIX, legacy_queue.convert_eml))
-        self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, origin)
+        self.mail = MailOutbox(spool, channel.send, partial(self._secret, "password"), self._report, default_sender)
         self.webhook = WebhookOutbox(Spool(Path(), ".webhook"), channel.send, partial(self._secret, "webhook"), self._report)
         self._outboxes = (self.mail, self.webhook)
         self._secrets: dict[SecretKind, asyncio.Queue[SecretResponse]] = {"password": asyncio.Queue(), "webhook": asyncio.Queue()}
         self._used_at = 0.0
         self._finishing: asyncio.Task[None] | None = None
         self._reporting: asyncio.Handle | None = None
-        self._posts: list[QueueAlert] = []  # alerts that are not on disk yet
+        self._unstored: list[QueueAlert] = []  # alerts that are not on disk yet
 
     async def run(self) -> None:
         """Run until the supervisor exits, or the queues have been empty for ``IDLE_S``."""
@@ -114,7 +114,7 @@ class Mailer:
         async for message in self.channel.messages():
             self._used_at = asyncio.get_running_loop().time()
             if isinstance(message, QueueAlert):
-                self._posts.append(message)
+                self._unstored.append(message)
                 self._report()  # deferred until all pending messages have been read
                 continue
             self._store()  # before new settings apply: an alert goes to the destinations configured when it arrived
@@ -140,12 +140,12 @@ class Mailer:
 
     def _store(self) -> None:
         """Queue the current batch of alerts, and acknowledge it."""
-        if not self._posts:
+        if not self._unstored:
             return
-        posts, self._posts = self._posts, []
-        self.mail.send([(Alert(post.subject, post.body), post.at) for post in posts if post.mail])
-        self.webhook.send([(Alert(post.subject, post.body), post.at) for post in posts])
-        self.channel.send(Stored(posts[-1].number))
+        alerts, self._unstored = self._unstored, []
+        self.mail.send([(Alert(alert.subject, alert.body), alert.at) for alert in alerts if alert.mail])
+        self.webhook.send([(Alert(alert.subject, alert.body), alert.at) for alert in alerts])
+        self.channel.send(Stored(alerts[-1].number))
 
     def _report(self) -> None:
         """Schedule one report for a whole batch, which may contain ten thousand alerts."""

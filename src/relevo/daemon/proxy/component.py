@@ -92,6 +92,6 @@ class ProxyComponent(WorkerComponent[object]):
             self._port_reuse.restore()
 
 
-def _serve(listener: socket.socket, library: CDLL | None, alive: socket.socket) -> None:
-    alive.sendall(pack(process_limits_report("proxy", sandbox.confine(ROLE))))
-    worker.serve(listener, alive, library=library)
+def _serve(listener: socket.socket, library: CDLL | None, channel: socket.socket) -> None:
+    channel.sendall(pack(process_limits_report("proxy", sandbox.confine(ROLE))))
+    worker.serve(listener, channel, library=library)

@@ -107,11 +107,13 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             case Recovered(transitions=transitions, crash_reason=crash_reason):
                 self.failover_reasons.recover(transitions, crash_reason)
 
-    def receive_hello(self, taken: HelloTaken) -> None:
+    def receive_hello(self, accepted: HelloTaken) -> None:
         """Process a peer's hello. Only hellos let the worker distinguish a dead peer from one whose heartbeats are blocked."""
-        self.failover_reasons.receive(taken)
-        if taken.hello.heartbeats and taken.hello.ending is None:  # a stopping peer sends no heartbeats, so they are not blocked
-            self.send(PeerHelloReceived(taken.address))
+        self.failover_reasons.receive(accepted)
+        if (
+            accepted.hello.heartbeats and accepted.hello.ending is None
+        ):  # a stopping peer sends no heartbeats, so they are not blocked
+            self.send(PeerHelloReceived(accepted.address))
 
     def handle_message(self, message: Any) -> None:
         """Record the state that a replacement worker needs, and broadcast the message."""

@@ -111,12 +111,12 @@ class FailoverReasons:
 
     def _step_down(self, change: InstanceChanged) -> Reason:
         """Record why an instance is not master, and return its reason with the requester added."""
-        name, reason, ending = change.name, change.reason, self._step_downs.exit_reason
+        name, reason, exit_reason = change.name, change.reason, self._step_downs.exit_reason
         router_id = self._master_vrids.pop(name, None)
         if reason.kind == Why.HANDED_OVER and (requested := self._step_downs.reason_of(name)) is not None:
             return Reason(Why.HANDED_OVER_TO_BY, (*reason.values, *requested.values))
-        if change.state == "STOP" and ending is not None:
-            return ending
+        if change.state == "STOP" and exit_reason is not None:
+            return exit_reason
         if router_id is not None:
             why = {"FAULT": Reason(Why.FAULTED, (reason,)), "DELETED": Reason(Why.REMOVED)}.get(change.state, reason)
             self._step_downs.record([(name, router_id)], why, time.monotonic())
@@ -160,11 +160,11 @@ class FailoverReasons:
                     break
         self._probing.discard(master)
 
-    def receive(self, taken: HelloTaken) -> None:
-        amended = self._takeovers.receive(taken.address, taken.hello, time.monotonic())
-        self._peer_causes.pop(taken.address, None)
+    def receive(self, accepted: HelloTaken) -> None:
+        amended = self._takeovers.receive(accepted.address, accepted.hello, time.monotonic())
+        self._peer_causes.pop(accepted.address, None)
         if amended:
-            self._peer_causes[taken.address] = cause_of(amended[0].reason)
+            self._peer_causes[accepted.address] = cause_of(amended[0].reason)
         self._amend(amended)
 
     def _amend(self, amended: list[Amended]) -> None:

@@ -93,7 +93,7 @@ class HeartbeatIo:
         """Include the states of these virtual routers in all further heartbeats."""
         self._statuses = statuses
         if self._running is not None:
-            self._running.heartbeat.set_statuses(statuses.stances, now)
+            self._running.heartbeat.set_statuses(statuses.statuses, now)
 
     def receive_hello(self, address: str, now: float) -> None:
         """Record that a peer which sends heartbeats is alive."""

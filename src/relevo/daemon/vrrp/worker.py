@@ -319,7 +319,7 @@ class VrrpWorker:
             self._bfd.send(effect.session, effect.payload)
             return None
         try:
-            self._bfd.configure(effect.ends)
+            self._bfd.configure(effect.endpoints)
         except HostError as error:
             return inputs.BfdFailed(str(error))
         return None

@@ -92,7 +92,7 @@ class WebComponent(WorkerComponent[ToWorker]):
     def _check_sockets(self) -> None:
         """Raise a problem for unreachable sockets. VIPs are exempt, because they are absent while another node is master."""
         virtual = self.daemon.configuration.virtual_addresses()
-        foreign = (place.address for place in self._sockets.non_local_endpoints() if place.address not in virtual)
+        foreign = (endpoint.address for endpoint in self._sockets.non_local_endpoints() if endpoint.address not in virtual)
         why = "; ".join([*self._unopened, *(f"{address} is not an address of this node" for address in foreign)])
         if why != self._socket_problem:
             self._socket_problem = why

@@ -54,8 +54,8 @@ def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], previous: i
     files, client = with_previous_certificate(read_files(web), web, previous), SupervisorClient(channel)
     application = Application(client, keepalived_metrics=web.keepalived_metrics)
     by_token, trusted = AccessPolicy(files.read_token, files.write_token, web.host_names), AccessPolicy(trusted=True)
-    tcp = [listener for place, listener in sockets.items() if isinstance(place, Endpoint)]
-    unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # file permissions control access
+    tcp = [listener for address, listener in sockets.items() if isinstance(address, Endpoint)]
+    unix = [listener for address, listener in sockets.items() if isinstance(address, str)]  # file permissions control access
     serving = HttpServer(
         [(tcp, application.with_access(by_token), files.context), (unix, application.with_access(trusted), None)]
     )

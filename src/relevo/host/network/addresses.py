@@ -37,7 +37,7 @@ class AddressTable:
 
     def __init__(self) -> None:
         self._forwarding: dict[int, tuple[bool, float]] = {}
-        self._promoting: dict[int, int] = {}  # original ``promote_secondaries`` value, by link
+        self._original_promotion: dict[int, int] = {}  # original ``promote_secondaries`` value, by link
         self._socket = route_socket()
 
     def addresses(self, names: dict[int, str]) -> tuple[ObservedAddress, ...]:
@@ -97,12 +97,12 @@ class AddressTable:
 
     def keep_promoting(self, links: frozenset[int]) -> None:
         """Enable ``promote_secondaries`` on these links, and restore it on links that were passed only in earlier calls."""
-        for index in self._promoting.keys() - links:
+        for index in self._original_promotion.keys() - links:
             with contextlib.suppress(OSError, Malformed):  # the link has gone
-                self._set_promotion(index, self._promoting.pop(index))
-        for index in links - self._promoting.keys():
+                self._set_promotion(index, self._original_promotion.pop(index))
+        for index in links - self._original_promotion.keys():
             try:
-                self._promoting[index] = self._set_promotion(index, 1)
+                self._original_promotion[index] = self._set_promotion(index, 1)
             except (OSError, Malformed) as error:
                 raise HostError(f"cannot enable promote_secondaries: {error}") from error
 

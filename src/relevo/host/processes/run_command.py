@@ -34,7 +34,7 @@ KILL_AFTER_S: Final = 2.0
 """Seconds between SIGTERM and SIGKILL, as in keepalived."""
 EXIT_GRACE_S: Final = 0.05
 """Grace period in which the event loop can detect that a command has already exited."""
-MAX_OUTPUT: Final = 4 << 20
+MAX_OUTPUT_BYTES: Final = 4 << 20
 SHELL: Final = "/bin/sh"
 
 
@@ -109,10 +109,10 @@ async def run_for_output(command: Command, timeout_s: float) -> bytes:
     output = b""
     try:
         async with asyncio.timeout(timeout_s):
-            while (piece := await process.stdout.read(1 << 16)) and len(output) <= MAX_OUTPUT:
+            while (piece := await process.stdout.read(1 << 16)) and len(output) <= MAX_OUTPUT_BYTES:
                 output += piece
-            if len(output) > MAX_OUTPUT:
-                raise HostError(f"the output exceeds {MAX_OUTPUT >> 20} MB")
+            if len(output) > MAX_OUTPUT_BYTES:
+                raise HostError(f"the output exceeds {MAX_OUTPUT_BYTES >> 20} MB")
             status = await process.wait()
     except TimeoutError:
         raise HostError(f"timed out after {timeout_s:g} s and was killed") from None
@@ -265,7 +265,7 @@ async def _addresses(host: str, port: str, kind: int) -> Sequence[tuple[Any, ...
 # -- capturing the last line of standard error -------------------------------------------------------------------------
 
 
-MAX_KEPT: Final = 200
+STDERR_TAIL_BYTES: Final = 200
 _PIPE_SIZE: Final = 1 << 16
 """Capacity of a pipe (pipe(7)): one read empties it."""
 
@@ -302,7 +302,7 @@ class StderrTail:
             data = os.read(self._read_end, _PIPE_SIZE)
         except BlockingIOError:
             return False
-        self._kept = (self._kept + data)[-MAX_KEPT:]
+        self._kept = (self._kept + data)[-STDERR_TAIL_BYTES:]
         return not data
 
     async def _drain_in_background(self) -> None:

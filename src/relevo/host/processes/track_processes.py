@@ -23,7 +23,7 @@ INITIAL_PID_NAMESPACE: Final = "pid:[4026531836]"
 """The kernel's initial PID namespace (PROC_PID_INIT_INO). The connector reports PIDs of this namespace."""
 BUFFER: Final = 1 << 20
 """Receive buffer in bytes, enough for a few thousand events. After an overflow, all processes are recounted."""
-MAX_COMMAND: Final = 4096
+MAX_CMDLINE_BYTES: Final = 4096
 
 
 def connector() -> socket.socket | None:
@@ -48,11 +48,11 @@ class ProcessWatcher:
         self._trackers: tuple[TrackProcess, ...] = ()
         self._names: dict[int, frozenset[str]] = {}  # names of the matching trackers, by PID
         self._socket: socket.socket | None = None
-        self._connected = False
+        self._has_received_event = False
 
     @property
     def uses_events(self) -> bool:
-        return self._connected
+        return self._has_received_event
 
     def fileno(self) -> int | None:
         """Return the descriptor that is readable when events are pending; ``None`` without a connector."""
@@ -78,7 +78,7 @@ class ProcessWatcher:
             with contextlib.suppress(OSError):
                 self._socket.setsockopt(SOL_NETLINK, NETLINK_DROP_MEMBERSHIP, proc_connector.CN_IDX_PROC)
             self._socket.close()
-            self._socket, self._connected = None, False
+            self._socket, self._has_received_event = None, False
 
     def watch(self, trackers: Iterable[TrackProcess]) -> None:
         """Replace the trackers and recount."""
@@ -87,7 +87,7 @@ class ProcessWatcher:
 
     def counts(self) -> dict[str, int]:
         """Return the number of matching processes for each tracker."""
-        counts = {kind.name: 0 for kind in self._trackers}
+        counts = {tracker.name: 0 for tracker in self._trackers}
         for names in self._names.values():
             for name in names:
                 counts[name] += 1
@@ -114,7 +114,7 @@ class ProcessWatcher:
                 self._handle_event(event)
 
     def _handle_event(self, event: proc_connector.ProcessEvent) -> None:
-        self._connected = True  # only an event confirms the subscription, which can fail silently
+        self._has_received_event = True  # only an event confirms the subscription, which can fail silently
         match event.kind:
             case Kind.FORK:
                 if event.parent in self._names:  # until it executes something, a child has the name and arguments of its parent
@@ -125,7 +125,9 @@ class ProcessWatcher:
                 self._names.pop(event.pid, None)
 
     def _inspect(self, pid: int) -> None:
-        names = frozenset(kind.name for kind in self._trackers if _matches(kind, pid)) if self._alive(pid) else frozenset()
+        names = (
+            frozenset(tracker.name for tracker in self._trackers if _matches(tracker, pid)) if self._alive(pid) else frozenset()
+        )
         if names:
             self._names[pid] = names
         else:
@@ -148,7 +150,7 @@ def _pid_namespace() -> str:
 def _read(pid: int, name: str) -> bytes:
     try:
         with open(f"/proc/{pid}/{name}", "rb") as file:
-            return file.read(MAX_COMMAND)
+            return file.read(MAX_CMDLINE_BYTES)
     except OSError:  # any process may end at any moment
         return b""
 

@@ -54,16 +54,16 @@ class BfdSockets:
     def fileno(self) -> int:
         return self._epoll.fileno()
 
-    def configure(self, ends: Sequence[BfdEndpoint]) -> None:
+    def configure(self, endpoints: Sequence[BfdEndpoint]) -> None:
         """Open the sockets that these sessions need, and close all others. An existing session keeps its source port.
 
         If some sockets cannot be opened, the rest are still opened, and ``HostError`` lists the failures.
         """
-        kinds = {_ReceiverKind(":" in end.neighbour, end.multihop) for end in ends}
-        self._close_all_but(kinds, frozenset(ends))
+        kinds = {_ReceiverKind(":" in endpoint.neighbour, endpoint.multihop) for endpoint in endpoints}
+        self._close_all_but(kinds, frozenset(endpoints))
         present = {kind for _, kind in self._receivers.values()}
         problems = [self._open_receiver(kind) for kind in sorted(kinds - present)]
-        problems += [self._open_sender(end) for end in ends if end.session not in self._senders]
+        problems += [self._open_sender(endpoint) for endpoint in endpoints if endpoint.session not in self._senders]
         if any(problems):
             raise HostError("; ".join(filter(None, problems)))
 
@@ -77,20 +77,20 @@ class BfdSockets:
         self._epoll.register(receiver.fileno(), select.EPOLLIN)
         return ""
 
-    def _open_sender(self, end: BfdEndpoint) -> str:
+    def _open_sender(self, endpoint: BfdEndpoint) -> str:
         try:
-            self._senders[end.session] = (_sender(end, self._next_port), end)
+            self._senders[endpoint.session] = (_sender(endpoint, self._next_port), endpoint)
         except OSError as error:
-            return f"bfd_instance {end.session} cannot send from {end.source or 'any address'}: {error.strerror}"
+            return f"bfd_instance {endpoint.session} cannot send from {endpoint.source or 'any address'}: {error.strerror}"
         self._next_port += 1
         return ""
 
     def send(self, session: str, payload: bytes) -> None:
         """Send a packet. An error is treated as packet loss, which the session detects by itself."""
         if session in self._senders:
-            sock, end = self._senders[session]
+            sock, endpoint = self._senders[session]
             with contextlib.suppress(OSError):
-                sock.sendto(payload, (end.neighbour, MULTIHOP_PORT if end.multihop else PORT))
+                sock.sendto(payload, (endpoint.neighbour, MULTIHOP_PORT if endpoint.multihop else PORT))
 
     def receive(self) -> Iterator[BfdReceived]:
         for descriptor, _ in self._epoll.poll(0):
@@ -104,14 +104,14 @@ class BfdSockets:
                 ttl = next((_TTL.unpack_from(value)[0] for _, _, value in ancillary if len(value) >= _TTL.size), 0)
                 yield BfdReceived(source, ttl, data, kind.multihop)
 
-    def _close_all_but(self, kinds: Collection[_ReceiverKind], ends: Collection[BfdEndpoint]) -> None:
+    def _close_all_but(self, kinds: Collection[_ReceiverKind], endpoints: Collection[BfdEndpoint]) -> None:
         for descriptor, (receiver, kind) in list(self._receivers.items()):
             if kind not in kinds:
                 self._epoll.unregister(descriptor)
                 del self._receivers[descriptor]
                 receiver.close()
-        for session, (sender, end) in list(self._senders.items()):
-            if end not in ends:
+        for session, (sender, endpoint) in list(self._senders.items()):
+            if endpoint not in endpoints:
                 del self._senders[session]
                 sender.close()
 
@@ -136,15 +136,15 @@ def _receiver(port: int, *, ipv6: bool) -> socket.socket:
     return sock
 
 
-def _sender(end: BfdEndpoint, number: int) -> socket.socket:
-    ipv6 = ":" in end.neighbour
-    with opening_udp(end.neighbour) as sock:
+def _sender(endpoint: BfdEndpoint, number: int) -> socket.socket:
+    ipv6 = ":" in endpoint.neighbour
+    with opening_udp(endpoint.neighbour) as sock:
         if ipv6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, end.ttl)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, endpoint.ttl)
         else:
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, end.ttl)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, endpoint.ttl)
         mark_as_network_control(sock)
-        _bind(sock, end.source or _any_address(ipv6=ipv6), number)
+        _bind(sock, endpoint.source or _any_address(ipv6=ipv6), number)
     return sock
 
 

@@ -27,7 +27,7 @@ _PROHIBITED: Final = {
 _ANCILLARY_SIZE: Final = 128
 MAX_ERRORS: Final = 16
 """Maximum errors per read; more add no information."""
-NO_PROGRAM: Final = (errno.ENOPROTOOPT, errno.EPROTO)
+NO_LISTENER_ERRORS: Final = (errno.ENOPROTOOPT, errno.EPROTO)
 """Errors from a host with no socket for the protocol: protocol unreachable, or in IPv6 an unknown next header."""
 
 
@@ -74,6 +74,6 @@ def _reason(extended_error: bytes) -> Reason:
     number, origin, icmp_type, icmp_code = _EXTENDED_ERROR.unpack_from(extended_error)
     if icmp_code in _PROHIBITED.get((origin, icmp_type), ()):
         return Reason(Why.PROHIBITED)
-    if number in NO_PROGRAM:
+    if number in NO_LISTENER_ERRORS:
         return Reason(Why.NO_VRRP_DAEMON)
     return Reason(Why.HOST_UNREACHABLE) if number == errno.EHOSTUNREACH else text_reason(os.strerror(number).lower())

@@ -62,17 +62,17 @@ class BalanceSteps(Steps):
         weights: Counter[str] = Counter()  # by host, which may be a real server on several ports
         for server in service.real_servers:
             weights[self.expectations.host_of(server.endpoint).name] += server.weight
-        answers = self.context.count_responses(service, REQUESTS)
-        shares = ", ".join(f"{name} {answers[name]}" for name in weights)
-        if answers[NO_RESPONSE]:
-            raise StepFailed(f"{answers[NO_RESPONSE]} of {REQUESTS} requests failed; requests per server: {shares}")
+        responses = self.context.count_responses(service, REQUESTS)
+        shares = ", ".join(f"{name} {responses[name]}" for name in weights)
+        if responses[NO_RESPONSE]:
+            raise StepFailed(f"{responses[NO_RESPONSE]} of {REQUESTS} requests failed; requests per server: {shares}")
         if service.scheduler == "wrr" and weights.total():
             for name, weight in weights.items():
                 share = REQUESTS * weight / weights.total()
-                if abs(answers[name] - share) > _tolerated_requests(service):
+                if abs(responses[name] - share) > _tolerated_requests(service):
                     raise StepFailed(f"requests per server: {shares}; expected {share:.0f} for {name}")
-        elif set(answers) - set(weights):
-            raise StepFailed(f"hosts other than the real servers answered: {dict(answers)}")
+        elif set(responses) - set(weights):
+            raise StepFailed(f"hosts other than the real servers answered: {dict(responses)}")
         return f"requests per server: {shares} ({service.scheduler})"
 
     def check_persistence(self, service: VirtualServer) -> str:
@@ -81,10 +81,10 @@ class BalanceSteps(Steps):
         clients_by_host: Counter[str] = Counter()
         for client in self.context.fresh_clients(PERSISTENT_CLIENTS):
             # Send them consecutively: with interleaved clients, round robin over two or three servers would look persistent.
-            answers = [self.context.client.identify_server(virtual, client) for _ in range(REQUESTS_PER_CLIENT)]
-            if len(set(answers)) > 1 or NO_RESPONSE in answers:
-                raise StepFailed(f"a client did not stay on one server: {answers}")
-            clients_by_host[answers[0]] += 1
+            responses = [self.context.client.identify_server(virtual, client) for _ in range(REQUESTS_PER_CLIENT)]
+            if len(set(responses)) > 1 or NO_RESPONSE in responses:
+                raise StepFailed(f"a client did not stay on one server: {responses}")
+            clients_by_host[responses[0]] += 1
         self._idle_since[service.name] = time.monotonic()
         shares = ", ".join(f"{name} {count}" for name, count in clients_by_host.items())
         return f"{PERSISTENT_CLIENTS} clients each reached one server {REQUESTS_PER_CLIENT} times (clients: {shares})"

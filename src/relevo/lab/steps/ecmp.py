@@ -62,9 +62,9 @@ class EcmpSteps(Steps):
     def crash_director(self, service: VirtualServer) -> str:
         """Crash the first director and any real servers on its host. Connections to other servers must survive."""
         victim = self.expectations.directors[0]
-        held = self.context.client.open_connections(service.endpoint, OPEN_CONNECTIONS)
+        connections = self.context.client.open_connections(service.endpoint, OPEN_CONNECTIONS)
         # The director may also be a real server. Connections to that server are lost with it and are not counted.
-        to_other_servers = [sock for sock in held if read_server_name(sock, service.endpoint, close=False) != victim.name]
+        to_other_servers = [sock for sock in connections if read_server_name(sock, service.endpoint, close=False) != victim.name]
         time.sleep(SYNC_S)
         with Prober(self.context.client, service.endpoint, PROBE_S).running() as probes:
             time.sleep(BEFORE_S)
@@ -73,7 +73,7 @@ class EcmpSteps(Steps):
             took_s = self._await_next_hops(survivors, DETECTION_S + SLACK_S)
             time.sleep(AFTER_S)
         lost = sum(not still_alive(sock, service.endpoint) for sock in to_other_servers)
-        for sock in held:
+        for sock in connections:
             sock.close()
         if lost:
             raise StepFailed(f"{lost} of {len(to_other_servers)} connections to healthy servers were lost")
@@ -104,9 +104,9 @@ class EcmpSteps(Steps):
     def undo_drain(self, service: VirtualServer) -> str:
         send_request(self.cluster.run_dir(self.expectations.directors[-1]), schema.Failover("bgp", back=True))
         took_s = self._await_next_hops(self.expectations.directors, SLACK_S)
-        answers = self.context.count_responses(service, REQUESTS)
-        if answers[NO_RESPONSE]:
-            raise StepFailed(f"{answers[NO_RESPONSE]} of {REQUESTS} requests failed")
+        responses = self.context.count_responses(service, REQUESTS)
+        if responses[NO_RESPONSE]:
+            raise StepFailed(f"{responses[NO_RESPONSE]} of {REQUESTS} requests failed")
         return f"route restored after {took_s:.1f} s"
 
     def _next_hops(self) -> list[Host]:

@@ -97,7 +97,9 @@ class Expectations:
     def lab_service_of(self, server: Endpoint) -> Service:
         """Return the lab service that listens on the TCP port of a real or sorry server."""
         port = self.lab_endpoint(server).port
-        return next(program for program in self.host_of(server).services if program.port == port and program.kind != "udp")
+        return next(
+            lab_service for lab_service in self.host_of(server).services if lab_service.port == port and lab_service.kind != "udp"
+        )
 
     def host_names(self, service: VirtualServer) -> list[str]:
         """Return the host name of each real server. A host that serves two ports is listed twice."""

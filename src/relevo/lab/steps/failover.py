@@ -178,19 +178,19 @@ class FailoverSteps(Steps):
             return f"{self.context.require_master().name} is master; outage not measured (no testable service)"
 
         is_synchronised = self._sends_connections(master)
-        held = self.context.client.open_connections(service, OPEN_CONNECTIONS)
+        connections = self.context.client.open_connections(service, OPEN_CONNECTIONS)
         with Prober(self.context.client, service, PROBE_S).running() as probes:
             time.sleep(SYNC_S if is_synchronised else BEFORE_S)
             self._take_over(master, trigger, bound_s)
         # Connections that never got a response also count as lost.
-        lost = OPEN_CONNECTIONS - sum(still_alive(sock, service) for sock in held)
-        for sock in held:
+        lost = OPEN_CONNECTIONS - sum(still_alive(sock, service) for sock in connections)
+        for sock in connections:
             sock.close()
 
         gap_s = probes.longest_gap_s()
-        if gap_s > bound_s or len(probes.answers) < MIN_ANSWERS:
+        if gap_s > bound_s or len(probes.responses) < MIN_ANSWERS:
             raise StepFailed(
-                f"outage {gap_s:.2f} s (limit {bound_s:.1f} s); {len(probes.answers)} probes answered (minimum {MIN_ANSWERS})"
+                f"outage {gap_s:.2f} s (limit {bound_s:.1f} s); {len(probes.responses)} probes answered (minimum {MIN_ANSWERS})"
             )
         new_master = self.context.require_master()
         if lost and is_synchronised:

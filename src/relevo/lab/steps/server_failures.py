@@ -50,11 +50,11 @@ class ServerFailureSteps(Steps):
         removed = f"{name} removed after {took_s:.1f} s"
         if not service.sorry_server and not any(other.weight for other in service.real_servers if other is not server):
             return f"{removed}; the service has no other server and no sorry_server, so it is down"
-        answers = self.context.count_responses(service, SAMPLE_REQUESTS)
-        if answers[NO_RESPONSE]:
-            raise StepFailed(f"{removed}, but {answers[NO_RESPONSE]} of {SAMPLE_REQUESTS} requests still fail")
+        responses = self.context.count_responses(service, SAMPLE_REQUESTS)
+        if responses[NO_RESPONSE]:
+            raise StepFailed(f"{removed}, but {responses[NO_RESPONSE]} of {SAMPLE_REQUESTS} requests still fail")
         serves_at_another_port = self.expectations.host_names(service).count(name) > 1
-        if answers[name] and not serves_at_another_port:
+        if responses[name] and not serves_at_another_port:
             raise StepFailed(f"{removed}, but it still answers")
         return f"{removed}; {probes.failed} of {probes.sent} requests failed"
 
@@ -79,9 +79,9 @@ class ServerFailureSteps(Steps):
         took_s = self.context.wait("every real server is removed", uses_sorry_server, self.expectations.removal_bound_s(service))
         self._expect_mails(service.real_servers, up=False)
         self.context.wait(f"sorry server {sorry} answers", lambda: sorry in self.context.count_responses(service, 1), SLACK_S)
-        answers = self.context.count_responses(service, SAMPLE_REQUESTS)
-        if set(answers) != {sorry}:
-            raise StepFailed(f"expected responses from sorry server {sorry} only, got {dict(answers)}")
+        responses = self.context.count_responses(service, SAMPLE_REQUESTS)
+        if set(responses) != {sorry}:
+            raise StepFailed(f"expected responses from sorry server {sorry} only, got {dict(responses)}")
         return f"the sorry server ({sorry}) answers after {took_s:.1f} s"
 
     def restart_all_servers(self, service: VirtualServer) -> str:
@@ -89,10 +89,10 @@ class ServerFailureSteps(Steps):
         self._start(service.real_servers)
         took_s = self.context.await_servers("every real server is back in service", service, service.real_servers, up=True)
         self._expect_mails(service.real_servers, up=True)
-        answers = self.context.count_responses(service, SAMPLE_REQUESTS)
-        if set(answers) - set(self.expectations.host_names(service)):
-            raise StepFailed(f"expected responses from the real servers only, got {dict(answers)}")
-        shares = ", ".join(f"{name} {count}" for name, count in sorted(answers.items()))
+        responses = self.context.count_responses(service, SAMPLE_REQUESTS)
+        if set(responses) - set(self.expectations.host_names(service)):
+            raise StepFailed(f"expected responses from the real servers only, got {dict(responses)}")
+        shares = ", ".join(f"{name} {count}" for name, count in sorted(responses.items()))
         return f"back in service after {took_s:.1f} s; requests per server: {shares}"
 
     def _stop(self, servers: Sequence[RealServer]) -> None:

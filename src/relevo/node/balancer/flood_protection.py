@@ -32,7 +32,7 @@ class FloodProtectionEvent(enum.StrEnum):
     DOWN = "DOWN"
     LIMITS = "LIMITS"
     """New connections from sources above their limits are rejected."""
-    LIMITS_NOBODY = "LIMITS NOBODY"
+    LIMITS_ENDED = "LIMITS NOBODY"
 
 
 Activity = tuple[str, FloodProtectionEvent]
@@ -40,13 +40,13 @@ Activity = tuple[str, FloodProtectionEvent]
 
 END_EVENTS: Final = {
     FloodProtectionEvent.UP: FloodProtectionEvent.DOWN,
-    FloodProtectionEvent.LIMITS: FloodProtectionEvent.LIMITS_NOBODY,
+    FloodProtectionEvent.LIMITS: FloodProtectionEvent.LIMITS_ENDED,
 }
 MESSAGES: Final = {
     FloodProtectionEvent.UP: "SYN challenge enabled for {}",
     FloodProtectionEvent.DOWN: "SYN challenge disabled for {}",
     FloodProtectionEvent.LIMITS: "rejecting sources that exceed the limits of {}",
-    FloodProtectionEvent.LIMITS_NOBODY: "no longer rejecting sources for {}",
+    FloodProtectionEvent.LIMITS_ENDED: "no longer rejecting sources for {}",
 }
 
 

@@ -59,7 +59,7 @@ class Difference(msgspec.Struct, frozen=True):
 class ReplayResult(msgspec.Struct):
     """The result of a replay. ``compared`` counts the recorded decisions that it has reproduced."""
 
-    moments: list[ReplayEvent] = []
+    events: list[ReplayEvent] = []
     compared: int = 0
     difference: Difference | None = None
 
@@ -72,7 +72,7 @@ def replay(segments: Iterable[Segment], *, ignore_wording: bool = False) -> Repl
     outcome = ReplayResult()
     for process, of_process in groupby(segments, lambda segment: segment.process):
         _replay(process, list(_joined_calls(of_process)), outcome, ignore_wording)
-    outcome.moments.sort(key=lambda moment: moment.clock)
+    outcome.events.sort(key=lambda event: event.clock)
     return outcome
 
 
@@ -82,13 +82,13 @@ def _replay(process: str, calls: Sequence[Call], outcome: ReplayResult, ignore_w
         clock, decisions = player.clock(call), player.run(call)
         recorded = [ReplayEvent(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
         if decisions is None:  # no node, or it has not caught up
-            outcome.moments += recorded
-            outcome.moments += [
+            outcome.events += recorded
+            outcome.events += [
                 ReplayEvent(process, gap_call.clock, decision) for gap_call in call.during_gap for decision in gap_call.decisions
             ]
             continue
         replayed = [ReplayEvent(process, clock, decision) for decision in decisions]
-        outcome.moments += replayed
+        outcome.events += replayed
         # The decisions of a process's last call may be missing: it was still running, or the process died during it.
         is_unfinished = not recorded and (following is None or _start(following) is not None)
         if replayed == recorded or (ignore_wording and _without_wording(replayed) == _without_wording(recorded)):
@@ -97,15 +97,15 @@ def _replay(process: str, calls: Sequence[Call], outcome: ReplayResult, ignore_w
             outcome.difference = Difference(recorded, replayed)
 
 
-def _without_wording(moments: Iterable[ReplayEvent]) -> list[EventDetail]:
+def _without_wording(events: Iterable[ReplayEvent]) -> list[EventDetail]:
     """Return the decisions without their explanatory text. Of a reason, only the kind remains."""
     decisions: list[EventDetail] = []
-    for moment in moments:
-        match moment.what:
+    for event in events:
+        match event.what:
             case RouteChanged() as changed:
                 decisions.append(replace(changed, text=""))
             case InstanceChanged(reason=Reason(kind=kind)) | ServerChanged(reason=Reason(kind=kind)):
-                decisions.append(replace(moment.what, reason=Reason(kind)))
+                decisions.append(replace(event.what, reason=Reason(kind)))
             case other:
                 decisions.append(other)
     return decisions

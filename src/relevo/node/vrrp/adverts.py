@@ -111,7 +111,7 @@ class AdvertCodec:
             return number
         signing, trailer = instance.auth_hmac, b""
         if signing is not None:
-            payload, trailer = wire.split(payload, envelope, auth_hmac.LENGTH)
+            payload, trailer = wire.split(payload, envelope, auth_hmac.TRAILER_SIZE)
         covered = self._covered(envelope)
         advert = wire.decode(payload, covered, pseudo_header=self._has_pseudo_header, trailer=trailer)
         # Accept both checksum variants, so that nodes can be switched one by one.

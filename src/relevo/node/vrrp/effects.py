@@ -154,7 +154,7 @@ class ListNeighbours(msgspec.Struct, frozen=True):
 class PublishInstanceStatus(msgspec.Struct, frozen=True):
     """Send this instance status in all further heartbeats."""
 
-    stances: tuple[InstanceStatus, ...]
+    statuses: tuple[InstanceStatus, ...]
 
 
 class Fence(msgspec.Struct, frozen=True, tag=True):
@@ -220,7 +220,7 @@ class PeerChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
 class ConfigureBfd(msgspec.Struct, frozen=True):
     """From now on, send and receive the packets of exactly these sessions."""
 
-    ends: tuple[BfdEndpoint, ...]
+    endpoints: tuple[BfdEndpoint, ...]
 
 
 class SendBfd(msgspec.Struct, frozen=True):

@@ -238,11 +238,11 @@ class AdvertFloodGuards:
 
     def reset(self, router: str) -> list[Effect]:
         """Reset the counters when a router has opened its socket. A shared socket may still have a filter, which is removed."""
-        releases: list[Effect] = []
+        cleared: list[Effect] = []
         for socket in list(self.guards):
             if router in socket:
-                releases += self._drop(socket)
-        return [LimitSenders(router, None), *releases] if releases else []
+                cleared += self._drop(socket)
+        return [LimitSenders(router, None), *cleared] if cleared else []
 
     def _drop(self, socket: Socket) -> list[Effect]:
         """Drop the guard of a socket, and clear its problem if it was flooded."""

@@ -73,7 +73,7 @@ class DroppedAdvert(msgspec.Struct, frozen=True):
     source: str
     reason: str
     at: float
-    pace_s: float
+    interval_s: float
     """Seconds since the previous rejected advert; 0 if there was none within ``MAX_DROP_INTERVAL_S``."""
 
 
@@ -128,14 +128,14 @@ class Router:
         self,
         network: NetworkState,
         virtual: frozenset[str],
-        sources: TrackerValues,
+        tracker_values: TrackerValues,
         links: VirtualLinks,
-        shared: tuple[Fault, ...],
+        node_faults: tuple[Fault, ...],
     ) -> TrackingResult:
         """Return the faults and the effective priority. ``virtual`` are the node's VIPs, which cannot be source addresses."""
         instance = self.instance
-        tracked = evaluate(instance.priority, instance.tracked, sources.lookup(network))
-        faults = [*self._interface_faults(network), *links.faults(instance, network), *tracked.faults, *shared]
+        tracked = evaluate(instance.priority, instance.tracked, tracker_values.lookup(network))
+        faults = [*self._interface_faults(network), *links.faults(instance, network), *tracked.faults, *node_faults]
         if not any(fault.kind is FaultKind.INTERFACE_MISSING for fault in faults) and not self._source(network, virtual):
             faults.append(self._no_source())
         if instance.unicast_fault_no_peer and not instance.unicast_peers:
@@ -307,8 +307,10 @@ class Router:
     def count_rejected(self, refusal: AdvertDropReason, source: str, now: float) -> bool:
         """Count a rejected packet; return whether it is the first with this reason."""
         if refusal not in (AdvertDropReason.OWN, AdvertDropReason.OTHER_CLUSTER):  # neither indicates a second master
-            pace_s = now - self.dropped.at if self.dropped is not None and now - self.dropped.at <= MAX_DROP_INTERVAL_S else 0.0
-            self.dropped = DroppedAdvert(source, refusal.value.replace("_", " "), now, pace_s)
+            interval_s = (
+                now - self.dropped.at if self.dropped is not None and now - self.dropped.at <= MAX_DROP_INTERVAL_S else 0.0
+            )
+            self.dropped = DroppedAdvert(source, refusal.value.replace("_", " "), now, interval_s)
         counted = self.machine.counters.refused
         counted[refusal] = counted.get(refusal, 0) + 1
         return counted[refusal] == 1

@@ -74,22 +74,22 @@ def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
     )
 
 
-def _flood_protection(shield: ShieldState, now: float) -> Iterator[Sentence]:
-    rate = shield.strangers_per_s
-    if shield.since_at is not None:
+def _flood_protection(protection: ShieldState, now: float) -> Iterator[Sentence]:
+    rate = protection.strangers_per_s
+    if protection.since_at is not None:
         yield Sentence(
             "The SYN challenge has been active for {time}; unverified clients are sending {rate} SYNs per second.",
-            time=format_duration(now - shield.since_at),
+            time=format_duration(now - protection.since_at),
             rate=rate,
         )
-    elif shield.above is not None:
+    elif protection.above is not None:
         yield Sentence(
             "The SYN challenge activates above {above} SYNs per second from unverified clients; the current rate is {rate}.",
-            above=shield.above,
+            above=protection.above,
             rate=rate,
         )
-    if shield.offenders:
-        named = ", ".join(offender.source for offender in shield.offenders)
+    if protection.offenders:
+        named = ", ".join(offender.source for offender in protection.offenders)
         yield Sentence("New connections from sources that exceed their limits are rejected; top sources: {named}.", named=named)
 
 

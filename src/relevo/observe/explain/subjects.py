@@ -33,7 +33,7 @@ def explain(snapshot: Snapshot, subject: str) -> list[Explanation]:
                 explained += _servers(snapshot, virtual, matches)
     else:
         explained += _services(snapshot, matches)
-    return explained or [*_by_secondary_names(snapshot, matches), *_directors(snapshot, matches)]
+    return explained or [*_by_secondary_names(snapshot, matches), *_peers(snapshot, matches)]
 
 
 def _instances_and_routes(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
@@ -80,20 +80,18 @@ def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Iterator[Explan
             yield session.name, [Sentence("{state} for {time}: {reason}.", **values)]
 
 
-def _directors(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
+def _peers(snapshot: Snapshot, matches: Matcher) -> Iterator[Explanation]:
     """Explain a peer: how long it has been unreachable, or else the health that it last reported."""
     now = snapshot.taken_at
-    unreachable = {director.address: director for director in snapshot.balancer.silent_directors}
+    unreachable = {node.address: node for node in snapshot.balancer.silent_directors}
     for peer in unreachable.values():
         if matches(*service_names.names_of_director(peer.name, peer.address)):
             since = Sentence("{state} for {time}.", state="SILENT", time=format_duration(now - peer.since_at))
             yield f"director {peer.name or peer.address}", [since]
-    for director in snapshot.balancer.directors:
-        if director.address not in unreachable and matches(*service_names.names_of_director(director.name, director.address)):
-            state: Reason | str = director.level or "-"
-            if director.worst:
-                state = Reason(Why.OF, (director.level, director.why or director.worst))
-            sentence = Sentence(
-                "Health reported {time} ago: {state}.", time=format_duration(now - director.heard_at), state=state
-            )
-            yield f"director {director.name}", [sentence]
+    for node in snapshot.balancer.directors:
+        if node.address not in unreachable and matches(*service_names.names_of_director(node.name, node.address)):
+            state: Reason | str = node.level or "-"
+            if node.worst:
+                state = Reason(Why.OF, (node.level, node.why or node.worst))
+            sentence = Sentence("Health reported {time} ago: {state}.", time=format_duration(now - node.heard_at), state=state)
+            yield f"director {node.name}", [sentence]

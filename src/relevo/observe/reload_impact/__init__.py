@@ -24,14 +24,14 @@ from relevo.observe.reload_impact.change import Change, ReloadContext, Rule, unk
 from relevo.observe.reload_impact.rules import FILE_RULES, RULES
 
 
-def settings_impact(situation: ReloadContext) -> Iterator[Consequence]:
-    for rule, change in _changes(situation.previous, situation.new, "", ()):
-        yield from rule(change, situation)
+def settings_impact(context: ReloadContext) -> Iterator[Consequence]:
+    for rule, change in _changes(context.previous, context.new, "", ()):
+        yield from rule(change, context)
 
 
-def file_impact(purpose: str, path: str, situation: ReloadContext) -> Iterable[Consequence]:
+def file_impact(purpose: str, path: str, context: ReloadContext) -> Iterable[Consequence]:
     """Return the consequences of changed content in a file that the configuration refers to."""
-    return FILE_RULES.get(purpose, unknown_impact)(Change(path, None, None, ()), situation)
+    return FILE_RULES.get(purpose, unknown_impact)(Change(path, None, None, ()), context)
 
 
 def merge_consequences(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:

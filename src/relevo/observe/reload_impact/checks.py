@@ -90,7 +90,7 @@ def _assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Certa
     return Certainty.HAPPENS, Reason(Why.CHECK_FAILS, (result.reason,))
 
 
-def covered_by_trial(_change: Change, _situation: ReloadContext) -> list[Consequence]:
+def covered_by_trial(_change: Change, _context: ReloadContext) -> list[Consequence]:
     """Rule for a changed check setting. It yields nothing, because ``trial_impact`` assesses the check as a whole."""
     return []
 

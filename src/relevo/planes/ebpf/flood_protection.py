@@ -35,7 +35,7 @@ BATCH: Final = 4096
 """Entries of the map ``sources`` that one system call reads."""
 
 
-class FloodProtections:
+class FloodProtection:
     """The flood protection of all services. ``number`` is always the index of a service in the maps."""
 
     def __init__(self, instance: Instance) -> None:

@@ -3,7 +3,7 @@
 An object is opened, configured and then loaded. Map sizes and reused maps can only be set before loading:
 
     programs = Object(object_file("tc"))
-    programs.size({"buckets": 65536})
+    programs.set_sizes({"buckets": 65536})
     programs.reuse({"settings": descriptor})
     programs.load()
 """
@@ -101,7 +101,7 @@ class Object:
     def _maps(self) -> dict[str, int]:
         return self._handles("bpf_object__next_map", "bpf_map__name")
 
-    def size(self, sizes: Mapping[str, int]) -> None:
+    def set_sizes(self, sizes: Mapping[str, int]) -> None:
         maps = self._maps()
         for name, entries in sizes.items():
             if name in maps:

@@ -146,7 +146,7 @@ def _load(maps: Path, programs: Path, sizes: Sizes, known: Mapping[str, int]) ->
 def _load_object(name: str, maps: Path, programs: Path, sizes: Sizes, descriptors: dict[str, int]) -> None:
     """Load an object that reuses the maps in ``descriptors``, and add its new maps to ``descriptors``."""
     with contextlib.closing(Object(object_file(name))) as opened:
-        opened.size(sizes.entries())
+        opened.set_sizes(sizes.entries())
         opened.reuse(descriptors)
         if name == "filters":
             opened.set_type("relevo_filters", syscall.NETFILTER_PROGRAM, syscall.NETFILTER_ATTACH)

@@ -207,7 +207,7 @@ class SyncDaemon:
                 messages = [datagram] if self._peers is None else self._verified(self._peers, datagram, source)
                 for message in messages:
                     received = ipvs_sync.decode(message, self.task.sync_id)
-                    self._import.refused.update(reason.value for reason in received.refused)
+                    self._import.refused.update(reason.value for reason in received.dropped)
                     entries += received.entries
         if entries and SyncRole.BACKUP in self.task.roles:
             self._received_at = time.time()

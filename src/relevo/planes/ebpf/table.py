@@ -32,7 +32,7 @@ from relevo.model.service_table import (
     Traffic,
 )
 from relevo.planes.ebpf.allocator import SlotAllocator
-from relevo.planes.ebpf.flood_protection import FloodProtections
+from relevo.planes.ebpf.flood_protection import FloodProtection
 from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import (
     MAX_SERVERS,
@@ -91,7 +91,7 @@ class Table:
         self._slots = ServerSlots(instance)
         self._lists = ServerLists(instance.maps["server_lists"], maglev_size)
         self._snat_addresses = SnatAddresses(instance.maps["snat_addresses"])
-        self._flood_protection = FloodProtections(instance)
+        self._flood_protection = FloodProtection(instance)
         self._virtual_filter = AddressFilter(instance.settings.virtual_filter)
         self._server_filter = AddressFilter(instance.settings.server_filter)
         self._closed: frozenset[str] | None = None  # VIPs that another node holds; ``None`` until that is known

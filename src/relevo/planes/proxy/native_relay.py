@@ -67,13 +67,13 @@ def load() -> ctypes.CDLL:
 
 
 class NativeRelay:
-    __slots__ = ("address", "assignment", "client", "closed", "connect_by", "connected", "mover", "port", "seen", "tried")
+    __slots__ = ("address", "assignment", "backend", "client", "closed", "connect_by", "connected", "port", "seen", "tried")
 
     assignment: Assignment
     connect_by: float
 
-    def __init__(self, mover: NativeBackend, client: int, address: int, port: int, now: float) -> None:
-        self.mover = mover
+    def __init__(self, backend: NativeBackend, client: int, address: int, port: int, now: float) -> None:
+        self.backend = backend
         self.client = client
         self.address = address
         self.port = port
@@ -87,23 +87,23 @@ class NativeRelay:
             server.sockaddr = _sockaddr(server.entry.endpoint)
         delays_acks = server.bytes_out > 0 and not server.needs_ack  # so far the server has only sent responses
         eager = self.assignment.service.scheduler.counts_connections
-        self.mover.relays[self.client] = self
-        self.mover.connect_requests.append(_CONNECT_REQUEST.pack(self.client, server.sockaddr, delays_acks, eager, preface))
+        self.backend.relays[self.client] = self
+        self.backend.connect_requests.append(_CONNECT_REQUEST.pack(self.client, server.sockaddr, delays_acks, eager, preface))
 
     def disconnect(self) -> None:
-        self.mover.library.relevo_disconnect(self.mover.handle, self.client)
+        self.backend.library.relevo_disconnect(self.backend.handle, self.client)
 
     def reject(self) -> None:
         self.closed = True
-        self.mover.relays.pop(self.client, None)
-        self.mover.library.relevo_reset(self.mover.handle, self.client)
+        self.backend.relays.pop(self.client, None)
+        self.backend.library.relevo_reset(self.backend.handle, self.client)
 
     def abort(self) -> None:
         if not self.closed:
-            self.mover.read_reports(self.mover.library.relevo_reset(self.mover.handle, self.client))
+            self.backend.read_reports(self.backend.library.relevo_reset(self.backend.handle, self.client))
 
     def descriptors(self) -> tuple[int, int]:
-        return self.client, self.mover.library.relevo_server(self.mover.handle, self.client)
+        return self.client, self.backend.library.relevo_server(self.backend.handle, self.client)
 
 
 class NativeBackend:

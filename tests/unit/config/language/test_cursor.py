@@ -96,9 +96,9 @@ def test_invalid_integer_is_rejected(text, message):
 def test_non_numeric_word_is_0_if_0_is_in_range(low, value):
     at = cursor("k off")
     if value is None:
-        assert rejected(at, lambda: at.integer(low, 9, "a count", words=True))[1] == "'off' is not a count"
+        assert rejected(at, lambda: at.integer(low, 9, "a count", non_numeric_as_zero=True))[1] == "'off' is not a count"
     else:
-        assert at.integer(low, 9, "a count", words=True) == value
+        assert at.integer(low, 9, "a count", non_numeric_as_zero=True) == value
         assert only_diagnostic(at) == (Severity.ERROR, "'off' is not a count: using 0, as in keepalived", 3)
 
 

@@ -70,7 +70,7 @@ def test_alerts_arrive_in_order_and_the_idle_process_exits(tmp_path: Path, monke
             assert inbox.subjects == ["[LVS_1] a", "[LVS_1] b", "[LVS_1] c"]
             assert os.listdir(tmp_path / "mail") == []
             box.send(Alert("d", "body"))
-            await until(lambda: box.snapshot().delivered == 4, "a fourth, by another process")
+            await until(lambda: box.mail_snapshot().delivered == 4, "a fourth, by another process")
             await box.flush(1.0)
 
     run(test)
@@ -209,7 +209,7 @@ def test_alerts_beyond_the_limit_are_dropped_and_counted(tmp_path: Path, monkeyp
         monkeypatch.setattr(mailer, "serve", lambda directory, sock: time.sleep(60))
         for _ in range(10):
             box.send(Alert("a", "body"))
-        assert (box.snapshot().waiting, box.snapshot().dropped) == (3, 7)
+        assert (box.mail_snapshot().waiting, box.mail_snapshot().dropped) == (3, 7)
         assert log.text.count("SMTP alert dropped") == 1
         await box.flush(0.1)
 
@@ -223,7 +223,7 @@ def test_queued_emails_are_sent_after_a_crash_and_after_a_restart(tmp_path: Path
         async with mail_server(inbox) as server:
             box, _ = mailbox(tmp_path, server)
             box.send(Alert("a", "body"))
-            await until(lambda: box.snapshot().last_error != "", "a rejection")
+            await until(lambda: box.mail_snapshot().last_error != "", "a rejection")
             os.kill(process_of(box), 9)
             await until(lambda: box._process is None, "its exit")
             inbox.answers.clear()
@@ -273,7 +273,7 @@ def test_process_and_queue_belong_to_the_mail_user(tmp_path: Path) -> None:
     async def test() -> None:
         box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
         box.send(Alert("a", "body"))
-        await until(lambda: box.snapshot().last_error != "", "a connection that is refused")
+        await until(lambda: box.mail_snapshot().last_error != "", "a connection that is refused")
         number, _ = sandbox.identity(ROLE)
         known = dict(line.split(":\t", 1) for line in Path(f"/proc/{process_of(box)}/status").read_text().splitlines())
         assert set(known["Uid"].split()) == set(known["Gid"].split()) == {str(number)}
@@ -338,7 +338,7 @@ def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
             box.configure(Mail(webhook=f"file:{secret}"), "LVS_1")
             box.send(Alert("a", "body"))
             await until(lambda: box.webhook_snapshot().delivered == 1, "the alert")
-            assert (receiver.subjects, box.snapshot()) == (["a"], MailSnapshot())
+            assert (receiver.subjects, box.mail_snapshot()) == (["a"], MailSnapshot())
             await box.flush(1.0)
         assert "127.0.0.1" not in log.text
 

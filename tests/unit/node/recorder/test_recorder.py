@@ -88,10 +88,10 @@ def test_flood_is_recorded_as_a_gap_with_a_count() -> None:
     recorded.node.expire(210.0)
     recorded.node.receive(Confirmed(), 210.0)
     outcome = replay(recorded.segments())
-    (flood,) = (moment.what for moment in outcome.moments if isinstance(moment.what, Gap))
+    (flood,) = (moment.what for moment in outcome.events if isinstance(moment.what, Gap))
     assert 50_000 < flood.inputs < 60_010
     assert PAUSE_S <= flood.until - flood.since <= 2 * PAUSE_S + 1.0, "recording resumes at the first check after the flood"
-    *_, master = (moment.what for moment in outcome.moments if isinstance(moment.what, InstanceChanged))
+    *_, master = (moment.what for moment in outcome.events if isinstance(moment.what, InstanceChanged))
     assert str(master.reason).startswith("master 10.0.0.2 timed out after ")
     assert outcome.difference is None
 
@@ -110,7 +110,7 @@ def test_crashing_input_is_recorded_and_crashes_the_replay(monkeypatch: pytest.M
     with pytest.raises(ZeroDivisionError):
         recorded.node.receive(packet(13), 5.0)
     outcome = replay(recorded.segments())
-    assert outcome.moments[-1].what == Crashed("ZeroDivisionError: a fault")
+    assert outcome.events[-1].what == Crashed("ZeroDivisionError: a fault")
     assert outcome.difference is None
 
 
@@ -127,7 +127,7 @@ def test_dry_run_is_not_recorded_and_consumes_no_random_numbers() -> None:
         recorded.node.receive(BfdReceived("10.0.0.2", 255, encode(answer)), 2.5)
     outcome = replay(recorded.segments())
     assert outcome.difference is None
-    assert outcome.moments[-1].what == SessionChanged("B", up=True)
+    assert outcome.events[-1].what == SessionChanged("B", up=True)
 
 
 def test_bfd_session_stays_up_when_a_replay_starts_later() -> None:
@@ -148,13 +148,13 @@ def test_bfd_session_stays_up_when_a_replay_starts_later() -> None:
     recorded.node.expire(110.0)
     outcome = replay([each for each in recorded.segments() if each.number > 1])
     assert outcome.difference is None
-    assert [moment.what for moment in outcome.moments] == [SessionChanged("B", up=False)]
+    assert [moment.what for moment in outcome.events] == [SessionChanged("B", up=False)]
 
 
 def test_oversized_snapshot_is_reported_and_decisions_are_still_recorded() -> None:
     noise = random.Random(1).randbytes(SIZE).hex()  # incompressible
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)))
-    missing, started = (moment.what for moment in replay(recorded.segments()).moments)
+    missing, started = (moment.what for moment in replay(recorded.segments()).events)
     assert isinstance(missing, Gap)
     assert missing.reason.startswith("the node's state is too large (")
     assert isinstance(started, InstanceChanged)
@@ -168,7 +168,7 @@ def test_recorder_error_does_not_crash_the_master(monkeypatch: pytest.MonkeyPatc
     recorded.node.expire(5.0)
     recorded.node.receive(Confirmed(), 5.0)
     assert str(recorded.node.engine.routers["V"].machine.state) == "MASTER"
-    happened = [moment.what for moment in replay(recorded.segments()).moments]
+    happened = [moment.what for moment in replay(recorded.segments()).events]
     assert {gap.reason.partition("(")[0] for gap in happened if isinstance(gap, Gap)} == {
         "UnicodeEncodeError",
         "ZeroDivisionError",
@@ -219,7 +219,7 @@ def test_decisions_in_a_gap_keep_their_own_times() -> None:
     node.start(now)
     for now, observed in ((1.0, SocketOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
         node.expire(now) if observed is None else node.receive(observed, now)
-    moments = replay(recordings.segments(director=memory)).moments
+    moments = replay(recordings.segments(director=memory)).events
     times = [(moment.clock, getattr(moment.what, "state", "gap")) for moment in moments]
     assert times == [(1000.0, "gap"), (1001.0, "BACKUP"), (1010.0, "MASTER"), (1050.0, "BACKUP")]
 

@@ -111,7 +111,7 @@ def test_redacted_replay_accepts_and_rejects_the_same_adverts(case: str, agrees:
     content = encode_recording({"director": host.recording}, "0.2", "lb1", 10.0)
     outcome = replay(read(content))
     assert outcome.difference is None
-    assert [moment.what for moment in outcome.moments] == [event for event in host.events if isinstance(event, InstanceChanged)]
+    assert [moment.what for moment in outcome.events] == [event for event in host.events if isinstance(event, InstanceChanged)]
     secrets = [known if isinstance(known, bytes) else known.encode() for known in (secret, other, WEBHOOK, TLS)]
     if made is not plain:  # a signature would allow a short password to be found by brute force
         secrets += [(packet.envelope.headers or packet.payload)[-SIGNATURE:] for packet in packets(host) if packet.envelope]
@@ -120,7 +120,7 @@ def test_redacted_replay_accepts_and_rejects_the_same_adverts(case: str, agrees:
 
 def test_secrets_in_reloads_and_malformed_packets_are_redacted() -> None:
     host = pair(plain(PASSWORD), plain(PASSWORD))
-    assert host.director is not None
+    assert host.engine is not None
     packet = packets(host)[0]
     for payload in (
         packet.payload + OTHER.encode(),
@@ -131,7 +131,7 @@ def test_secrets_in_reloads_and_malformed_packets_are_redacted() -> None:
     ):
         host._send_input(replace(packet, payload=payload))
         host._send_input(replace(packet, payload=payload, envelope=None))
-    host._send_input(Configure(configuration(100, plain(OTHER), "10.0.0."), host.network_state(host.director.configuration)))
+    host._send_input(Configure(configuration(100, plain(OTHER), "10.0.0."), host.network_state(host.engine.configuration)))
     content = encode_recording({"director": host.recording}, "0.2", "lb1", 10.0)
     assert replay(read(content)).difference is None
     assert not [each for secret in (PASSWORD, OTHER) for each in encodings(secret.encode()) if each in content]

@@ -49,10 +49,10 @@ def test_only_an_interim_master_watches_for_the_address_owner(settings, heard, l
     host = started(instance(**settings), settle=0.1)
     if heard:
         receive_advert(host, heard)
-    assert not host.director.receiver._watched.borrowed
+    assert not host.engine.receiver._watched.borrowed
     wait(host, 10)
     assert machine(host).state is State.MASTER
-    assert host.director.receiver._watched.borrowed == ({"10.0.0.9"} if listens else set())
+    assert host.engine.receiver._watched.borrowed == ({"10.0.0.9"} if listens else set())
 
 
 @pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
@@ -61,7 +61,7 @@ def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
     assert deliver_advert(host, "10.0.0.8") is State.MASTER
     (condition,) = host.conditions()
     assert (condition.kind, PEER in str(condition)) == (Kind.ROUTER_ID_SHARED, True)
-    assert host.director.routers["V"].dropped is None, "this would be reported as split brain"
+    assert host.engine.routers["V"].dropped is None, "this would be reported as split brain"
 
 
 def test_advert_with_a_shared_vip_and_later_ones_from_that_master_are_accepted():
@@ -117,9 +117,9 @@ def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive
 def test_promote_secondaries_follows_the_configuration():
     other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
     host = started(instance(promote_secondaries=True), other)
-    assert host.director.promoting_links == {host.kernel.links["eth0"].index}
+    assert host.engine.promoting_links == {host.kernel.links["eth0"].index}
     host.reload(configuration_of(instance(), other))
-    assert host.director.promoting_links == set()
+    assert host.engine.promoting_links == set()
 
 
 # -- a stalled node ---------------------------------------------------------------------------------------------------
@@ -134,7 +134,7 @@ def following():
 def stall(host, seconds):
     """Let time pass without running the engine's timers; return the new time."""
     now = host.simulation.now + seconds
-    host.director.receive(Stalled(seconds), now)
+    host.engine.receive(Stalled(seconds), now)
     return now
 
 
@@ -142,23 +142,23 @@ def stall(host, seconds):
 def test_stalled_backup_waits_for_an_advert_before_it_takes_over(seconds, listens_s):
     host = following()
     now = stall(host, seconds)
-    host.director.expire(now + listens_s - 0.01)
+    host.engine.expire(now + listens_s - 0.01)
     assert machine(host).state is State.BACKUP
-    host.director.expire(now + listens_s + 0.01)
+    host.engine.expire(now + listens_s + 0.01)
     assert machine(host).state is State.MASTER
 
 
 def test_stall_does_not_delay_the_takeover_after_a_step_down():
     host = following()
     receive_advert(host, 0)
-    host.director.expire(stall(host, 0.7))
+    host.engine.expire(stall(host, 0.7))
     assert machine(host).state is State.MASTER
 
 
 def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
     host = following()
     for second in range(1, 9):
-        host.director.expire(stall(host, second))
+        host.engine.expire(stall(host, second))
     assert machine(host).state is State.MASTER
 
 

@@ -102,7 +102,7 @@ def wait(host, seconds):
 
 
 def machine(host, name="V"):
-    return host.director.routers[name].machine
+    return host.engine.routers[name].machine
 
 
 def addresses(host):
@@ -224,7 +224,7 @@ SESSION = BfdSession(name="B", neighbour="10.0.0.3")
 
 
 def bfd_packet(host, state, *, source="10.0.0.3", ttl=255, yours=None):
-    own = host.director.sessions.machines["B"].discriminator
+    own = host.engine.sessions.machines["B"].discriminator
     packet = ControlPacket(state, 5, 9, own if yours is None else yours, 0.01, 0.01)
     host._send_input(BfdReceived(source, ttl, bfd.encode(packet)))
 
@@ -264,18 +264,18 @@ def test_invalid_bfd_packets_are_ignored_and_counted():
     bfd_packet(host, SessionState.UP, yours=77)
     host._send_input(BfdReceived("10.0.0.3", 255, b"short"))
     refused = {"unknown_session": 1, "hops": 1, "discriminator": 1, "truncated": 1}
-    assert host.director.sessions.refused == refused
-    assert host.director.sessions.machines["B"].state is SessionState.DOWN
+    assert host.engine.sessions.refused == refused
+    assert host.engine.sessions.machines["B"].state is SessionState.DOWN
 
 
 def test_a_reload_keeps_a_session_and_ends_one_that_it_removes():
     host = with_session()
     bfd_packet(host, SessionState.DOWN)
-    before = host.director.sessions.machines["B"]
+    before = host.engine.sessions.machines["B"]
     host.reload(Configuration(vrrp_instances=(instance(),), bfd_sessions=(msgspec.structs.replace(SESSION, min_rx_s=0.05),)))
-    assert host.director.sessions.machines["B"] is before
+    assert host.engine.sessions.machines["B"] is before
     host.reload(Configuration(vrrp_instances=(instance(),)))
-    assert host.director.sessions.machines == {}
+    assert host.engine.sessions.machines == {}
     assert before.state is SessionState.ADMIN_DOWN
 
 
@@ -293,7 +293,7 @@ def test_routes_and_rules_are_removed_before_addresses():
     assert host.kernel.entries == [ROUTE, RULE]
     advert = Advert(2, 51, 200, 1.0, ("10.0.0.9",))
     given = PacketReceived(frozenset(("V",)), wire.encode(advert, PEER, "224.0.0.18"), Envelope(PEER, "224.0.0.18", 255))
-    effects = host.director.receive(given, host.simulation.now)
+    effects = host.engine.receive(given, host.simulation.now)
     changes = [effect for effect in effects if isinstance(effect, RemoveRoute | RemoveAddress)]
     assert [type(change) for change in changes] == [RemoveRoute, RemoveRoute, RemoveAddress]
     assert changes[0].entry == RULE, "a rule is removed before the table that it uses"
@@ -379,11 +379,11 @@ def test_link_flap_within_the_delay_is_ignored():
         wait(host, 5.0)
         assert machine(host).state is State.MASTER
     assert [event.state for event in host.events].count("FAULT") == 1
-    spec = host.director.routers["V"].spec
+    spec = host.engine.routers["V"].spec
     for up in (False, True):  # also if it is set down for a moment: the socket stays
         host.kernel.links["eth0"] = replace(host.kernel.links["eth0"], up=up, raised=up)
         host.observe()
-        assert host.director.routers["V"].spec == spec
+        assert host.engine.routers["V"].spec == spec
 
 
 def test_link_delay_starts_at_the_first_observation():
@@ -841,7 +841,7 @@ def test_sync_state_applies_to_routers_added_later():
     host = started(instance(preempt_when_synced_s=60.0), settle=0.5)
     host.observe_source(Synced(True))
     host.reload(configuration_of(instance(preempt_when_synced_s=60.0), pair()[1]))
-    assert all(router.machine.preemption.synced for router in host.director.routers.values())
+    assert all(router.machine.preemption.synced for router in host.engine.routers.values())
 
 
 # -- failures ---------------------------------------------------------------------------------------------------------
@@ -1026,7 +1026,7 @@ def test_address_that_cannot_be_removed_stays_owned():
     host = started()
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host._send_input(AddressOperationFailed(address, False, "Operation not permitted"))
-    assert address.key in host.director.context.addresses.placed
+    assert address.key in host.engine.context.addresses.placed
     assert [*map(str, host.conditions())] == ["address 10.0.0.9 was rejected by the kernel: Operation not permitted"]
 
 
@@ -1056,7 +1056,7 @@ def test_rejected_adverts_are_counted_and_logged_once():
 def test_adverts_with_a_vrid_of_no_local_router_are_counted():
     host = started()
     receive_advert(host, 200, vrid=99)
-    assert host.director.receiver.unknown["unknown_virtual_router"] == 1
+    assert host.engine.receiver.unknown["unknown_virtual_router"] == 1
     assert machine(host).state is State.MASTER
 
 
@@ -1077,7 +1077,7 @@ IPV6_SETTINGS = {
 
 
 def own_source(host):
-    spec = host.director.routers["V"].spec
+    spec = host.engine.routers["V"].spec
     return None if spec is None else spec.source
 
 
@@ -1131,7 +1131,7 @@ def signed(sequence, *, priority=200, key=b"secret\0\0", ttl=255):
 
 def test_ah_rejects_replayed_and_forged_adverts():
     host = started(instance(authentication=Authentication(AuthenticationType.AH, "secret")))
-    sent = host.director.routers["V"].adverts._sequence
+    sent = host.engine.routers["V"].adverts._sequence
     assert sent > 0
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent))
     host.deliver("eth0", PEER, "224.0.0.18", signed(sent + 5, key=b"guessed\0"))
@@ -1144,7 +1144,7 @@ def test_ah_rejects_replayed_and_forged_adverts():
     assert machine(host).counters.refused["sequence_number"] == 2
     wait(host, 10.0)
     assert machine(host).state is State.MASTER
-    assert host.director.routers["V"].adverts._sequence > sent + 5  # the sequence continues from the previous master's
+    assert host.engine.routers["V"].adverts._sequence > sent + 5  # the sequence continues from the previous master's
 
 
 SECRET = bytes(range(32))
@@ -1249,18 +1249,18 @@ def test_after_a_stop_nothing_is_configured_or_started_any_more():
     host = started()
     host.stop()
     wait(host, 2.0)
-    assert host.director.finished
+    assert host.engine.finished
     host.reload(configuration_of(instance("W", virtual_router_id=60)))
-    assert list(host.director.routers) == ["V"]
-    assert host.director.deadline() is None or host.director.finished
+    assert list(host.engine.routers) == ["V"]
+    assert host.engine.deadline() is None or host.engine.finished
 
 
 def test_second_stop_does_not_wait_for_a_new_master():
     host = started()
     host.stop()
-    assert not host.director.finished
+    assert not host.engine.finished
     host.stop()
-    assert host.director.finished
+    assert host.engine.finished
     assert addresses(host) == OWN
 
 
@@ -1361,7 +1361,7 @@ def test_tracker_weight_changes_the_priority_and_is_logged():
 def test_notify_priority_changes_emits_events():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40), notify_priority_changes=True)
     host = start_with_trackers(configuration, chk=1)
-    effects = host.director.receive(Observation(SCRIPT, 0, "chk"), host.simulation.now)
+    effects = host.engine.receive(Observation(SCRIPT, 0, "chk"), host.simulation.now)
     assert InstanceNoticed("V", "MASTER_PRIORITY", 110) in effects
 
 
@@ -1467,16 +1467,14 @@ def test_an_owner_may_ignore_adverts():
     host = started(instance(priority=255, starts_as_master=True, owner_ignore_adverts=True))
     advert = Advert(2, 51, 255, 1.0, ("10.0.0.9",))
     payload = wire.encode(advert, "10.0.0.7", "224.0.0.18")
-    host.director.receive(
-        PacketReceived(frozenset(("V",)), payload, Envelope("10.0.0.7", "224.0.0.18", 255)), host.simulation.now
-    )
+    host.engine.receive(PacketReceived(frozenset(("V",)), payload, Envelope("10.0.0.7", "224.0.0.18", 255)), host.simulation.now)
     assert machine(host).state is State.MASTER
 
 
 def test_an_advert_of_lower_priority_is_noticed_by_a_master():
     host = started(instance(priority=150))
     payload = wire.encode(Advert(2, 51, 100, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
-    effects = host.director.receive(
+    effects = host.engine.receive(
         PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 255)), host.simulation.now
     )
     assert InstanceNoticed("V", "MASTER_RX_LOWER_PRI", 150) in effects

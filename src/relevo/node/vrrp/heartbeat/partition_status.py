@@ -62,10 +62,10 @@ class PartitionStatus:
         if hosts := self._prober.hosts_of(router.instance, counterpart):
             reach = self._prober.reach(router.instance.interface)
             # False if the host cannot be probed: with ``None`` both nodes would wait for ever. False asserts nothing.
-            together = self._prober.can_probe(hosts) and self._prober.any_reachable(hosts)
+            reachable = self._prober.can_probe(hosts) and self._prober.any_reachable(hosts)
         else:  # without a LAN, a peer is reachable if its heartbeats arrive
-            reach, together = Reachability.NOT_PROBED, bool(self._peers.instances_of(router))
-        return replace(status, counterpart=counterpart.source, reach=reach, counterpart_reachable=together)
+            reach, reachable = Reachability.NOT_PROBED, bool(self._peers.instances_of(router))
+        return replace(status, counterpart=counterpart.source, reach=reach, counterpart_reachable=reachable)
 
     def arbitrate(self, router: Router, competitor: PeerInstance) -> Precedence:
         """Return whether a router or its competing master must be master."""
@@ -100,9 +100,9 @@ class PartitionStatus:
                 hosts += self._prober.hosts_of(router.instance, counterpart)
         interfaces = dict.fromkeys(interface for interface, _ in hosts)
         witnesses = self._quorum.witnesses_to_probe(has_lost=bool(self._peers.lost))
-        sources = (status.source for director in self._peers.by_address.values() for status in director.stances)
-        directors = chain(self._context.configuration.directors.addresses, sources)
-        self._prober.set_targets([*hosts, *witnesses], interfaces, directors, now)
+        sources = (status.source for peer in self._peers.by_address.values() for status in peer.stances)
+        node_addresses = chain(self._context.configuration.directors.addresses, sources)
+        self._prober.set_targets([*hosts, *witnesses], interfaces, node_addresses, now)
 
     # -- reports to the peers and to the operator --------------------------------------------------------------
 

@@ -71,20 +71,20 @@ class HeartbeatPeers:
         previous = self.by_address.get(update.address)
         self.by_address[update.address] = update
         self._by_number = {}
-        for director in self.by_address.values():
-            for stance in director.stances:
-                self._by_number.setdefault(stance.router, []).append(PeerInstance(director, stance))
+        for peer in self.by_address.values():
+            for status in peer.stances:
+                self._by_number.setdefault(status.router, []).append(PeerInstance(peer, status))
         self._update_lost(update, was_up=previous is not None and previous.hearing is Liveness.HEARD)
         return previous
 
-    def _update_lost(self, director: PeerLiveness, *, was_up: bool) -> None:
-        is_silent = director.hearing is not Liveness.HEARD
-        silent_masters = {stance.router: stance for stance in director.stances if stance.master and is_silent}
+    def _update_lost(self, peer: PeerLiveness, *, was_up: bool) -> None:
+        is_silent = peer.hearing is not Liveness.HEARD
+        silent_masters = {status.router: status for status in peer.stances if status.master and is_silent}
         for name, number in self.numbers.items():
-            is_listed = name in self.lost and self.lost[name].peer.address == director.address
+            is_listed = name in self.lost and self.lost[name].peer.address == peer.address
             # Only the transition from up to silent adds an entry: a later update must not bring back a master that was replaced.
             if number in silent_masters and (was_up or is_listed):
-                self.lost[name] = PeerInstance(director, silent_masters[number])
+                self.lost[name] = PeerInstance(peer, silent_masters[number])
             elif is_listed:
                 del self.lost[name]
 
@@ -101,9 +101,9 @@ class HeartbeatPeers:
                 best = other
         return best
 
-    def receives_adverts_from(self, director: PeerLiveness, routers: Mapping[str, Router]) -> bool:
+    def receives_adverts_from(self, peer: PeerLiveness, routers: Mapping[str, Router]) -> bool:
         """Whether a lost peer's adverts arrive on any network. If so, this node is just as likely to be the isolated one."""
-        lost_instances = {name: lost for name, lost in self.lost.items() if lost.peer.address == director.address}
+        lost_instances = {name: lost for name, lost in self.lost.items() if lost.peer.address == peer.address}
         return any(lost.still_advertises(routers[name]) for name, lost in lost_instances.items())
 
     def master_without_heartbeats(self, router: Router, now: float) -> PeerInstance | None:

@@ -78,8 +78,10 @@ class QuorumAndFencing:
     def evaluate(self) -> list[Effect]:
         """Give all routers a fault if this node must yield, and report the witnesses that cannot be probed."""
         witnesses = self._witnesses() if self._context.configuration.directors.witnesses else []
-        is_alone = self.requires_quorum and self._grace_ends_at is None and self._is_in_minority(Liveness.HEARD, Liveness.DOUBTED)
-        must_yield = is_alone and self._prober.any_reachable(witnesses) is False  # ``None``: the replies are still pending
+        is_isolated = (
+            self.requires_quorum and self._grace_ends_at is None and self._is_in_minority(Liveness.HEARD, Liveness.DOUBTED)
+        )
+        must_yield = is_isolated and self._prober.any_reachable(witnesses) is False  # ``None``: the replies are still pending
         self._context.faults = (Fault(FaultKind.NO_QUORUM),) if must_yield else ()
         return self._report_unusable(witnesses)
 
