@@ -20,11 +20,12 @@ from relevo.node.vrrp.effects import InstanceChanged
 from relevo.sim import lan
 from relevo.sim.build_cluster import build_cluster
 from relevo.sim.events import Event, Fault
-from relevo.sim.generator import SCENARIO_S, random_cluster, random_events, random_files
+from relevo.sim.fault_generator import SCENARIO_S, random_events
 from relevo.sim.invariants import Invariant
 from relevo.sim.outages import OutageKind
 from relevo.sim.scenario import run, shrink_violation
 from tests.scale import seeds, sized
+from tests.sim.random_clusters import random_cluster, random_files
 
 SEEDS = [int(os.environ["RELEVO_SEED"])] if "RELEVO_SEED" in os.environ else seeds(40, 10_000)
 PARTS = sized(2, 100)

@@ -28,7 +28,7 @@ heartbeats        the host's heartbeat channel
 cluster           describes a cluster: nodes, links, virtual routers
 build_cluster     builds that description from the nodes' configurations
 events            the faults that can be injected
-generator         random clusters and random events
+fault_generator   random events for a cluster
 fault_injection   runs a cluster on hosts and injects faults
 invariants        properties that must hold in every scenario
 invariant_checker checks the invariants and their time limits during a scenario

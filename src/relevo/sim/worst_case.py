@@ -16,7 +16,7 @@ import msgspec
 
 from relevo.sim.cluster import Cluster
 from relevo.sim.events import Event, Fault
-from relevo.sim.generator import SCENARIO_S, random_events
+from relevo.sim.fault_generator import SCENARIO_S, random_events
 from relevo.sim.invariants import Violation
 from relevo.sim.outages import Outage, OutageKind
 from relevo.sim.scenario import ScenarioResult, TimelineEntry, run, shrink_violation

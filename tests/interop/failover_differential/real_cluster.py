@@ -27,11 +27,11 @@ from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces
 from relevo.sim.events import DAEMON_FAULTS, Event, Fault
-from relevo.sim.generator import random_cluster, random_files
 from relevo.sim.invariant_checker import limits_of
 from relevo.wire import arp, ndp
 from tests.conftest import program
 from tests.interop.failover_differential.switch import VRRP, Port, Switch
+from tests.sim.random_clusters import random_cluster, random_files
 
 PING_S = 0.01
 TOLERANCE_S = 0.1

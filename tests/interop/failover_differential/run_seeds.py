@@ -12,11 +12,12 @@ from dataclasses import dataclass, field, replace
 from multiprocessing import get_context
 
 from relevo.sim.events import Event, Fault
-from relevo.sim.generator import random_cluster, random_events, random_files
+from relevo.sim.fault_generator import random_events
 from relevo.sim.scenario import shrink
 from tests.interop.failover_differential import known_differences
 from tests.interop.failover_differential.compare import RunResult, compare_run
 from tests.interop.failover_differential.real_cluster import TOLERANCE_S, run
+from tests.sim.random_clusters import random_cluster, random_files
 
 SCENARIO_S = 20.0
 MAX_RUNS = 4
