@@ -38,7 +38,8 @@ def files(directory: Path, keys: tuple[str, str] = (KEY, KEY), *, unicast: bool 
         secret.chmod(0o600)
         peer = f" peer {other}" if unicast else ""
         head = f"global_defs {{\n    data_plane ebpf\n    lvs_sync_daemon eth0 VI_1{peer}\n    lvs_sync_key file:{secret}"
-        text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", f"    preempt_when_synced {LIMIT_S}\n")
+        text = file.read_text().replace("    lvs_sync_daemon eth0 VI_1\n", "")
+        text = text.replace("vrrp_instance VI_1 {\n", f"vrrp_instance VI_1 {{\n    preempt_when_synced {LIMIT_S}\n")
         changed = directory / file.name
         changed.write_text(text.replace("global_defs {", head, 1))
         written.append(str(changed))

@@ -122,11 +122,9 @@ def files(pair: tuple[str, str], directory: Path) -> tuple[str, ...]:
     """Write the example's files with the given data planes and an added echo service."""
     written = []
     for file, name in zip(map(Path, FILES), pair, strict=True):
-        text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "")
+        text = file.read_text().replace("    lvs_sync_daemon eth0 VI_1\n", "")
         head = "global_defs {\n    lvs_sync_daemon eth0 VI_1\n"
-        if name == "keepalived":
-            text = text.replace("lvs_id", "router_id")
-        else:
+        if name != "keepalived":
             head += f"    data_plane {name.removesuffix('-v0')}\n"
         if name == "ipvs-v0":  # the protocol of kernels before 2.6.39
             head += "    lvs_sysctls {\n        sync_version 0\n    }\n"

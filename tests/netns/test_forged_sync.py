@@ -36,7 +36,7 @@ def without_key(directory: Path) -> tuple[str, ...]:
     written = []
     for file in map(Path, FILES):
         head = f"global_defs {{\n    data_plane ebpf\n    connection_table_size {TABLE}\n    lvs_sync_daemon eth0 VI_1"
-        text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "")
+        text = file.read_text().replace("    lvs_sync_daemon eth0 VI_1\n", "")
         (directory / file.name).write_text(text.replace("global_defs {", head, 1))
         written.append(str(directory / file.name))
     return tuple(written)

@@ -51,7 +51,7 @@ def testbed(ebpf: None, start_example: StartExample, tmp_path: Path) -> Scenario
     lvs_sync_key file:{tmp_path}/sync-{number}.key
     directors 192.168.6.250 192.168.6.251
     directors_key file:{tmp_path}/directors.key"""
-        text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "").replace("global_defs {", head, 1)
+        text = file.read_text().replace("    lvs_sync_daemon eth0 VI_1\n", "").replace("global_defs {", head, 1)
         (tmp_path / file.name).write_text(text + "web {\n    listen 127.0.0.1\n}\n")
         written.append(str(tmp_path / file.name))
     cluster = start_example(tuple(written), speed_up=5.0)

@@ -15,7 +15,7 @@ def no_announcement():
     """A master sends no gratuitous ARP, so neighbours keep sending to the previous master."""
     from relevo.host.sockets.garp_sender import GarpSender
 
-    GarpSender.send = lambda self, link, address: ""
+    GarpSender.send = lambda self, link, address, router=False: ""
 
 
 def forgets_connections():

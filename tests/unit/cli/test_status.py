@@ -85,7 +85,7 @@ def with_plane(**changes: Any) -> Snapshot:
         (node(workers=(WorkerSnapshot(role="web", pid=7, restarts=2, since_at=NOW - 5),)), "restarted 2 times, last 5.0 s ago"),
         (
             node(workers=(WorkerSnapshot(role="web", pid=7, restarts=0, since_at=NOW, answered=False),)),
-            "web worker (pid 7) is not responding",
+            "web process (pid 7) is not responding",
         ),
         (node(mail=MailSnapshot(waiting=2)), "2 emails queued"),
         (node(webhook=MailSnapshot(last_error="refused")), "0 webhook alerts queued: refused"),
