@@ -31,8 +31,8 @@ DUMMY_DIGEST: Final = "0" * 32
     "--server",
     "servers",
     multiple=True,
-    metavar="Connect to this real server instead of the URL's host; may be repeated.",
-    help="Ask this real server, not the URL's host.",
+    metavar="ADDRESS[:PORT]",
+    help="Connect to this real server instead of the URL's host; may be repeated.",
 )
 @click.option("--timeout", default=5.0, show_default=True, help="Timeout in seconds for each request.")
 def digest(url: tuple[str, ...], servers: tuple[str, ...], timeout: float) -> None:

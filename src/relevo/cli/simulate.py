@@ -24,7 +24,7 @@ from relevo.model import Configuration
 from relevo.sim.build_cluster import build_cluster
 from relevo.sim.cluster import Cluster
 from relevo.sim.events import FAULT_TEXTS
-from relevo.sim.generator import SCENARIO_S
+from relevo.sim.fault_generator import SCENARIO_S
 from relevo.sim.outages import OutageKind
 from relevo.sim.scenario import TimelineEntry
 from relevo.sim.worst_case import SEVERAL, Cost, WorstCaseReport, not_known

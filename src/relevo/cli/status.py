@@ -35,6 +35,7 @@ from relevo.cli.output import echo, json_of
 from relevo.cli.status_summary import EXIT_STATUS, MAX_PROBLEMS, health_lines, summary_lines
 from relevo.errors import ControlError
 from relevo.host.files.run_dir import directory_of_daemon
+from relevo.model.process import process_label
 from relevo.model.service_table import ShieldState
 from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.explain import MAX_LISTED, explain, format_duration, remarks, state_of_server
@@ -157,10 +158,10 @@ def _daemon_lines(snapshot: Snapshot) -> list[str]:
         lines.append(f"  last reload rejected: {snapshot.reload_error}")
     for worker in snapshot.workers:
         if not worker.answered:
-            lines.append(f"  {worker.role} worker (pid {worker.pid}) is not responding")
+            lines.append(f"  {process_label(worker.role)} (pid {worker.pid}) is not responding")
         elif worker.restarts:
             ago = format_duration(now - worker.since_at)
-            lines.append(f"  {worker.role} worker was restarted {worker.restarts} times, last {ago} ago")
+            lines.append(f"  {process_label(worker.role)} was restarted {worker.restarts} times, last {ago} ago")
     if snapshot.mail.waiting or snapshot.mail.last_error:
         lines.append(f"  {snapshot.mail.waiting} emails queued: {snapshot.mail.last_error}")
     if snapshot.webhook.waiting or snapshot.webhook.last_error:

@@ -30,7 +30,7 @@ from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_
 from relevo.host.processes import systemd
 from relevo.host.processes.fork import describe_exit
 from relevo.model.problems import IncidentKind, Kind, Level
-from relevo.model.process import PlaneAtStop
+from relevo.model.process import PlaneAtStop, process_label
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import EventKind
 from relevo.observe.snapshot import WorkerSnapshot
@@ -64,11 +64,6 @@ class WorkerGivenUp(msgspec.Struct, frozen=True):
     """The worker with this name will not be restarted for a while, or had to be killed."""
 
     name: str
-
-
-def process_label(name: str) -> str:
-    """Return the name of a worker in messages. The role "director" is the VRRP process."""
-    return "VRRP process" if name == "director" else f"{name} process"
 
 
 class WorkerComponent(Component, Generic[To]):

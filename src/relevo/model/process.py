@@ -88,3 +88,8 @@ class NotifyFifos(msgspec.Struct, frozen=True, kw_only=True):
     vrrp: NotifyFifo = NotifyFifo()
     services: NotifyFifo = NotifyFifo()
     states_on_reload: bool = False
+
+
+def process_label(name: str) -> str:
+    """Return the name of a worker in messages. The role "director" is the VRRP process."""
+    return "VRRP process" if name == "director" else f"{name} process"

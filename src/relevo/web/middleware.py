@@ -50,7 +50,7 @@ def error_response(status: HTTPStatus, reason: str) -> Response:
 
 
 class AccessMiddleware:
-    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["right"]``."""
+    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["permission"]``."""
 
     def __init__(self, app: ASGIApp, access: AccessPolicy) -> None:
         self._app = app
@@ -72,7 +72,7 @@ class AccessMiddleware:
             response = PlainTextResponse(f"{rejection.reason}.\n", rejection.status) if is_browser else error_response(*rejection)
             await response(scope, receive, send_with_headers)
             return
-        scope["right"] = self._access.permission(headers)
+        scope["permission"] = self._access.permission(headers)
         scope["access"] = self._access
         await self._app(scope, receive, send_with_headers)
 
@@ -83,4 +83,4 @@ def client_description(request: HTTPConnection) -> str:
 
 
 def has_permission(scope: Scope, permission: Permission) -> bool:
-    return bool(scope["right"] >= permission)
+    return bool(scope["permission"] >= permission)

@@ -91,7 +91,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
     try:
         result = encode(loaded)
     except UnicodeEncodeError:
-        result = encode(LoadResult(error="a value in the configuration is not valid UTF-8"))
+        result = encode(LoadResult(error="a value in the configuration is not valid UTF-8; save the files as UTF-8"))
     sock.sendall(frame(RESULT + result))
 
 

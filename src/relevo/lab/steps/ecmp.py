@@ -97,7 +97,9 @@ class EcmpSteps(Steps):
             send_request(self.cluster.run_dir(leaving), schema.Failover("bgp"))
             took_s = time.monotonic() - started
             time.sleep(AFTER_S)
-        if leaving in self._next_hops() or probes.failed:
+        if leaving in self._next_hops():
+            raise StepFailed(f"the router still has a route via {leaving.name} after relevo failover bgp")
+        if probes.failed:
             raise StepFailed(f"{probes.failed} of {probes.sent} requests failed")
         return f"route via {leaving.name} withdrawn within {took_s:.1f} s; 0 of {probes.sent} requests failed"
 

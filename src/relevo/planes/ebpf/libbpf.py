@@ -137,7 +137,7 @@ class Object:
             text = log.value.decode(errors="replace").strip().splitlines()
             lines += [f"  {name}: {line}" for line in text[-SHOWN_LINES:] if not line.startswith(STATISTICS)]
         message = f"cannot load {self._path.name}: the kernel ({os.uname().release}) rejected it: {os.strerror(number)}"
-        hint = "the ebpf data plane requires CAP_BPF, CAP_NET_ADMIN and Linux 6.1 or later"
+        hint = "the ebpf data plane requires CAP_BPF, CAP_PERFMON, CAP_NET_ADMIN and Linux 6.1 or later"
         return PlaneError("\n".join([message, *lines[-SHOWN_LINES:]]), hint=hint)
 
     def program_descriptors(self) -> dict[str, int]:

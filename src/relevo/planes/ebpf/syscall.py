@@ -81,7 +81,7 @@ def as_plane_error(operation: str, error: OSError) -> PlaneError:
     """Return ``error`` as a ``PlaneError``, with a hint if a capability is missing."""
     if error.errno in (errno.EPERM, errno.EACCES):
         return PlaneError(
-            f"{operation}: {error.strerror}", hint="the ebpf data plane requires CAP_BPF and CAP_NET_ADMIN, or root"
+            f"{operation}: {error.strerror}", hint="the ebpf data plane requires CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN, or root"
         )
     return PlaneError(f"{operation}: {error.strerror or error}")
 
