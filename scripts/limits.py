@@ -2,24 +2,26 @@
 
 from typing import Final
 
-from relevo.alerts import notify
+from relevo.alerts import notify_scripts
 from relevo.config.services import groups
 from relevo.config.text import diagnostics
 from relevo.config.text import macros
 from relevo.config.text import preprocess
 from relevo.config.text import tokenizer
-from relevo.config.text import tree
+from relevo.config.text import parse_tree
 from relevo.config.text.includes import MAX_INCLUDE_DEPTH, MAX_INCLUDED
 from relevo.daemon.control import event_files
-from relevo.daemon.config import compiler
+from relevo.daemon.config import compiler_process
 from relevo.daemon.config import load_protocol
 from relevo.discovery import file as files
-from relevo.discovery import streams
-from relevo.host.files import configuration_file, includes, prefix_lists
+from relevo.discovery import json_stream
+from relevo.host.files import configuration_file
+from relevo.host.files import read_includes
+from relevo.host.files import prefix_lists
 from relevo.host.processes import run_command
 from relevo.fsm import mail_queue
 from relevo.node import problem_registry
-from relevo.node.discovery import found_servers
+from relevo.node.discovery import validate_servers
 from relevo.observe import event_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
@@ -36,18 +38,18 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("size of a file", configuration_file.MAX_CONFIGURATION, "bytes", REFUSED),
         ("length of a line", tokenizer.MAX_LINE_LENGTH, "characters", "the line is skipped, with a diagnostic"),
         ("lines in all files", preprocess.MAX_LINES, "", REFUSED),
-        ("statements in all files", tree.MAX_STATEMENTS, "", REFUSED),
-        ("nesting depth of blocks", tree.MAX_BLOCK_DEPTH, "", "an error is reported"),
+        ("statements in all files", parse_tree.MAX_STATEMENTS, "", REFUSED),
+        ("nesting depth of blocks", parse_tree.MAX_BLOCK_DEPTH, "", "an error is reported"),
         ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is skipped, with a diagnostic"),
         ("listed diagnostics per severity", diagnostics.MAX_DIAGNOSTICS, "", "the others are only counted"),
-        ("memory of the compiler process", compiler.MAX_MEMORY, "bytes", "the daemon keeps its current configuration"),
+        ("memory of the compiler process", compiler_process.MAX_MEMORY, "bytes", "the daemon keeps its current configuration"),
         ("time to load a configuration", load_protocol.LOAD_TIMEOUT_S, "s", "the daemon keeps its current configuration"),
     ),
     "Includes": (
         ("included files", MAX_INCLUDED, "", "further includes are skipped, with a diagnostic"),
         ("nesting depth of includes", MAX_INCLUDE_DEPTH, "", LEFT_OUT),
-        ("files that one include matches", includes.MAX_ALTERNATIVES, "", LEFT_OUT),
-        ("directory entries that one include pattern scans", includes.MAX_SCANNED_ENTRIES, "", LEFT_OUT),
+        ("files that one include matches", read_includes.MAX_ALTERNATIVES, "", LEFT_OUT),
+        ("directory entries that one include pattern scans", read_includes.MAX_SCANNED_ENTRIES, "", LEFT_OUT),
         ("characters in the files of one include", configuration_file.MAX_CONFIGURATION, "", LEFT_OUT),
     ),
     "Definitions and repetitions": (
@@ -56,9 +58,9 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("nesting depth of definitions and loops", macros.MAX_DEPTH, "", REFUSED),
     ),
     "Services": (
-        ("discovered servers per service", found_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
+        ("discovered servers per service", validate_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
         ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
-        ("length of a line in a `discover` stream", streams.MAX_LINE, "bytes", "the source's response is rejected"),
+        ("length of a line in a `discover` stream", json_stream.MAX_LINE, "bytes", "the source's response is rejected"),
         ("servers per service on the `ebpf` data plane", layout.MAX_SERVERS, "", "further servers are rejected and logged"),
         ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "further prefixes are ignored and logged"),
         ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the previous list stays in use"),
@@ -67,8 +69,8 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
     "Alerts, events and clients": (
         ("queued emails, and queued webhook alerts", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
         ("active problems per kind and process", problem_registry.MAX_SUBJECTS, "", "one summary problem represents the others"),
-        ("queued notify scripts", notify.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
-        ("concurrent notify scripts", notify.MAX_RUNNING, "", "the others wait"),
+        ("queued notify scripts", notify_scripts.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
+        ("concurrent notify scripts", notify_scripts.MAX_RUNNING, "", "the others wait"),
         ("output of a command", run_command.MAX_OUTPUT_BYTES, "bytes", "the command is treated as failed"),
         ("retained server events", event_history.MAX_SERVER_EVENTS, "", "the oldest is discarded"),
         ("other retained events", event_history.MAX_OTHER_EVENTS, "", "the oldest is discarded"),

@@ -17,8 +17,8 @@ from relevo import __version__
 from relevo.cli.commands import COMMANDS, relevo
 from relevo.compat.ipvsadm.program import HELP as IPVSADM
 from relevo.compat.keepalived.options import HELP as KEEPALIVED
-from relevo.config.language.reference import Entry, blocks
-from relevo.config.language.reference import entry as entry_of
+from relevo.config.language.keyword_reference import Entry, blocks
+from relevo.config.language.keyword_reference import entry as entry_of
 from relevo.config.language.registry import SupportLevel
 
 # 2 and 4 to 6 are the statuses of `keepalived -t`, on which existing scripts rely.

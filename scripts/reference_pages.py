@@ -15,7 +15,7 @@ from man_pages import IPVSADM, KEEPALIVED, STATUSES, commands, has_columns, opti
 
 from relevo import __version__
 from relevo.cli.commands import COMMANDS
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.observe.drop_reasons import DESCRIPTIONS
 from relevo.observe.snapshot import Snapshot
 from relevo.web import openapi

@@ -15,17 +15,17 @@ from typing import Any, get_args
 import click
 import msgspec
 
-from relevo.alerts.message import condition_alert
+from relevo.alerts.alert_texts import condition_alert
 from relevo.api import schema
 from relevo.cli.commands import relevo
 from relevo.compat.ipvsadm.options import OPTIONS
 from relevo.compat.keepalived.options import OPTIONS as KEEPALIVED_OPTIONS
 from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
-from relevo.config.language.reference import blocks
+from relevo.config.language.keyword_reference import blocks
 from relevo.model import Configuration
-from relevo.model.condition import Condition
-from relevo.model.problems import REPORTED_AS_STATE_CHANGES, Kind, Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind, Level
 from relevo.node.recorder import decode_calls
 from relevo.observe.legacy_json_keys import with_legacy_keys
 from relevo.observe.redacted_config import without_secrets

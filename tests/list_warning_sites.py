@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import relevo
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 
 SOURCE: Final = Path(relevo.__file__).parent
 UNREPORTED: Final = "UNREPORTED"
@@ -29,7 +29,7 @@ MECHANISMS: Final = {
     "internal_error": "incident",
 }
 IMPLIED: Final = {"limited": [Kind.PROCESS_LIMITED], "internal_error": [IncidentKind.INTERNAL_ERROR]}
-REPORTING_MODULES: Final = ("fsm/reporting.py", "node/problem_registry.py", "alerts/journal.py")
+REPORTING_MODULES: Final = ("fsm/reporting.py", "node/problem_registry.py", "alerts/log_output.py")
 """Modules that build and write the log lines of problems and incidents."""
 COMMANDS: Final = ("cli/", "compat/", "lab/", "speakers/exabgp_process.py", "daemon/launch.py")
 """Programs that write to standard error for a user, before the daemon starts or outside it."""

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from relevo.planes.ebpf.objects import PROGRAMS
-from relevo.planes.proxy.objects import ARCHITECTURES
+from relevo.planes.ebpf.object_paths import PROGRAMS
+from relevo.planes.proxy.object_paths import ARCHITECTURES
 from tests.scale import sized
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from relevo.compat.ipvsadm.program import Program
-from relevo.compat.ipvsadm.tables import KernelTable
+from relevo.compat.ipvsadm.table_backends import KernelTable
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from relevo.planes.ipvs import unavailable_reason
 from relevo.planes.ipvs.kernel import KernelIpvs

@@ -23,7 +23,7 @@ from scapy.layers.inet import IP, UDP
 from scapy.layers.l2 import Dot1Q, Ether
 from scripts.host_features import FEATURES, Feature, Support
 
-from relevo.host.network.host_network_survey import survey_host_network
+from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.host.sockets.address_conflict_listener import ClaimListener
 from relevo.lab.namespaces import await_carrier, bring_up, index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey

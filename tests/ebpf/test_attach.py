@@ -17,7 +17,7 @@ from relevo.model.service_table import AddServer, AddService, ServerEntry, Servi
 from relevo.planes import registry
 from relevo.planes.ebpf import attach
 from relevo.planes.ebpf import attach as clsact
-from relevo.planes.ebpf.devices import Device, devices
+from relevo.planes.ebpf.select_interfaces import Device, devices
 from tests.ebpf.rig import PORT, VIRTUAL, Network, Plane, running
 from tests.unit.in_process_daemon import until
 

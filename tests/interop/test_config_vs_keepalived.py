@@ -12,9 +12,9 @@ import pytest
 
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS
 from relevo.config.language.registry import BLOCKS, Block
-from relevo.config.services import servers
+from relevo.config.services import build_real_servers
 from relevo.config.trackers import instance_trackers
-from relevo.config.vrrp import instances
+from relevo.config.vrrp import build_instances
 from tests.conftest import program
 from tests.forked import errno_of
 from tests.interop.config_differential.compare import FileResult, Report, compare_all, compare_ignoring_known
@@ -105,8 +105,8 @@ def test_every_known_difference_is_documented() -> None:
 @pytest.mark.parametrize(
     ("module", "name", "fault", "kind"),
     [
-        (instances, "_preempt_delay", lambda fields, _: fields.effective(instances.PREEMPT_DELAY), "Preempt delay"),
-        (servers, "KEEPS_PORT", (), "real_server: declared"),
+        (build_instances, "_preempt_delay", lambda fields, _: fields.effective(build_instances.PREEMPT_DELAY), "Preempt delay"),
+        (build_real_servers, "KEEPS_PORT", (), "real_server: declared"),
         (instance_trackers, "_without_own_interface", lambda _, lines, __: lines, "Tracked interfaces"),
     ],
     ids=["a master keeps its preempt_delay", "DR changes the port", "an instance tracks its own interface"],

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from relevo.sim.events import Event, Fault
+from relevo.sim.fault_events import Event, Fault
 from tests.conftest import program
 from tests.interop.failover_differential.compare import UNCERTAINTY_S
 from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of

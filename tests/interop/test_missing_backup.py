@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.interop.pair import Node, Pair

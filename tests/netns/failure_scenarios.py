@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.wire.arp import ETHERTYPE, gratuitous_arp
 from tests.conftest import PATH, program
 from tests.netns.conftest import wait_for_state

@@ -14,7 +14,7 @@ from typing import Any
 from relevo import config
 from relevo.cli.main import main
 from relevo.daemon import balancer, launch, mail, proxy, vrrp
-from relevo.daemon.config.compiler import COMPILER
+from relevo.daemon.config.compiler_process import COMPILER
 from relevo.daemon.sandbox import Role
 from tests.sandbox_escape_attempts import attempts
 

@@ -20,7 +20,7 @@ from typing import Final
 import pytest
 
 from relevo.compat.ipvsadm.program import Program
-from relevo.compat.ipvsadm.tables import active_table
+from relevo.compat.ipvsadm.table_backends import active_table
 from relevo.lab.backends import NamespaceBackend
 from relevo.lab.cluster import Cluster
 from relevo.model import Forwarding

@@ -21,7 +21,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from relevo.model.plan import StepAction
+from relevo.model.reload_plan import StepAction
 from tests.netns.conftest import build, run_all, wait_until
 from tests.netns.load import Load
 from tests.scale import sized

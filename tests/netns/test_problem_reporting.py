@@ -16,8 +16,8 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-from relevo.model.condition import Condition
-from relevo.model.problems import REPORTED_AS_STATE_CHANGES, Kind
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind
 from relevo.observe.health import health_of
 from tests.conftest import program
 from tests.netns.conftest import FILES, StartExample, wait_until

@@ -16,7 +16,7 @@ from relevo.config import compile_text
 from relevo.model.auth_hmac import MIN_KEY
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.sim.build_cluster import build_cluster
-from relevo.sim.cluster import Cluster
+from relevo.sim.cluster_description import Cluster
 
 
 def random_cluster(seed: int, *, extensions: bool = False, heartbeats: bool = False) -> Cluster:

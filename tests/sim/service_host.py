@@ -12,7 +12,7 @@ from typing import Final
 
 from relevo.fsm.check import Failure, Result
 from relevo.model import Check, Configuration
-from relevo.model.plan import Step
+from relevo.model.reload_plan import Step
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -24,11 +24,11 @@ from relevo.model.service_table import (
     ServerState,
     ServiceState,
 )
-from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, StartProbe
 from relevo.node.balancer.inputs import ProbeFinished, TableReconciled, UseConfiguration
+from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.plan.balancer import BalancerBefore, balancer_steps, dry_run_balancer
-from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
+from relevo.node.recorder.record_balancer import BalancerRecorder, BalancerStart
 from relevo.node.recorder.ring_buffer import SIZE
 
 PROBE_S: Final = 0.02

@@ -19,7 +19,7 @@ from relevo.node.vrrp import effect_ordering
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.sim import lan
 from relevo.sim.build_cluster import build_cluster
-from relevo.sim.events import Event, Fault
+from relevo.sim.fault_events import Event, Fault
 from relevo.sim.fault_generator import SCENARIO_S, random_events
 from relevo.sim.invariants import Invariant
 from relevo.sim.outages import OutageKind

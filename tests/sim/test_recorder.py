@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.node.recorder import balancer
+from relevo.node.recorder import record_balancer
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
 from tests.recordings import decisions, segments
@@ -113,7 +113,7 @@ def without_timers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def without_second_failures(monkeypatch: pytest.MonkeyPatch) -> None:
     """A repeated result is not recorded while a check is being retried."""
-    monkeypatch.setattr(balancer, "_repeats", lambda machine, result: machine.last == result)
+    monkeypatch.setattr(record_balancer, "_repeats", lambda machine, result: machine.last == result)
 
 
 def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,9 +123,9 @@ def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def without_quorums(monkeypatch: pytest.MonkeyPatch) -> None:
     """The snapshot at the start of a segment omits the services without quorum."""
-    present = balancer.snapshot
+    present = record_balancer.snapshot
     monkeypatch.setattr(
-        balancer, "snapshot", lambda *replayed: msgspec.structs.replace(present(*replayed), without_quorum=frozenset())
+        record_balancer, "snapshot", lambda *replayed: msgspec.structs.replace(present(*replayed), without_quorum=frozenset())
     )
 
 

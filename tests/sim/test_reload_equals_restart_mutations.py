@@ -6,10 +6,10 @@ import pytest
 
 from relevo.fsm.check import CheckMachine
 from relevo.fsm.pool import PoolMachine
-from relevo.node.balancer import checks
-from relevo.node.vrrp import context
+from relevo.node.balancer import schedule_checks
+from relevo.node.vrrp import shared_context
 from relevo.node.vrrp.effects import AddAddress, RemoveAddress
-from relevo.node.vrrp.groups import SyncGroups
+from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from tests.sim import test_balancer_reload_equals_restart, test_reload_equals_restart
 
@@ -49,7 +49,7 @@ def addresses_are_compared_as_text(monkeypatch):
         missing = [AddAddress(address) for address in wanted.values() if address.address not in present]
         return [*missing, *map(RemoveAddress, gone)]
 
-    monkeypatch.setattr(context, "reconcile", by_text)
+    monkeypatch.setattr(shared_context, "reconcile", by_text)
 
 
 def edit_resets_pool(monkeypatch):
@@ -65,7 +65,7 @@ def edit_resets_pool(monkeypatch):
 
 def edit_resets_check(monkeypatch):
     """Editing a check while its server is down puts the server back in service (keepalived #1163, #608, #2318)."""
-    keep = checks.Checks._keep
+    keep = schedule_checks.Checks._keep
 
     def mutated(self, runner, server, check, now, turns):
         changed = runner.check != check
@@ -75,7 +75,7 @@ def edit_resets_check(monkeypatch):
             self._schedule(runner)
         return abandoned
 
-    monkeypatch.setattr(checks.Checks, "_keep", mutated)
+    monkeypatch.setattr(schedule_checks.Checks, "_keep", mutated)
 
 
 def resumed_master_drops_vips(monkeypatch):

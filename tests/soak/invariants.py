@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.errors import ControlError
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.service_table import SyncRole
 from relevo.observe.event_history import Event
 from relevo.observe.health import health_of

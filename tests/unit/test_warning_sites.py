@@ -2,7 +2,7 @@
 
 import pytest
 
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from tests.list_warning_sites import UNREPORTED, all_sites, warning_sites
 
 HEAD = "from relevo.severity import Severity\n"

@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import singledispatchmethod
 from typing import Final, Protocol
 
-from relevo.alerts.fifo import Fifos
-from relevo.alerts.message import (
+from relevo.alerts.alert_texts import (
     Alert,
     address_conflict_alert,
     peer_alert,
@@ -22,7 +21,8 @@ from relevo.alerts.message import (
     stopping_alert,
     vrrp_alert,
 )
-from relevo.alerts.notify import Notifier
+from relevo.alerts.fifo import Fifos
+from relevo.alerts.notify_scripts import Notifier
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import Configuration, Mail, VrrpNotify
 from relevo.model.reason import Reason, Why, text_reason

@@ -10,7 +10,7 @@ from email.utils import parsedate_to_datetime
 
 import msgspec
 
-from relevo.alerts.message import StoredAlert
+from relevo.alerts.alert_texts import StoredAlert
 
 SUFFIX = ".eml"
 _LABEL = re.compile(r"\[[^]]*\] ")

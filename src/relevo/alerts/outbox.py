@@ -19,8 +19,8 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from relevo.alerts.alert_texts import Alert, StoredAlert
 from relevo.alerts.credentials import Credentials
-from relevo.alerts.message import Alert, StoredAlert
 from relevo.alerts.spool import Spool
 from relevo.fsm.events import Log
 from relevo.fsm.mail_queue import (
@@ -37,7 +37,7 @@ from relevo.fsm.mail_queue import (
 )
 from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reporter
 from relevo.model import Mail
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 
 
 class Outbox(ABC):

@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 
 import h11
 
+from relevo.alerts.alert_texts import StoredAlert
 from relevo.alerts.credentials import Credentials, SecretReader
-from relevo.alerts.message import StoredAlert
 from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.alerts.webhook_formats import Receiver, receiver_of, request_body
@@ -24,7 +24,7 @@ from relevo.errors import ConfigurationError
 from relevo.fsm.mail_queue import Failed, Input, Sent
 from relevo.fsm.reporting import Reporter
 from relevo.host.sockets.http_client import request
-from relevo.model.problems import WEBHOOK_ALERTS
+from relevo.model.problem_kinds import WEBHOOK_ALERTS
 
 REQUEST_TIMEOUT_S: Final = 10.0
 """Timeout in seconds for one request, from connecting to receiving the status."""

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from relevo.alerts.message import StoredAlert
+from relevo.alerts.alert_texts import StoredAlert
 
 MAX_LISTED_ALERTS: Final = 15
 """Maximum number of alerts listed in one chat message; the rest are only counted."""

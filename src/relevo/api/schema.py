@@ -6,8 +6,8 @@ in brackets after the request's base class, or a ``RequestRefusal``. Times endin
 Existing clients must keep working, so names are only ever added, and a new field has a default. A command is the ``tag`` of its
 class. Responses that the HTTP API returns also keep their class names, which appear in the OpenAPI document.
 
-A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
-modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
+A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.request_handlers``. Add it to ``changes``
+if it modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ import msgspec
 from relevo.errors import ControlError, DaemonInternalError, NoResponse, RelevoError, UnknownName
 from relevo.model import PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary
-from relevo.model.plan import Consequence, Step
 from relevo.model.process import PlaneAtStop
+from relevo.model.reload_plan import Consequence, Step
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
 from relevo.model.service_table import Trace as PlaneTrace
 from relevo.observe.config_diff import Difference
 from relevo.observe.event_history import Event
-from relevo.observe.rates import Sample
+from relevo.observe.rate_history import Sample
 from relevo.observe.snapshot import Snapshot
 
 A = TypeVar("A")

@@ -65,7 +65,7 @@ def check(
     migration_results = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import migration_diagnostics
-        from relevo.daemon.config.preflight import Preflight  # imports sockets and netlink, which --offline does not need
+        from relevo.daemon.config.check_host import Preflight  # imports sockets and netlink, which --offline does not need
 
         preflight = Preflight(compiled, positions, file)
         preflight.run()

@@ -20,8 +20,8 @@ from relevo.daemon.components import ROLES
 from relevo.errors import PlaneError
 from relevo.lab.namespaces import unavailable_reason as namespaces_unavailable
 from relevo.planes import ebpf, ipvs
-from relevo.planes.ebpf.devices import describe_interfaces
-from relevo.planes.ebpf.loading import try_load
+from relevo.planes.ebpf.load_or_adopt import try_load
+from relevo.planes.ebpf.select_interfaces import describe_interfaces
 from relevo.planes.proxy import native_relay
 from relevo.planes.proxy.engine import connection_limit
 from relevo.planes.registry import host_limitations

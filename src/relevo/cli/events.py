@@ -21,7 +21,7 @@ from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.problems import SUBJECT_LABELS
+from relevo.model.problem_kinds import SUBJECT_LABELS
 from relevo.observe.event_history import Event, EventKind, matches_filter
 from relevo.observe.parse_time import period
 from relevo.observe.service_names import display_name

@@ -20,7 +20,7 @@ from relevo.errors import ConfigurationError
 from relevo.host.files.atomic_write import replace_configuration
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION, read_decoded_configuration
 from relevo.host.files.host_facts import collect_host_facts
-from relevo.host.files.includes import read_included
+from relevo.host.files.read_includes import read_included
 from relevo.model import Configuration
 
 

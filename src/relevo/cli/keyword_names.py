@@ -19,10 +19,10 @@ from typing import Any, Final, NamedTuple, get_args, get_origin
 import msgspec
 from msgspec.structs import replace
 
-from relevo.config.language.reference import blocks
+from relevo.config.language.keyword_reference import blocks
 from relevo.config.language.registry import Keyword
 from relevo.model import Check, Configuration, RealServer, SyncGroup, VirtualServer, VrrpInstance
-from relevo.model.plan import Consequence, Step, StepAction
+from relevo.model.reload_plan import Consequence, Step, StepAction
 from relevo.model.trackers import TrackFile, TrackProcess, VrrpScript
 from relevo.observe.config_diff import Difference
 

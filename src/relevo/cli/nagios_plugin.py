@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 from relevo.cli.output import echo
 from relevo.cli.status_summary import all_is_well
 from relevo.errors import RelevoError
-from relevo.model.problems import Level
+from relevo.model.problem_kinds import Level
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.observe.snapshot import Snapshot

@@ -12,13 +12,13 @@ from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
 from relevo.config import PositionIndex, exit_status, render
 from relevo.config.tools.diagnostics_export import diagnostic_as_dict
-from relevo.config.tools.pair import generate_peer
+from relevo.config.tools.generate_peer_config import generate_peer
 from relevo.config.tools.pair_check import check_pair
 from relevo.config.tools.pair_node import Node
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import read_decoded_configuration
 from relevo.host.files.host_facts import collect_host_facts
-from relevo.host.files.includes import read_included
+from relevo.host.files.read_includes import read_included
 
 
 @click.command()

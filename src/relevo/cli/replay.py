@@ -24,13 +24,13 @@ from relevo.cli.output import echo, json_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.host.files.regular_file import NotRegularFile, open_regular
-from relevo.model.plan import StepAction
+from relevo.host.files.open_regular_file import NotRegularFile, open_regular
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import StepAction
 from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
-from relevo.node.balancer.bgp import RouteChanged
+from relevo.node.balancer.select_bgp_routes import RouteChanged
 from relevo.node.recorder.decode_calls import Decision
-from relevo.node.recorder.file import MAX_SIZE, header, read
+from relevo.node.recorder.recording_file import MAX_SIZE, header, read
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, ReplayEvent, ReplayResult
 from relevo.node.recorder.replay import replay as make_again

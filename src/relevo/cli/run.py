@@ -13,7 +13,7 @@ import click
 
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
-from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.launch import Start, send_to_daemon
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION

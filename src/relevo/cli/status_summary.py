@@ -6,8 +6,8 @@ from collections import Counter
 from typing import Final
 
 from relevo.cli.colours import state_text
-from relevo.model.condition import Condition
-from relevo.model.problems import Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Level
 from relevo.observe.explain import format_duration
 from relevo.observe.health import NodeHealth
 from relevo.observe.problem_grouping import truncate_fairly

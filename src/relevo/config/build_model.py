@@ -11,8 +11,8 @@ from relevo.config.bgp.keywords import BGP
 from relevo.config.global_defs.build_model import check_script_security, global_defs
 from relevo.config.global_defs.data_plane import SYNC_DAEMON
 from relevo.config.global_defs.keywords import GLOBAL_DEFS, GLOBALS
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import name_of
-from relevo.config.language.fields import Fields
 from relevo.config.routes.build_model import RouteBuilder, static_network
 from relevo.config.services.build_model import is_empty, services
 from relevo.config.services.checkers.bfd import SESSIONS
@@ -23,13 +23,13 @@ from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.parse_tree import Statement
 from relevo.config.text.position import DeclarationSite, PositionIndex
-from relevo.config.text.tree import Statement
 from relevo.config.trackers.build_model import declared, used
 from relevo.config.trackers.instance_trackers import with_trackers
 from relevo.config.trackers.keywords import SCRIPTS
+from relevo.config.vrrp.build_instances import InstanceBuilder
 from relevo.config.vrrp.garp import GARP_GROUPS
-from relevo.config.vrrp.instances import InstanceBuilder
 from relevo.config.vrrp.keywords import INSTANCES
 from relevo.config.vrrp.link_delays import link_delays
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS, sync_groups, with_group_settings

@@ -17,16 +17,16 @@ from contextlib import contextmanager
 import msgspec
 
 from relevo.config.build_model import configuration
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import evaluate, grammar_of
-from relevo.config.language.fields import Fields
-from relevo.config.root import ROOT
+from relevo.config.root_block import ROOT
 from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.includes import Reader
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.text.position import PositionIndex
 from relevo.config.text.tokenizer import Line
-from relevo.config.text.tree import Statement, parse
 from relevo.model import Configuration
 
 

@@ -20,17 +20,17 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from relevo.alerts.journal import Journal
+from relevo.alerts.log_output import Journal
 from relevo.api.schema import Plan, Reloaded, ReloadPlan
 from relevo.daemon.clock import Clock
 from relevo.daemon.control.history_store import HistoryStore
-from relevo.daemon.messages import ReloadSteps
+from relevo.daemon.ipc_messages import ReloadSteps
 from relevo.daemon.options import Options, apply_options
 from relevo.daemon.sandbox import Role
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
 from relevo.model import Configuration
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
 from relevo.node.problem_registry import ProblemRegistry
 from relevo.observe.snapshot import Snapshot

@@ -15,10 +15,10 @@ Every component lives in the supervisor. Some have a worker process, which runs 
 
 To add a worker, write its package and add a line below. ``discovery`` and ``bgp`` are complete examples:
 
-    __init__.py    ``ROLE``: its user and privileges; ``ENTRY``: when it is needed. Other configurations load only this file
-    messages.py    ``FromWorker`` and ``ToWorker``: the messages between the worker and its component
-    component.py   a ``WorkerComponent``: supplies the worker's initial state, and handles its messages
-    worker.py      ``serve``: the entry point. It opens what it needs, calls ``confine``, and sends ``Ready``
+    __init__.py      ``ROLE``: its user and privileges; ``ENTRY``: when it is needed. Other configurations load only this file
+    ipc_messages.py  ``FromWorker`` and ``ToWorker``: the messages between the worker and its component
+    component.py     a ``WorkerComponent``: supplies the worker's initial state, and handles its messages
+    worker.py        ``serve``: the entry point. It opens what it needs, calls ``confine``, and sends ``Ready``
 
 The daemon then starts, monitors and stops the worker, and ``relevo status`` lists it. Outside the daemon, add a keyword that
 enables it, and a field of ``Snapshot`` if it has state to show. ``make docs`` writes its privileges to
@@ -32,11 +32,11 @@ from typing import Final
 
 from relevo.daemon import balancer, bgp, discovery, mail, proxy, vrrp, web
 from relevo.daemon.component import ComponentSpec
-from relevo.daemon.config.compiler import COMPILER
+from relevo.daemon.config.compiler_process import COMPILER
 from relevo.daemon.config.scheduled_reload import ScheduledReload
 from relevo.daemon.control.component import ControlComponent
-from relevo.daemon.control.dumps import DumpsComponent
 from relevo.daemon.control.event_persistence import EventPersistence
+from relevo.daemon.control.signal_dumps import DumpsComponent
 from relevo.daemon.host_setup import Firewall, LocalIgmpReports, PidFiles, StartupScripts
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.publish_problems import ProblemsComponent

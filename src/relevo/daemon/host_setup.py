@@ -23,11 +23,11 @@ from relevo.host.network.netlink import NETFILTER
 from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import track_processes
+from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_for_error
-from relevo.host.processes.scripts import prepare
 from relevo.model import Configuration, Script
 from relevo.model.configuration import Firewall as FirewallSettings
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.wire import nftables
 

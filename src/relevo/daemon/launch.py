@@ -23,7 +23,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from relevo.daemon.config.load_protocol import SourceFiles
-from relevo.daemon.config.reader import read_to_end
+from relevo.daemon.config.reader_process import read_to_end
 from relevo.daemon.options import EXIT_FAILED, Options, lock_directories
 from relevo.errors import RelevoError
 from relevo.host.processes import pid1

@@ -11,14 +11,14 @@ from collections.abc import Mapping, Sequence
 
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.balancer.dry_run_checks import DRY_RUN_TIMEOUT_S
-from relevo.daemon.balancer.messages import DryRunChecks
+from relevo.daemon.balancer.ipc_messages import DryRunChecks
 from relevo.daemon.component import Daemon
 from relevo.daemon.config.referenced_file_changes import ChangedFile
 from relevo.fsm.check import Result
 from relevo.host.files.tls_files import read_tls_files
 from relevo.model import Check, Configuration, Endpoint
 from relevo.model.checks import ProbeCheck
-from relevo.model.plan import Consequence, Step
+from relevo.model.reload_plan import Consequence, Step
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact.change import ReloadContext
 from relevo.observe.reload_impact.checks import changed_checks, select_trials, trial_impact

@@ -18,15 +18,15 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from relevo.alerts.message import condition_alert
+from relevo.alerts.alert_texts import condition_alert
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.fsm.base import earliest
 from relevo.fsm.events import ServerChanged
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
-from relevo.model.condition import Condition
-from relevo.model.problems import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
 from relevo.model.reason import Reason, Why
 from relevo.node.alert_debounce import AlertDebouncer
 from relevo.node.balancer.hello_exchange import NodeHealth

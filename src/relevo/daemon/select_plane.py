@@ -15,7 +15,7 @@ from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
 from relevo.host.processes.fork import fork_connected, kill_and_reap
 from relevo.model import Configuration
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.planes import registry
 from relevo.planes.interface import Plane
 from relevo.severity import Severity

@@ -21,21 +21,21 @@ from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
 
-from relevo.daemon.child import Process, wait_for_exit
+from relevo.daemon.child_process import Process, wait_for_exit
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, ComponentSpec, Daemon
-from relevo.daemon.messages import Ready, Stop, TakeSnapshot
+from relevo.daemon.ipc_messages import Ready, Stop, TakeSnapshot
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
 from relevo.host.processes import systemd
 from relevo.host.processes.fork import describe_exit
-from relevo.model.problems import IncidentKind, Kind, Level
+from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.process import PlaneAtStop, process_label
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import EventKind
 from relevo.observe.snapshot import WorkerSnapshot
 from relevo.severity import Severity
-from relevo.wire.framing import decoder
+from relevo.wire.ipc_framing import decoder
 
 QUICK_DEATH_S: Final = 0.2
 """A worker that ends sooner than this, in seconds, or before it is ready, has failed to start."""

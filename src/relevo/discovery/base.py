@@ -21,7 +21,7 @@ from relevo.host.sockets.http_client import Response
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source
 from relevo.model.endpoint import Endpoint
 from relevo.model.secret import MASK
-from relevo.node.discovery.found_servers import MAX_DISCOVERED, normalise, too_many_servers_error
+from relevo.node.discovery.validate_servers import MAX_DISCOVERED, normalise, too_many_servers_error
 
 REQUEST_TIMEOUT_S: Final = 10.0
 """Timeout of a request that is not a watch, in seconds."""

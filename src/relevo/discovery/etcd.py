@@ -32,8 +32,8 @@ from relevo.discovery.base import (
     error_text,
     http_error,
 )
+from relevo.discovery.json_stream import RELIST_DELAY_S, batched, stream_documents
 from relevo.discovery.server_list import MAX_LISTED, ServerCollector, parse_server_list
-from relevo.discovery.streams import RELIST_DELAY_S, batched, stream_documents
 from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, with_problem, with_remark
 

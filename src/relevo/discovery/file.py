@@ -9,7 +9,7 @@ from typing import Final
 
 from relevo.discovery.base import Token, error_text
 from relevo.discovery.server_list import parse_server_list
-from relevo.host.files.regular_file import open_regular
+from relevo.host.files.open_regular_file import open_regular
 from relevo.model.discovery import Answer, Source
 
 POLL_INTERVAL_S: Final = 0.5

@@ -28,7 +28,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relevo.fsm.reporting import RaiseProblem
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
 from relevo.wire import heartbeat
 from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus

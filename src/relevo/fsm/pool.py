@@ -28,9 +28,9 @@ from relevo.fsm.pool_entries import desired
 from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, VirtualServer
-from relevo.model.diff import CheckName
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import Desired
 
 

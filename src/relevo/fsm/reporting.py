@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from relevo.fsm.events import Log
-from relevo.model.problems import IncidentKind, Kind, Level
+from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.model.reason import Reason
 from relevo.severity import Severity
 

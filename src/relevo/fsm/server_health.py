@@ -12,8 +12,8 @@ import msgspec
 
 from relevo.fsm.check import Weight
 from relevo.model import RealServer, ServerMode, ServerOverride
-from relevo.model.diff import CheckName
 from relevo.model.reason import Reason
+from relevo.model.reload_diff import CheckName
 
 MAX_WEIGHT: Final = 65_535
 """The maximum weight of a server, as in IPVS."""

@@ -15,7 +15,7 @@ import msgspec
 
 from relevo.config.services.persistence import DEFAULT_PERSISTENCE_S
 from relevo.config.text.diagnostics import Diagnostics
-from relevo.config.text.tree import Statement, parse
+from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.tools.text_edits import Edits
 
 ADDRESS = re.compile(r"(\d+\.){3}[\d-]+")

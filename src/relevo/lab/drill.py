@@ -16,10 +16,10 @@ import msgspec
 
 from relevo.errors import ControlError
 from relevo.lab.cluster import Cluster
-from relevo.lab.steps.balance import BalanceSteps
 from relevo.lab.steps.context import Context, DetailedResult, Step, StepFailed
 from relevo.lab.steps.ecmp import EcmpSteps
 from relevo.lab.steps.failover import FailoverSteps
+from relevo.lab.steps.scheduling import BalanceSteps
 from relevo.lab.steps.server_failures import ServerFailureSteps
 from relevo.lab.steps.start import StartSteps
 from relevo.lab.steps.verify_mail_and_logs import MailAndLogSteps

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from relevo.config.text.diagnostics import Diagnostics
-from relevo.config.text.tree import Statement, parse
+from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.tools.text_edits import Edits
 from relevo.errors import LabError
 

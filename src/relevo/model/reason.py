@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 
 
 class Why(enum.StrEnum):

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.fsm.base import earliest
-from relevo.model.condition import Condition
+from relevo.model.active_problem import Condition
 from relevo.node.problem_registry import Change, Key
 
 ALL_CLEAR_S: Final = 30.0

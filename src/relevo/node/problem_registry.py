@@ -19,8 +19,8 @@ from msgspec.structs import replace
 from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason
 from relevo.non_utf8 import escape_line
 from relevo.severity import Severity

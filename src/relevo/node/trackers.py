@@ -22,7 +22,7 @@ from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProble
 from relevo.fsm.track_process import ProcessMachine
 from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.vrrp.inputs import Observation
 from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
 

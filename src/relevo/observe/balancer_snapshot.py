@@ -16,11 +16,11 @@ from relevo.fsm import pool as pooling
 from relevo.fsm.pool import PoolMachine
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
-from relevo.model.diff import check_names
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_diff import check_names
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.checks import CheckKey, CheckRunner
+from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot
 
 # Placeholders for entries that are missing from the data plane: all counters are 0, and the addresses are never read.

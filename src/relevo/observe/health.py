@@ -7,8 +7,8 @@
       relevo cluster status
 
 ``derived_problems`` derives problems from the state in a snapshot; ``health_of`` adds those that the daemon has raised
-(``model.condition``). A state that results from the configuration or an override is not a problem. To add a rule, add a function
-to ``derived_problems``.
+(``model.active_problem``). A state that results from the configuration or an override is not a problem. To add a rule, add a
+function to ``derived_problems``.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.model.condition import Condition
-from relevo.model.problems import MAILS, WEBHOOK_ALERTS, Kind, Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, Kind, Level
 from relevo.model.reason import Reason, Why, join_reasons, text_reason
 from relevo.model.service_table import SyncRole, SyncState
 from relevo.observe.certificates import to_replace

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from relevo.model.plan import Certainty, Consequence, Step
+from relevo.model.reload_plan import Certainty, Consequence, Step
 
 HEADINGS: Final = {
     Certainty.HAPPENS: "Client impact",

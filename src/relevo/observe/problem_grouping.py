@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
 
 MIN_GROUP_SIZE: Final = 3
 """Minimum number of problems that are grouped. Two are listed separately, which is as short and names both."""

@@ -16,8 +16,8 @@ from __future__ import annotations
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
-from relevo.model.condition import Condition
 from relevo.model.endpoint import Endpoint
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import ShieldState, SyncState

@@ -18,9 +18,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.model.condition import Condition
+from relevo.model.active_problem import Condition
 from relevo.model.endpoint import Endpoint
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.observe.health import derived_problems
 from relevo.observe.service_names import (
     Matcher,

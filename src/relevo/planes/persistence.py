@@ -14,7 +14,7 @@ import msgspec
 
 from relevo.model import Endpoint
 from relevo.model.service_table import Connection, ServiceEntry
-from relevo.planes.servers import Server, client_address
+from relevo.planes.user_space_server import Server, client_address
 
 MAX_TEMPLATES: Final = 1_000_000
 """Maximum templates per service, about 200 MB. Further clients are scheduled without persistence."""

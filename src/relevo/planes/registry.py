@@ -21,7 +21,7 @@ from types import MappingProxyType
 import msgspec
 
 from relevo.errors import PlaneError
-from relevo.host.network.host_network_survey import survey_host_network
+from relevo.host.network.inspect_firewall_and_routing import survey_host_network
 from relevo.model import Configuration, Forwarding
 from relevo.planes import host_compatibility
 from relevo.planes.interface import Capabilities, Plane
@@ -119,7 +119,7 @@ def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
                 timeouts=settings.lvs_timeouts,
             )
         case _:
-            from relevo.planes.proxy.client import ProxyPlane
+            from relevo.planes.proxy.control_client import ProxyPlane
 
             return ProxyPlane(str(proxy_socket(runtime)), settings.lvs_timeouts)
 

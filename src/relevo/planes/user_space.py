@@ -16,7 +16,7 @@ DEFAULT_TIMEOUTS: Final = PlaneTimeouts(tcp_s=900, tcp_fin_s=900, udp_s=300)
 
 
 def user_space_capabilities(name: str) -> Capabilities:
-    """Return the features of a data plane built on ``table.py``."""
+    """Return the features of a data plane built on ``user_space_table.py``."""
     return Capabilities(
         name=name,
         transports=frozenset((Protocol.TCP, Protocol.UDP)),

@@ -20,8 +20,8 @@ from relevo.model import Configuration, VrrpInstance
 from relevo.model.auth_hmac import MIN_KEY
 from relevo.model.configuration import StaticNetwork
 from relevo.node.vrrp.inputs import NetworkState
-from relevo.node.vrrp.links import links_to_observe
-from relevo.sim.cluster import Cluster, Interface, Node, VirtualRouter
+from relevo.node.vrrp.reconcile_virtual_links import links_to_observe
+from relevo.sim.cluster_description import Cluster, Interface, Node, VirtualRouter
 
 _NEVER_S: Final = 1e12  # longer than any scenario
 

@@ -10,8 +10,8 @@ from collections.abc import Collection
 from random import Random
 from typing import Final
 
-from relevo.sim.cluster import Cluster
-from relevo.sim.events import DAEMON_FAULTS, PACKET_FAULTS, Event, Fault
+from relevo.sim.cluster_description import Cluster
+from relevo.sim.fault_events import DAEMON_FAULTS, PACKET_FAULTS, Event, Fault
 
 SCENARIO_S: Final = 36_000.0
 """Length of one scenario: ten hours."""

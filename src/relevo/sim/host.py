@@ -25,17 +25,17 @@ from relevo.fsm.base import earliest
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.model import Configuration
-from relevo.model.condition import Condition
-from relevo.model.plan import Step
+from relevo.model.active_problem import Condition
+from relevo.model.reload_plan import Step
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.problem_registry import ProblemRegistry
+from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import AddressKey, Input, NetworkState, Observation
-from relevo.node.vrrp.links import links_to_observe
+from relevo.node.vrrp.reconcile_virtual_links import links_to_observe
 from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.sim.heartbeats import HeartbeatChannel
 from relevo.sim.host_network import HostNetwork

@@ -22,8 +22,8 @@ from relevo.model import VrrpInstance
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.engine import startup_hold_s
 from relevo.sim import invariants
-from relevo.sim.cluster import Cluster, VirtualRouter
-from relevo.sim.events import Event, Fault
+from relevo.sim.cluster_description import Cluster, VirtualRouter
+from relevo.sim.fault_events import Event, Fault
 from relevo.sim.fault_injection import SimulatedCluster
 from relevo.sim.invariants import Invariant, Violation
 from relevo.sim.lan import LATENCY_S

@@ -24,7 +24,7 @@ from relevo.model import LinkKind, VirtualLink
 from relevo.model.link import Link
 from relevo.model.routes import Route, Rule
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, ObservedAddress
-from relevo.node.vrrp.routes import can_install, is_same
+from relevo.node.vrrp.reconcile_routes import can_install, is_same
 from relevo.wire import rtnetlink
 
 

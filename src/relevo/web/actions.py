@@ -27,15 +27,15 @@ from starlette.routing import BaseRoute, Route
 from relevo.api import schema
 from relevo.api.schema import ReloadPlan
 from relevo.errors import ControlError
-from relevo.model.plan import Certainty
+from relevo.model.reload_plan import Certainty
 from relevo.observe.explain import Sentence
 from relevo.observe.plan_text import HEADINGS, MORE, format_step, format_subjects
 from relevo.web.access_control import Permission
 from relevo.web.action_forms import Form, Impact, impact_of_form, parse_form
 from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
 from relevo.web.i18n import translate, translate_message
-from relevo.web.layout import Layout, language_of, local_url, require_login, translate_for
 from relevo.web.middleware import client_description, has_permission
+from relevo.web.page_layout import Layout, language_of, local_url, require_login, translate_for
 from relevo.web.request_body import read_body
 
 MAX_IDEMPOTENCY_KEYS: Final = 256

@@ -21,7 +21,7 @@ from msgspec import Meta
 
 from relevo.api import schema
 from relevo.model import Endpoint, Protocol, ServerMode
-from relevo.model.problems import Level
+from relevo.model.problem_kinds import Level
 from relevo.model.service_table import ConnectionFilter, Flow
 from relevo.observe.event_history import MAX_OTHER_EVENTS, MAX_SERVER_EVENTS, Event, EventKind, matches_filter
 from relevo.observe.health import NodeHealth

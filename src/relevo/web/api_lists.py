@@ -17,7 +17,7 @@ from typing import TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from relevo.model.problems import Level
+from relevo.model.problem_kinds import Level
 from relevo.observe.explain import state_of_server, state_of_service, worst_check
 from relevo.observe.health import health_of
 from relevo.observe.service_names import is_named, is_same, is_substring, names_of_server, names_of_service

@@ -1,6 +1,6 @@
 """The routes of the dashboard. Pages are rendered on the server; ``relevo.js`` only polls for changed sections.
 
-    GET /                                  the whole page: ``pages`` defines its sections, ``layout`` assembles them
+    GET /                                  the whole page: ``pages`` defines its sections, ``page_layout`` assembles them
     GET /changes?of=/&seen=1800000000-7    the lines that have changed since that state (``live_updates``)
     GET /change?… POST /do                 a confirmation, and the change itself (``actions``)
 
@@ -24,18 +24,18 @@ from starlette.routing import BaseRoute, Route
 from relevo.api import schema
 from relevo.errors import ControlError
 from relevo.model.service_table import ConnectionFilter
-from relevo.observe.rates import INTERVAL_S as RATES_S
-from relevo.observe.rates import Sample
+from relevo.observe.rate_history import INTERVAL_S as RATES_S
+from relevo.observe.rate_history import Sample
 from relevo.web.access_control import COOKIE, AccessPolicy, Permission
 from relevo.web.actions import Actions
+from relevo.web.api_events import NO_BUFFER
 from relevo.web.compression import compress
 from relevo.web.daemon_client import Daemon, SnapshotCache, send_request
 from relevo.web.event_cache import EventCache
-from relevo.web.events import NO_BUFFER
 from relevo.web.i18n import LANGUAGES
-from relevo.web.layout import LANGUAGE_COOKIE, Layout, local_url, path_and_query, require_login, translate_for, view_of
 from relevo.web.live_updates import LiveUpdates
 from relevo.web.middleware import error_response, has_permission
+from relevo.web.page_layout import LANGUAGE_COOKIE, Layout, local_url, path_and_query, require_login, translate_for, view_of
 from relevo.web.pages import PAGES, NotFound, State, View
 from relevo.web.rendering import load_templates
 from relevo.web.request_body import read_body

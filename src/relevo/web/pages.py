@@ -21,11 +21,11 @@ from relevo.observe.event_history import Event, matches_filter
 from relevo.observe.health import NodeHealth, health_of
 from relevo.observe.parse_time import period
 from relevo.observe.problem_grouping import truncate_fairly
-from relevo.observe.rates import Sample
+from relevo.observe.rate_history import Sample
 from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import Snapshot
 from relevo.observe.snapshot_filter import names_in_events, select
-from relevo.web import views
+from relevo.web import view_models
 from relevo.web.event_cache import MAX_CACHED_EVENTS
 from relevo.web.i18n import translate
 from relevo.web.topology_diagram import topology
@@ -72,11 +72,11 @@ def _overview(view: View, state: State) -> Content:
     health = health_of(snapshot)
     values = {
         **_problems_of(health, MAX_LISTED),
-        "directors": views.directors(snapshot, health),
-        "routers": views.routers(snapshot),
+        "directors": view_models.directors(snapshot, health),
+        "routers": view_models.routers(snapshot),
         "routes": [(route, list(explain.route(route, snapshot.taken_at))) for route in snapshot.bgp.routes],
-        "services": views.worst_first(views.services(snapshot, state.rates)),
-        "others": views.others(snapshot),
+        "services": view_models.worst_first(view_models.services(snapshot, state.rates)),
+        "others": view_models.others(snapshot),
         "events": state.events[: -LATEST_EVENTS - 1 : -1],
     }
     return translate("Overview", view.language), values
@@ -90,7 +90,7 @@ def _problems(view: View, state: State) -> Content:
 def _problems_of(health: NodeHealth, limit: int) -> dict[str, Any]:
     return {
         "verdict": health,
-        "problems": [(problem, views.link_to(problem)) for problem in truncate_fairly(health.problems, limit)],
+        "problems": [(problem, view_models.link_to(problem)) for problem in truncate_fairly(health.problems, limit)],
     }
 
 
@@ -104,8 +104,10 @@ def _service(view: View, state: State) -> Content:
             *explain.service(service.of, state.snapshot.balancer, now),
             *explain.not_master_here(state.snapshot, service.of),
         ],
-        "plots": [(translate(label, view.language), views.plot(samples, field), in_bytes) for label, field, in_bytes in PLOTS],
-        "page": views.servers(service, number, view.parameter("find"), now),
+        "plots": [
+            (translate(label, view.language), view_models.plot(samples, field), in_bytes) for label, field, in_bytes in PLOTS
+        ],
+        "page": view_models.servers(service, number, view.parameter("find"), now),
         "kept": {"name": view.parameter("name")},
         "events": [event for event in reversed(state.events) if event.name == service.of.name][:LATEST_EVENTS],
     }
@@ -122,18 +124,18 @@ def _server(view: View, state: State) -> Content:
     events = [event for event in reversed(state.events) if event.name == service.of.name and event.server in names]
     sentences = [*explain.server(server, now), *explain.not_master_here(state.snapshot, service.of)]
     return server.endpoint, {
-        "server": views.server(server, service, now),
+        "server": view_models.server(server, service, now),
         "sentences": sentences,
         "events": events[:LATEST_EVENTS],
     }
 
 
-def _service_of(state: State, name: str) -> views.ServiceRow:
+def _service_of(state: State, name: str) -> view_models.ServiceRow:
     """Return a virtual server by its title, or by the name used in logs and emails."""
     # Exact matches come first, because IPv4 and IPv6 services with the same mark share their other names.
     for service in sorted(state.snapshot.balancer.services, key=lambda service: name not in (service.name, title(service))):
         if name == service.name or is_same(name, title(service)):
-            return views.service(service, state.rates.get(title(service), []))
+            return view_models.service(service, state.rates.get(title(service), []))
     raise NotFound(name)
 
 
@@ -144,10 +146,14 @@ def _search(view: View, state: State) -> Content:
     whole = {title(service): service for service in state.snapshot.balancer.services}
     # If ``select`` has omitted servers of a service, the search has matched the remaining ones, and not the service.
     narrowed = [service for service in services if service != whole[title(service)]]
-    servers = [views.server(real, views.service(service, ()), now) for service in narrowed for real in service.servers]
+    servers = [
+        view_models.server(real, view_models.service(service, ()), now) for service in narrowed for real in service.servers
+    ]
     values = {
         "instances": selected.director.instances if selected else (),
-        "services": views.worst_first([views.service(whole[title(service)], ()) for service in services])[:MAX_LISTED],
+        "services": view_models.worst_first([view_models.service(whole[title(service)], ()) for service in services])[
+            :MAX_LISTED
+        ],
         "servers": servers[:MAX_LISTED],
         "events": _search_events(text, state)[:MAX_LISTED],
         "most": MAX_LISTED,

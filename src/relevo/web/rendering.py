@@ -17,7 +17,7 @@ from typing import Any
 from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
-from relevo.observe.rates import scaled
+from relevo.observe.rate_history import scaled
 from relevo.observe.service_names import display_name
 from relevo.web.i18n import translate, translate_message
 from relevo.web.pages import View

@@ -14,8 +14,8 @@ from itertools import pairwise
 from random import Random
 
 from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged
-from relevo.sim.cluster import Cluster, VirtualRouter
-from relevo.sim.events import Fault
+from relevo.sim.cluster_description import Cluster, VirtualRouter
+from relevo.sim.fault_events import Fault
 from relevo.sim.fault_injection import SimulatedCluster
 from tests.interop.failover_differential import known_differences
 from tests.interop.failover_differential.real_cluster import PING_S, TOLERANCE_S, Edge, Record

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from relevo.fsm.vrrp import GroupCommand, Reconfigure, State
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.sim.build_cluster import build_cluster
-from relevo.sim.cluster import Cluster
-from relevo.sim.events import Event, Fault
+from relevo.sim.cluster_description import Cluster
+from relevo.sim.fault_events import Event, Fault
 from relevo.sim.host import Host
 from tests.interop.failover_differential.real_cluster import TOLERANCE_S, Record
 

@@ -26,7 +26,7 @@ from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces
-from relevo.sim.events import DAEMON_FAULTS, Event, Fault
+from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
 from relevo.sim.invariant_checker import limits_of
 from relevo.wire import arp, ndp
 from tests.conftest import program

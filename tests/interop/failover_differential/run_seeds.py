@@ -11,7 +11,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, replace
 from multiprocessing import get_context
 
-from relevo.sim.events import Event, Fault
+from relevo.sim.fault_events import Event, Fault
 from relevo.sim.fault_generator import random_events
 from relevo.sim.scenario import shrink
 from tests.interop.failover_differential import known_differences

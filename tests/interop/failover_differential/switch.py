@@ -1,4 +1,4 @@
-"""A learning switch between TAP devices that injects the faults of ``relevo.sim.events``, as not every kernel has netem."""
+"""A learning switch between TAP devices that injects the faults of ``relevo.sim.fault_events``, as not every kernel has netem."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from relevo.sim.events import Fault
+from relevo.sim.fault_events import Fault
 
 TUN = "/dev/net/tun"
 TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0x1000

@@ -42,7 +42,7 @@ def leaks():
 
 def loses_notifications():
     """Every third notify script is skipped."""
-    from relevo.alerts.notify import Notifier
+    from relevo.alerts.notify_scripts import Notifier
 
     numbers = count()
     run = Notifier.run

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from relevo.alerts.alert_texts import Alert
 from relevo.alerts.dispatch import Dispatcher
-from relevo.alerts.message import Alert
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.model import (
     Configuration,

@@ -15,8 +15,8 @@ import pytest
 from aiosmtpd.smtp import SMTP
 
 from relevo.alerts import credentials
+from relevo.alerts.alert_texts import Alert, server_alert
 from relevo.alerts.mail import MailOutbox
-from relevo.alerts.message import Alert, server_alert
 from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
 from relevo.model import Endpoint

@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from relevo.alerts.alert_texts import StoredAlert
 from relevo.alerts.legacy_queue import SUFFIX, convert_eml
-from relevo.alerts.message import StoredAlert
 from relevo.alerts.spool import Spool
 
 

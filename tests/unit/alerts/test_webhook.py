@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from relevo.alerts import webhook as webhooks
-from relevo.alerts.message import Alert
+from relevo.alerts.alert_texts import Alert
 from relevo.alerts.spool import Spool
 from relevo.alerts.webhook import WebhookOutbox
 from relevo.fsm import mail_queue

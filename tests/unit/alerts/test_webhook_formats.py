@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from relevo.alerts.message import StoredAlert
+from relevo.alerts.alert_texts import StoredAlert
 from relevo.alerts.webhook_formats import MAX_LISTED_ALERTS, receiver_of, request_body
 
 WORKFLOW = "https://a.example:443/powerautomate/automations/direct/workflows/1f/triggers/manual/paths/invoke/?api-version=1"

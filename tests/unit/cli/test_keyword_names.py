@@ -11,10 +11,10 @@ from click.testing import CliRunner
 
 from relevo.cli.diff import diff
 from relevo.cli.keyword_names import DERIVED, consequence_in_keywords, step_in_keywords
-from relevo.config.language.reference import blocks
+from relevo.config.language.keyword_reference import blocks
 from relevo.model import Configuration
-from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
 
 INSTANCE = "vrrp_instance {name} {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n192.0.2.1\n}}\n@\n}}\n"
 VRRP = INSTANCE.format(name="V")

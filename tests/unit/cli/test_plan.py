@@ -8,8 +8,8 @@ from click.testing import CliRunner
 from relevo.api import schema
 from relevo.cli import plan, reload
 from relevo.errors import ControlError
-from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
 from relevo.observe.config_diff import Difference
 
 CHANGE = Difference(("global_defs", "router_id"), "a", "b")

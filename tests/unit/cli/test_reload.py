@@ -9,7 +9,7 @@ import pytest
 
 from relevo.api import schema
 from relevo.cli import events, plan, reload, status
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.web.i18n import translate_message
 from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, following, service, until
 

@@ -18,7 +18,7 @@ from relevo import __version__
 from relevo.api import schema
 from relevo.cli import record as module
 from relevo.model import Configuration, VirtualAddress, VrrpInstance
-from relevo.node.recorder.file import MAX_SIZE, encode_recording
+from relevo.node.recorder.recording_file import MAX_SIZE, encode_recording
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation

@@ -21,7 +21,7 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.node.balancer.bgp import RouteChanged
+from relevo.node.balancer.select_bgp_routes import RouteChanged
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, ReplayEvent
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged

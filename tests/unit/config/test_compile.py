@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from relevo.config import Compiled, Included, Severity, compile_text, exit_status, render
 from relevo.config.text.diagnostics import MAX_DIAGNOSTICS
+from relevo.config.text.parse_tree import Statement
 from relevo.config.text.tokenizer import words
-from relevo.config.text.tree import Statement
 from relevo.model import Configuration, Endpoint, Protocol, SyncDaemon
 from tests.unit.config.compile_shortcuts import (
     CORPUS,

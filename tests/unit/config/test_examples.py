@@ -11,12 +11,12 @@ import pytest
 
 import relevo.config
 from relevo.config import Diagnostics, Severity
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import evaluate
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block
-from relevo.config.root import ROOT
-from relevo.config.text.tree import Statement, parse
+from relevo.config.root_block import ROOT
+from relevo.config.text.parse_tree import Statement, parse
 from tests.unit.config.test_corpus import blocks, used
 
 SOURCE = Path(relevo.config.__file__).parent

@@ -17,7 +17,7 @@ from relevo.cli.fmt import fmt
 from relevo.cli.pair import pair
 from relevo.config import Severity
 from relevo.daemon.config.compile_file import compile_file
-from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.config.reader_process import load_in_child
 from relevo.non_utf8 import decode_lossless, encode_lossless
 from relevo.wire.vrrp import secret_of
 from tests.unit.config.compile_shortcuts import compiled, messages, rendered

@@ -15,12 +15,12 @@ from typing import Final
 
 from relevo.config import HostEnvironment, Included, compile_text
 from relevo.config.language.registry import Block
-from relevo.config.root import ROOT
+from relevo.config.root_block import ROOT
 from relevo.config.routes import common_options as words
 from relevo.config.routes import parse_route, parse_rule
 from relevo.model import Configuration
-from relevo.wire.policy_rules import add_rule
-from relevo.wire.routes import add_route
+from relevo.wire.rtnetlink_routes import add_route
+from relevo.wire.rtnetlink_rules import add_rule
 from tests.scale import sized
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(4000, 100_000)))

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
-from relevo.daemon.channel import PendingRequests
-from relevo.daemon.child import Process
+from relevo.daemon.child_process import Process
 from relevo.daemon.component import Daemon
+from relevo.daemon.ipc_channel import PendingRequests
 from relevo.daemon.options import Options
 from relevo.fsm.reporting import Reportable
 from relevo.model import Configuration

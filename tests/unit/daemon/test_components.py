@@ -13,10 +13,10 @@ import pytest
 
 from relevo.config import compile_text
 from relevo.daemon import supervisor as supervisors
-from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.component import ComponentSpec, lazy_factory
 from relevo.daemon.components import COMPONENTS, ROLES
-from relevo.daemon.messages import Ready, Stop
+from relevo.daemon.ipc_channel import AsyncChannel
+from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.daemon.options import Options
 from relevo.daemon.sandbox import Role, confine
 from relevo.daemon.worker_component import WorkerComponent

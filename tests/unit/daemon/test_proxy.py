@@ -8,7 +8,7 @@ import pytest
 
 from relevo.daemon.proxy.component import PORT_REUSE, ProxyComponent
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, VirtualServer
-from relevo.planes.proxy.messages import Unserved
+from relevo.planes.proxy.ipc_messages import Unserved
 from tests.unit.daemon.fake_daemon import FakeDaemon
 
 

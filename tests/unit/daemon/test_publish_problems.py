@@ -11,7 +11,7 @@ from relevo.daemon import publish_problems
 from relevo.daemon.publish_problems import MAX_CHANGES, MAX_PUBLISHED, ProblemsComponent
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.model import Configuration, VrrpInstance
-from relevo.model.problems import MAILS, IncidentKind, Kind
+from relevo.model.problem_kinds import MAILS, IncidentKind, Kind
 from relevo.model.reason import text_reason
 from relevo.node import alert_debounce
 from relevo.node.vrrp.effects import InstanceChanged

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.config.candidate import reload_marker
+from relevo.daemon.config.validate_candidate import reload_marker
 from relevo.daemon.supervisor import supervisor_steps, unlogged_lines
 from relevo.model import Configuration
-from relevo.model.plan import Step, StepAction
+from relevo.model.reload_plan import Step, StepAction
 
 
 @pytest.mark.parametrize(

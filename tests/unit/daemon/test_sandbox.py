@@ -19,7 +19,7 @@ import pytest
 from relevo import config, model
 from relevo.daemon import mail, sandbox
 from relevo.daemon.components import ROLES, SUPERVISOR_CAPABILITIES
-from relevo.daemon.config.compiler import COMPILER
+from relevo.daemon.config.compiler_process import COMPILER
 from relevo.daemon.sandbox import Role, confine, identity
 from relevo.host import libc
 from relevo.host.processes import landlock, privileges, seccomp
@@ -27,7 +27,7 @@ from relevo.host.processes.landlock import READ
 from tests.forked import in_child
 from tests.sandbox_escape_attempts import attempts, files_in
 
-NOT_COMPILED = ("relevo.config.tools.formatting", "relevo.config.tools.pair", "relevo.config.tools.text_edits")
+NOT_COMPILED = ("relevo.config.tools.formatting", "relevo.config.tools.generate_peer_config", "relevo.config.tools.text_edits")
 """Modules of commands, which no daemon uses."""
 USER = 65533
 """An ordinary user for tests that run as root."""
@@ -170,7 +170,7 @@ def test_every_used_codec_is_preloaded() -> None:
     named = {each for path in sources for each in re.findall(r'(?:encoding=|coding\(|code\()"([a-z0-9_-]+)"', path.read_text())}
     assert {"ascii", "utf-8"} <= named
     script = (
-        "import codecs, sys\nfrom relevo.daemon.config.compiler import COMPILER, sandbox\nsandbox.confine(COMPILER)\n"
+        "import codecs, sys\nfrom relevo.daemon.config.compiler_process import COMPILER, sandbox\nsandbox.confine(COMPILER)\n"
         "sys.path_importer_cache.clear()\n[codecs.lookup(name) for name in sys.argv[1:]]\n"
     )
     done = subprocess.run([sys.executable, "-c", script, *sorted(named)], capture_output=True, text=True, check=False)

@@ -17,7 +17,7 @@ from relevo.daemon.select_plane import PlaneSelector
 from relevo.errors import NoResponse
 from relevo.host.files.run_dir import lock_directory
 from relevo.model import Configuration
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.planes.registry import Choice
 from tests.forked import in_child
 from tests.unit.in_process_daemon import FIRST, RunningDaemon, following, instance, service, until

@@ -14,12 +14,12 @@ import pytest
 
 from relevo.daemon import supervisor as supervisors
 from relevo.daemon.balancer.component import BalancerComponent
-from relevo.daemon.balancer.messages import UseOverrides
-from relevo.daemon.child import Process
+from relevo.daemon.balancer.ipc_messages import UseOverrides
+from relevo.daemon.child_process import Process
 from relevo.daemon.component import Component
 from relevo.daemon.config.load_protocol import LoadResult
 from relevo.daemon.host_setup import PidFiles
-from relevo.daemon.messages import Reload, ReloadSteps
+from relevo.daemon.ipc_messages import Reload, ReloadSteps
 from relevo.daemon.options import EXIT_FAILED, Options
 from relevo.daemon.supervisor import Supervisor
 from relevo.daemon.trackers.component import TrackersComponent

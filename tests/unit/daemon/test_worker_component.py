@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from relevo.daemon import child, worker_component
-from relevo.daemon.channel import pack
-from relevo.daemon.child import Process, wait_for_exit
+from relevo.daemon import child_process, worker_component
+from relevo.daemon.child_process import Process, wait_for_exit
+from relevo.daemon.ipc_channel import pack
 from relevo.daemon.vrrp.component import VrrpComponent
-from relevo.daemon.vrrp.messages import FromWorker
+from relevo.daemon.vrrp.ipc_messages import FromWorker
 from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.host.processes import fork as forks
 from relevo.host.processes.fork import fork
@@ -120,7 +120,7 @@ def test_message_handler_error_is_logged_and_the_next_message_is_processed(tmp_p
 
 def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its VIPs are not left in place without adverts, and the daemon still retries the start."""
-    real, refused = child.fork_connected, []
+    real, refused = child_process.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
         if not refused:
@@ -132,7 +132,7 @@ def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeyp
         daemon = FakeDaemon(tmp_path)
         daemon.configuration = ONE_INSTANCE
         component = VrrpComponent(daemon)
-        monkeypatch.setattr(child, "fork_connected", refuse_once)
+        monkeypatch.setattr(child_process, "fork_connected", refuse_once)
         monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
         monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
         component.start()
@@ -158,7 +158,7 @@ def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch
         component.process = FakeProcess().as_process()
         component._ready = True
         monkeypatch.setattr(component, "entry_point", lambda: lambda sock: None)
-        monkeypatch.setattr(child, "fork_connected", refuse)
+        monkeypatch.setattr(child_process, "fork_connected", refuse)
         component._replace(component.process, "was killed by signal 9")
         assert daemon.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
         return [event.state for event in daemon.history_store.history.latest(10)]

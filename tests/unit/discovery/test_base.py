@@ -4,11 +4,11 @@ import h11
 import msgspec
 import pytest
 
-from relevo.daemon.discovery.messages import FromWorker, SourceResult
+from relevo.daemon.discovery.ipc_messages import FromWorker, SourceResult
 from relevo.discovery.base import MAX_ERROR_BODY, MAX_TEXT, _error_message, error_text, normalise_weights, sanitise_result
 from relevo.model.discovery import FoundServer, Source, SourceKind
-from relevo.node.discovery.found_servers import MAX_DISCOVERED, normalise
-from relevo.wire.framing import decoder
+from relevo.node.discovery.validate_servers import MAX_DISCOVERED, normalise
+from relevo.wire.ipc_framing import decoder
 
 SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
 

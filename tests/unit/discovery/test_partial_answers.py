@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import dns.resolver
 import pytest
 
-from relevo.discovery import consul, etcd, http, kubernetes, resolve_hosts, streams
+from relevo.discovery import consul, etcd, http, json_stream, kubernetes, resolve_hosts
 from relevo.discovery.base import sanitise_result
 from relevo.discovery.dns import KEEP_TRANSPORT_S, ROTATION_WINDOW, DnsClient, RotationMerger
 from relevo.model import Protocol
@@ -24,7 +24,7 @@ class FakeHttpServer:
 
     def __init__(self, monkeypatch, *answers):
         self.remaining, self.requests = list(answers), []
-        for module in (consul, etcd, http, kubernetes, streams):
+        for module in (consul, etcd, http, kubernetes, json_stream):
             monkeypatch.setattr(module, "request", self.request)
 
     @contextlib.asynccontextmanager

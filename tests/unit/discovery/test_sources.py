@@ -16,7 +16,7 @@ import dns.resolver
 import dns.rrset
 import pytest
 
-from relevo.discovery import consul, etcd, file, kubernetes, streams
+from relevo.discovery import consul, etcd, file, json_stream, kubernetes
 from relevo.discovery import dns as names
 from relevo.discovery.base import DEFAULT_INTERVAL_S
 from relevo.model import Endpoint
@@ -212,13 +212,13 @@ def test_first_change_is_immediate_and_later_ones_are_batched():
                 await asyncio.sleep(0)
 
     async def scenario():
-        return [batch async for batch in streams.batched(found())]
+        return [batch async for batch in json_stream.batched(found())]
 
     assert asyncio.run(scenario()) == [[0], [1, 2, 3]]
 
 
 def test_stream_error_is_raised_after_the_pending_events(monkeypatch):
-    monkeypatch.setattr(streams, "BATCH_S", 0)
+    monkeypatch.setattr(json_stream, "BATCH_S", 0)
     results = []
 
     async def ending():
@@ -227,7 +227,7 @@ def test_stream_error_is_raised_after_the_pending_events(monkeypatch):
         raise ValueError("a line is too long")
 
     async def scenario():
-        async for batch in streams.batched(ending()):
+        async for batch in json_stream.batched(ending()):
             results.append(batch)
 
     with pytest.raises(ValueError, match="a line is too long"):
@@ -309,7 +309,7 @@ def test_watch_that_ends_immediately_delays_the_next_list(watched, delays, monke
     results = []
     source = Source(kind=SourceKind.ETCD, at="http://192.0.2.1", name="default/web")
     watched(module, source, lambda answer: results.append(answer) or len(results) == 2)
-    assert delays == [streams.RELIST_DELAY_S]
+    assert delays == [json_stream.RELIST_DELAY_S]
 
 
 def test_replaced_kubernetes_endpoint_stays_replaced_when_the_watch_fails(watched, delays, monkeypatch):
@@ -356,13 +356,15 @@ def test_file_is_not_read_while_it_is_being_written(watched, tmp_path, monkeypat
 
 def changes_of(monkeypatch, status, lines):
     """Return all documents of a watch."""
-    fake_responses(monkeypatch, streams, (status, {}, lines))
+    fake_responses(monkeypatch, json_stream, (status, {}, lines))
 
     async def scenario():
         async with asyncio.timeout(5):
             return [
                 each
-                async for each in streams.stream_documents("http://192.0.2.1", headers={}, duration_s=streams.RELIST_INTERVAL_S)
+                async for each in json_stream.stream_documents(
+                    "http://192.0.2.1", headers={}, duration_s=json_stream.RELIST_INTERVAL_S
+                )
             ]
 
     return asyncio.run(scenario())
@@ -376,5 +378,5 @@ def test_watch_ends_on_410_and_raises_on_403(monkeypatch):
 
 
 def test_idle_watch_ends_after_the_relist_interval(monkeypatch):
-    monkeypatch.setattr(streams, "RELIST_INTERVAL_S", 0.01)
+    monkeypatch.setattr(json_stream, "RELIST_INTERVAL_S", 0.01)
     assert changes_of(monkeypatch, 200, []) == [{}]

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from relevo.fsm.events import Log, QuorumChanged, ServerChanged
 from relevo.fsm.pool import CheckUpdate, PoolMachine, State, Symbol, WeightsRaised
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServerMode, ServerOverride, ServiceKey, VirtualServer
-from relevo.model.diff import CheckName
+from relevo.model.reload_diff import CheckName
 from relevo.model.service_table import ServerEntry, ServiceEntry
 from relevo.planes.ipvs import convert
 from tests.unit.fsm.transition_coverage import assert_table_consistent, exercise_transitions

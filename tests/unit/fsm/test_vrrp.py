@@ -38,7 +38,7 @@ from relevo.fsm.vrrp import (
 )
 from relevo.fsm.vrrp.throttle import MAX_SOURCES
 from relevo.model import GarpPolicy, VirtualAddress, VrrpTransport
-from relevo.model.problems import IncidentKind
+from relevo.model.problem_kinds import IncidentKind
 from relevo.severity import Severity
 from tests.unit.fsm.routers import (
     BUILDERS,

@@ -21,7 +21,7 @@ from relevo.lab import client, servers
 from relevo.lab.backends import LoopbackBackend
 from relevo.lab.cluster import Cluster
 from relevo.lab.drill import Drill
-from relevo.lab.steps import balance, context, failover, server_failures, verify_mail_and_logs
+from relevo.lab.steps import context, failover, scheduling, server_failures, verify_mail_and_logs
 from relevo.lab.steps.context import StepFailed
 from relevo.lab.steps.expectations import SLACK_S
 from relevo.lab.topology import plan_topology
@@ -89,7 +89,7 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "execv", run_here)  # starting another interpreter would take a second
     monkeypatch.setattr(servers, "nginx", lambda: None)
     monkeypatch.setattr(context, "POLL_S", 0.02)
-    monkeypatch.setattr(balance, "REQUESTS", 30)
+    monkeypatch.setattr(scheduling, "REQUESTS", 30)
     for module in (server_failures, verify_mail_and_logs):
         monkeypatch.setattr(module, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
 

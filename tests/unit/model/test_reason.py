@@ -6,7 +6,7 @@ import msgspec
 
 from relevo.fsm.check import Failure
 from relevo.fsm.faults import FaultKind
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason, Why, join_reasons, text_reason
 
 REFUSED = Reason(Why.OF, ("TCP_CHECK", Reason(Failure.REFUSED)))

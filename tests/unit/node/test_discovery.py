@@ -6,9 +6,9 @@ import pytest
 from relevo.config import compile_text
 from relevo.model import Endpoint
 from relevo.model.discovery import FoundServer, PartialAnswer
-from relevo.node.discovery.discovered import DiscoveredServers
-from relevo.node.discovery.found_servers import MAX_DISCOVERED
-from relevo.node.discovery.service import DRAIN_S, GUARD_WINDOW_S
+from relevo.node.discovery.discovered_servers import DiscoveredServers
+from relevo.node.discovery.service_state import DRAIN_S, GUARD_WINDOW_S
+from relevo.node.discovery.validate_servers import MAX_DISCOVERED
 
 CONF = """
 virtual_server 192.0.2.1 80 {
@@ -187,7 +187,7 @@ def test_the_only_server_can_move():
 
 
 def test_deferred_additions_are_limited_to_the_maximum(monkeypatch):
-    monkeypatch.setattr("relevo.node.discovery.service.MAX_DISCOVERED", 6)
+    monkeypatch.setattr("relevo.node.discovery.service_state.MAX_DISCOVERED", 6)
     scenario = Scenario()
     scenario.deliver(found(1, 2, 3, 4))
     scenario.deliver(found(5, 6, 7, 8))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from relevo.fsm.reporting import ClearProblem
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpTransport
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node.flood_guard import MAX_SENDERS, QUIET_S, SENDER_EXPIRY_S, SENDER_PER_S, USELESS_PER_S, FloodGuard
 from relevo.node.vrrp.effects import LimitSenders
 from relevo.node.vrrp.inputs import Configure, PacketReceived, SocketOpened

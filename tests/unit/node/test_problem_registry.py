@@ -1,7 +1,7 @@
 """A problem lasts as long as a process reports it, and no reporter can flood the log or the alerts."""
 
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.model.problems import Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.node.alert_debounce import ALL_CLEAR_S, AlertDebouncer
 from relevo.node.problem_registry import FLAP_WINDOW_S, MAX_SUBJECTS, MAX_TEXT, OVERFLOW, RESTART_GRACE_S, ProblemRegistry
 from relevo.severity import Severity

@@ -18,7 +18,7 @@ from relevo.model import (
     VrrpInstance,
     VrrpScript,
 )
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node import trackers as node
 from relevo.node.trackers import MAX_NUMBER, RunScript, StopScript, WatchFiles, WatchProcesses
 from relevo.node.vrrp.inputs import Observation

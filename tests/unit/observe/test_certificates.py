@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from relevo.fsm.check import Result
+from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
-from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Why
 from relevo.node.balancer.inputs import ProbeFinished
 from relevo.observe import explain

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from relevo.model.problems import Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from tests.unit.observe.test_health import node, server, service

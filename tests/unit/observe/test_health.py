@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from relevo.cli.explain import explain
 from relevo.cli.status_summary import health_lines
+from relevo.model.active_problem import Condition
 from relevo.model.certificate import Certificate
-from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
 from relevo.model.service_table import Offender, ShieldState, SyncPeer, SyncRole, SyncState
 from relevo.observe.health import health_of

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from relevo.fsm.check import Weight
 from relevo.fsm.pool import CheckWeight
 from relevo.model import ServerMode, ServerOverride
-from relevo.model.diff import CheckName
+from relevo.model.reload_diff import CheckName
 from relevo.node.balancer.inputs import UseOverrides
 from relevo.observe import explain
 from relevo.observe.balancer_snapshot import ServiceView

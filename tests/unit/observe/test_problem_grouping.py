@@ -3,8 +3,8 @@
 import re
 
 from relevo.cli.status_summary import MAX_PROBLEMS, health_lines
-from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.health import health_of
 from relevo.observe.problem_grouping import truncate_fairly
 from relevo.web.metrics import MAX_PROBLEM_SERIES, exposition

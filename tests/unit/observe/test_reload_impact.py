@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from relevo.config import compile_text
 from relevo.fsm.check import Failure, Result
 from relevo.model import Configuration
-from relevo.model.plan import Certainty, Step, StepAction
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Step, StepAction
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact import checks
 from relevo.observe.reload_impact.change import ReloadContext

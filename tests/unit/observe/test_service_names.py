@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from relevo.model.condition import Condition
-from relevo.model.problems import Kind, Level
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.explain import explain
 from relevo.observe.health import health_of
 from relevo.observe.service_names import is_same, is_substring, similar

@@ -12,8 +12,8 @@ from relevo.model.service_table import (
     ServiceEntry,
 )
 from relevo.planes.interface import RejectReason
-from relevo.planes.servers import address_number
-from relevo.planes.table import ServiceTable
+from relevo.planes.user_space_server import address_number
+from relevo.planes.user_space_table import ServiceTable
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.10", 80))
 OTHER = ServiceKey(Protocol.UDP, Endpoint("192.0.2.10", 53))

@@ -3,9 +3,9 @@
 import pytest
 from scripts.host_features import FEATURES, Support
 
-from relevo.host.network.host_network_survey import HostNetworkSurvey
+from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
 from relevo.model import Configuration, Endpoint, Forwarding, Protocol, RealServer, VirtualServer
-from relevo.planes.ebpf.local_ports import choose
+from relevo.planes.ebpf.fullnat_port_range import choose
 from relevo.planes.host_compatibility import host_limitations
 
 

@@ -524,7 +524,7 @@ def test_every_failure_kind_is_covered_by_a_test() -> None:
         "test_http.py",
         "test_tcp.py",
         "test_smtp_dns_udp_ping.py",
-        "../daemon/balancer/test_misc_checks.py",
+        "../daemon/balancer/test_misc_check_client.py",
         "../node/balancer/test_balancer.py",
     )
     produced = "".join((here / name).read_text() for name in names)

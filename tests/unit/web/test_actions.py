@@ -14,7 +14,7 @@ from relevo.model import ServerMode
 from relevo.web.access_control import AccessPolicy
 from relevo.web.actions import Actions
 from relevo.web.daemon_client import SnapshotCache
-from relevo.web.layout import Layout
+from relevo.web.page_layout import Layout
 from relevo.web.rendering import load_templates
 from tests.unit.web.fake_client import FakeClient, FakeDaemon, snapshot
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.observe.health import health_of
 from relevo.observe.snapshot import Snapshot
 from relevo.web.metrics import exposition

@@ -14,13 +14,13 @@ from relevo.errors import ControlError, DaemonInternalError, NoResponse, Unknown
 from relevo.model import ServerMode
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.health import NodeHealth
-from relevo.observe.rates import Sample
+from relevo.observe.rate_history import Sample
 from relevo.observe.snapshot import Snapshot
 from relevo.web.access_control import AccessPolicy
 from relevo.web.api_arguments import EventFilterArguments
+from relevo.web.api_events import EventEndpoints
 from relevo.web.api_routes import BASE
 from relevo.web.daemon_client import MAX_REUSE_AGE_S
-from relevo.web.events import EventEndpoints
 from relevo.web.pages import PAGES
 from relevo.web.request_body import MAX_BODY
 from tests.unit.observe.test_health import DOWN, node, server, service

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from relevo import web
 from relevo.fsm.check import Failure
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain, plan_text
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.web import pages
 from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred_language, translate, translate_message
-from relevo.web.layout import Layout, translate_for
+from relevo.web.page_layout import Layout, translate_for
 from tests.unit.observe.test_health import NOW, REFUSED, server, service
 
 DIRECTORY = Path(web.__file__).parent

@@ -8,8 +8,8 @@ import msgspec
 
 from relevo.api import schema
 from relevo.daemon.web.component import rejection_reason
-from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence
 from relevo.model.web import Web
 from relevo.web.access_control import AccessPolicy
 from tests.unit.web.fake_client import EVIL, FakeClient, FakeDaemon

@@ -18,8 +18,8 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.daemon.channel import Unpacker, pack
-from relevo.daemon.vrrp.messages import FromWorker
+from relevo.daemon.ipc_channel import Unpacker, pack
+from relevo.daemon.vrrp.ipc_messages import FromWorker
 from relevo.fsm.events import Log
 from relevo.fsm.sync_peers import MAX_PEERS, SyncPeers
 from relevo.fsm.sync_states import MessageReceived, Refused, SetRoles
@@ -31,10 +31,10 @@ from relevo.wire import (
     ipvs_sync,
     netlink,
     nftables,
-    policy_rules,
     proc_connector,
-    routes,
     rtnetlink,
+    rtnetlink_routes,
+    rtnetlink_rules,
     sync_messages,
     traffic_control,
     vrrp,
@@ -42,8 +42,8 @@ from relevo.wire import (
 )
 from relevo.wire.certificate import NAMELESS, decode
 from relevo.wire.checksum import internet_checksum
-from relevo.wire.framing import InvalidMessage
 from relevo.wire.ip import decode_ipv4
+from relevo.wire.ipc_framing import InvalidMessage
 from relevo.wire.ipvs_netlink import Destination, Method, Service, ServiceId
 from relevo.wire.netlink import Malformed, attribute, attributes
 from relevo.wire.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
@@ -266,9 +266,9 @@ def read_links(data):
 def route_seeds():
     hops = (NextHop(gateway="10.0.0.1", weight=2), NextHop(device="eth0"))
     found = [
-        routes.add_route(1, Route(destination="10.1.0.0/16", next_hops=hops[:1], metrics=(("mtu", 1400),)), {}),
-        routes.add_route(2, Route(destination="fd00::/8", next_hops=hops, source="fd00::1"), {"eth0": 2}),
-        policy_rules.add_rule(3, Rule(priority=9, source="10.0.0.0/8", incoming="eth0", mark=7, source_ports=(1, 9))),
+        rtnetlink_routes.add_route(1, Route(destination="10.1.0.0/16", next_hops=hops[:1], metrics=(("mtu", 1400),)), {}),
+        rtnetlink_routes.add_route(2, Route(destination="fd00::/8", next_hops=hops, source="fd00::1"), {"eth0": 2}),
+        rtnetlink_rules.add_rule(3, Rule(priority=9, source="10.0.0.0/8", incoming="eth0", mark=7, source_ports=(1, 9))),
     ]
     return [*found, found[0] + found[2]]
 
@@ -279,7 +279,7 @@ def read_routes(data):
         answers = list(netlink.messages(data))
     except Malformed as refused:
         return [refused.fault]
-    for read in (lambda each: routes.decode_routes(each, {2: "eth0"}), policy_rules.decode_rules):
+    for read in (lambda each: rtnetlink_routes.decode_routes(each, {2: "eth0"}), rtnetlink_rules.decode_rules):
         try:
             outcome += ["accepted" for _ in read(answers)]
         except Malformed as refused:

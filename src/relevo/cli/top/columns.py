@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from relevo.cli.top.cells import fit
 from relevo.observe import explain
-from relevo.observe.rates import scaled
+from relevo.observe.rate_history import scaled
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 

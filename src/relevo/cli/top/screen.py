@@ -27,7 +27,7 @@ from relevo.cli.top.cells import Line, Piece, Style, style_of, truncate
 from relevo.cli.top.columns import BY_KEY, Row, RowName, rows_of
 from relevo.cli.top.table import Table
 from relevo.model import ServerMode
-from relevo.model.problems import Level
+from relevo.model.problem_kinds import Level
 from relevo.observe import explain
 from relevo.observe.explain import Sentence, format_duration
 from relevo.observe.health import health_of

@@ -1,7 +1,7 @@
 """Presents the service table of a running daemon's data plane as if it were the kernel's IPVS table.
 
-``DaemonTable`` implements ``tables.Table``, so that ipvsadm commands also work on the ``ebpf`` and ``proxy`` data planes. It
-converts between kernel records and model types, and fails like the kernel: with ``OSError`` and an errno. Failures without an
+``DaemonTable`` implements ``table_backends.Table``, so that ipvsadm commands also work on the ``ebpf`` and ``proxy`` data planes.
+It converts between kernel records and model types, and fails like the kernel: with ``OSError`` and an errno. Failures without an
 errno (the daemon does not respond, or rejects the timeouts) raise ``ControlError``.
 """
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from relevo.compat.ipvsadm.grammar import Request
+from relevo.compat.ipvsadm.parse_command_line import Request
 from relevo.planes.ipvs.convert import FULLNAT
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import (

@@ -1,7 +1,8 @@
 """The commands and options of ipvsadm 1.31: their names, arguments and valid combinations.
 
-Scripts depend on these messages and exit statuses, so they match ipvsadm exactly, grammatical errors included. ``grammar`` looks
-up the spelling and the argument of an option here, and ``check`` verifies that the command accepts it.
+Scripts depend on these messages and exit statuses, so they match ipvsadm exactly, grammatical errors included.
+``parse_command_line`` looks up the spelling and the argument of an option here, and ``check`` verifies that the command accepts
+it.
 """
 
 from __future__ import annotations

@@ -23,14 +23,14 @@ import msgspec
 
 from relevo.api import schema
 from relevo.api.client import send_request
-from relevo.compat.ipvsadm import grammar, listing, save_format
+from relevo.compat.ipvsadm import listing, parse_command_line, save_format
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
-from relevo.compat.ipvsadm.grammar import Request, Resolvers
 from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, UsageError
-from relevo.compat.ipvsadm.tables import Table, active_table
+from relevo.compat.ipvsadm.parse_command_line import Request, Resolvers
+from relevo.compat.ipvsadm.table_backends import Table, active_table
 from relevo.errors import ControlError, HostError, PlaneError
+from relevo.host.files.decode_bom_and_newlines import InvalidText, text_lines
 from relevo.host.files.run_dir import directory_of_daemon
-from relevo.host.files.text_encoding import InvalidText, text_lines
 from relevo.model import ServiceKey
 from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot
@@ -201,7 +201,7 @@ class Program:
 
 
 def _parse(words: Sequence[str]) -> Request:
-    return grammar.parse(words, Resolvers(find_host, find_port))
+    return parse_command_line.parse(words, Resolvers(find_host, find_port))
 
 
 def _batches(saved: TextIO) -> Iterator[list[Request]]:

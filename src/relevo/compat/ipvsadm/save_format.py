@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relevo.compat.ipvsadm.grammar import Request
 from relevo.compat.ipvsadm.listing import PROTOCOLS, NameFormatter, Services, in_order, persistence_mask, scheduler_flags
+from relevo.compat.ipvsadm.parse_command_line import Request
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Destination, Method, Service, ServiceId, TunnelType
 

@@ -21,10 +21,10 @@ from typing import Final, NoReturn, TextIO
 import msgspec
 
 from relevo import __version__
-from relevo.alerts.journal import FACILITIES
+from relevo.alerts.log_output import FACILITIES
 from relevo.compat.keepalived.options import HELP, SIGNALS, Arguments, BadOption, parse_arguments
 from relevo.daemon.config.load_protocol import LoadResult
-from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.launch import Start, fork_parser, send_to_daemon
 from relevo.daemon.options import Options, Scope
 from relevo.errors import ConfigurationError, RelevoError
@@ -97,8 +97,8 @@ def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     # Imported late: the daemon loads this module but not the compiler, which ``load_in_child`` runs in another process.
     from relevo.config import STATUS_UNREADABLE, PositionIndex, Severity, exit_status, render
     from relevo.config.text.includes import INCLUDES
+    from relevo.daemon.config.check_host import Preflight
     from relevo.daemon.config.compile_file import compile_file
-    from relevo.daemon.config.preflight import Preflight
 
     positions = PositionIndex()
     try:

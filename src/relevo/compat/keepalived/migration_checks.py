@@ -19,7 +19,7 @@ from typing import Final
 from relevo.compat.keepalived.options import OPTIONS, Arguments, BadOption, parse_arguments
 from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.daemon.config import references
+from relevo.daemon.config import list_references
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
 from relevo.model.checks import MiscCheck
@@ -121,7 +121,7 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
             "emails will keep keepalived's sender and subjects but have different bodies; additional emails report a "
             "shutdown, and problems such as a notify script with a non-zero exit status"
         )
-        if any(isinstance(check, MiscCheck) for check, _ in references.checks(configuration)):
+        if any(isinstance(check, MiscCheck) for check, _ in list_references.checks(configuration)):
             yield "the first success of a MISC_CHECK will not send an email, because its server is already up"
     if any(fifo.script for fifo in (settings.fifos.everything, settings.fifos.vrrp, settings.fifos.services)):
         yield "a reload will not restart a notify FIFO script"
@@ -132,7 +132,7 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
         )
     if configuration.trackers.scripts:
         yield "an instance added by a reload will wait for the first result of its track_script, as it does at startup"
-    if not has_umask and settings.processes.umask is None and any(references.scripts(configuration)):
+    if not has_umask and settings.processes.umask is None and any(list_references.scripts(configuration)):
         yield "scripts will have the umask 0022, not 0177: others can read what they create, unless global_defs has umask 0177"
     routes = chain(configuration.static.routes, *(instance.routes for instance in configuration.vrrp_instances))
     if any(_gets_link_scope(route) for route in routes):

@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from relevo.config.bgp.keywords import ANNOUNCE, BGP, CONTROL, DAEMON, DIRECTORS, KEY, AnnounceLine
-from relevo.config.language.fields import Fields
+from relevo.config.language.block_values import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Sysctl, VirtualServer
 from relevo.model.address_index import AddressIndex

@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import (
+from relevo.config.language.argument_cursor import Cursor, is_decimal
+from relevo.config.language.argument_types import (
     MAX_UINT,
     Argument,
     Located,
@@ -27,7 +28,6 @@ from relevo.config.language.arguments import (
     secret_file,
     text,
 )
-from relevo.config.language.cursor import Cursor, is_decimal
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.model.bgp import DEFAULT_CONTROL_PATHS, DIRECTORY, Bgp, BgpRoute, Community, RoutingDaemon

@@ -17,7 +17,7 @@ from relevo.config.global_defs.keywords import (
     WITNESS,
 )
 from relevo.config.global_defs.process import fifos, processes
-from relevo.config.language.fields import Fields
+from relevo.config.language.block_values import Fields
 from relevo.config.services.checkers.misc import MISC_CHECK
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.keywords import REAL_SERVERS, SERVICES

@@ -20,8 +20,8 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_UINT, Argument, absolute_path, choice, flag, integer, secret_file
-from relevo.config.language.cursor import Cursor, Rejected, is_decimal, is_multicast
+from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal, is_multicast
+from relevo.config.language.argument_types import MAX_UINT, Argument, absolute_path, choice, flag, integer, secret_file
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import PlaneTimeouts, SyncDaemon, Sysctl, sysctls

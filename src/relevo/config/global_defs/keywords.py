@@ -20,7 +20,7 @@ from typing import Any, Final
 from relevo.config.global_defs.data_plane import PLANE_KEYWORDS
 from relevo.config.global_defs.mail import MAIL_KEYWORDS
 from relevo.config.global_defs.process import KEYWORDS as PROCESS_KEYWORDS
-from relevo.config.language.arguments import addresses, flag, interface, script, seconds, secret_file, text, user, words_for
+from relevo.config.language.argument_types import addresses, flag, interface, script, seconds, secret_file, text, user, words_for
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
 from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat

@@ -22,8 +22,8 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument, boolean, choice, entries, flag, secret_file, text, whole_seconds
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, boolean, choice, entries, flag, secret_file, text, whole_seconds
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint

@@ -22,9 +22,9 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, integer, script, seconds, text, whole_seconds
-from relevo.config.language.cursor import Cursor
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import MAX_UINT, Argument, boolean, flag, integer, script, seconds, text, whole_seconds
+from relevo.config.language.block_values import Fields
 from relevo.config.language.no_effect_keywords import no_effect
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity

@@ -13,13 +13,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_types import Argument
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat, SupportLevel
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.tree import Statement
+from relevo.config.text.parse_tree import Statement
 from relevo.config.text.unbalanced_braces import Grammar
 
 MAX_CACHED: Final = 1024

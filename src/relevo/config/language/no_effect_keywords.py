@@ -16,8 +16,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument, boolean, entries, flag, integer, seconds, text
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, boolean, entries, flag, integer, seconds, text
 from relevo.config.language.evaluate import in_braces, read_name
 from relevo.config.language.registry import Block, Keyword, SupportLevel
 

@@ -12,7 +12,7 @@ and a ``keywords.py`` declares both words::
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
     INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", repeat=Repeat.EACH)
 
-Everything else is derived from these declarations. ``evaluate`` parses lines into values, ``fields`` picks the value that
+Everything else is derived from these declarations. ``evaluate`` parses lines into values, ``block_values`` picks the value that
 applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
 declare it in its block and use it in a file of ``tests/corpus``: a test fails if the corpus does not use a keyword.
 """
@@ -26,9 +26,9 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 from msgspec.structs import force_setattr
 
-from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor
-from relevo.config.text.secrets import is_secret
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument
+from relevo.config.text.mask_secrets import is_secret
 
 T = TypeVar("T")
 

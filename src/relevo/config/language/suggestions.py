@@ -11,7 +11,7 @@ from typing import Any, Final
 from relevo.config.language.keepalived_keywords import REMOVED
 from relevo.config.language.registry import BLOCKS, Block, Keyword, SupportLevel
 from relevo.config.text.diagnostics import Diagnostics, Severity
-from relevo.config.text.tree import Statement
+from relevo.config.text.parse_tree import Statement
 
 MAX_GUESSES: Final = 500
 """Stop "did you mean" after this many diagnostics: each guess takes 1 ms, and such a file is not a configuration."""

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from relevo.config.global_defs.keywords import DEFAULT_INTERFACE
-from relevo.config.language.arguments import Located
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import Located
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
 from relevo.config.text.diagnostics import Severity

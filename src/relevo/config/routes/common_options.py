@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from relevo.config.language.arguments import MAX_INTERFACE_NAME, MAX_UINT
-from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT
 from relevo.config.text.diagnostics import Severity
 
 Options = dict[str, tuple[str, Callable[[Cursor, str], Any]]]

@@ -26,8 +26,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from relevo.config.language.arguments import Argument, Located, listing, valid_entries
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, Located, listing, valid_entries
 from relevo.config.language.registry import Keyword, Repeat
 
 if TYPE_CHECKING:

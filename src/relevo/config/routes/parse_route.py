@@ -11,7 +11,7 @@
 Options may come in any order, even before the destination, so ``_Draft`` first collects them and then validates the whole route.
 Any error rejects the line, because a partial route would misdirect packets.
 
-Add a new option to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if it is per next hop, and to ``wire/routes.py``.
+Add a new option to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if it is per next hop, and to ``wire/rtnetlink_routes.py``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.cursor import Cursor, is_decimal
+from relevo.config.language.argument_cursor import Cursor, is_decimal
 from relevo.config.routes.common_options import NO_EFFECT, Options, device, number, reject_option, skip_option, table, up_to
 from relevo.config.text.diagnostics import Severity
 from relevo.config.vrrp.addresses import SCOPES

@@ -8,7 +8,7 @@
         ipproto tcp dport 8000-8099 uidrange 1000-1999 lookup 8 priority 102
     }
 
-Add a new option to ``_OPTIONS`` or ``_FLAGS``, and to ``wire/policy_rules.py``.
+Add a new option to ``_OPTIONS`` or ``_FLAGS``, and to ``wire/rtnetlink_rules.py``.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_UINT
-from relevo.config.language.cursor import Cursor, is_decimal
+from relevo.config.language.argument_cursor import Cursor, is_decimal
+from relevo.config.language.argument_types import MAX_UINT
 from relevo.config.routes.common_options import (
     NO_EFFECT,
     Options,

@@ -1,6 +1,6 @@
 """Builds the virtual servers of the model from their ``virtual_server`` blocks.
 
-``_service`` builds one service: ``members_of`` finds its addresses and marks, ``servers`` builds its real servers, and the rest
+``_service`` builds one service: ``members_of`` finds its addresses and marks, ``build_real_servers`` builds its real servers, and the rest
 derives the settings that depend on several lines. ``_ServiceTable`` then resolves conflicts between services. An invalid service
 is reported and skipped; the others are still used.
 """
@@ -14,9 +14,17 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.block_values import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
+from relevo.config.services.build_real_servers import (
+    KEEPS_PORT,
+    MIXED_VERSIONS_HINT,
+    discovered,
+    inherited_port,
+    may_mix_ip_versions,
+    real_servers,
+)
 from relevo.config.services.checkers.smtp import SMTP_CHECK
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.discovery import DISCOVER
@@ -40,17 +48,9 @@ from relevo.config.services.keywords import (
     endpoint_of,
 )
 from relevo.config.services.persistence import persistence
-from relevo.config.services.servers import (
-    KEEPS_PORT,
-    MIXED_VERSIONS_HINT,
-    discovered,
-    inherited_port,
-    may_mix_ip_versions,
-    real_servers,
-)
 from relevo.config.text.diagnostics import Diagnostics, Severity
+from relevo.config.text.parse_tree import Statement
 from relevo.config.text.position import DeclarationSite, PositionIndex
-from relevo.config.text.tree import Statement
 from relevo.model import Endpoint, Forwarding, Protocol, RealServer, ServiceKey, Tunnel, VirtualServer
 from relevo.model.discovery import ANY, Discovery, Source, SourceKind
 

@@ -20,8 +20,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.config.language.arguments import MAX_TIME_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import MAX_TIME_S, MAX_UINT, address_with_zone, boolean, integer, interface, seconds
+from relevo.config.language.block_values import Fields
 from relevo.config.language.inheritance import NO_BLOCKS
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.text.diagnostics import Severity

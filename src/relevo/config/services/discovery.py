@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.model import Endpoint, Script
 from relevo.model.configuration import is_url

@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_UINT, Argument
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import MAX_UINT, Argument
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import RELEVO_ONLY, Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, Shield

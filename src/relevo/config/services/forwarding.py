@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_types import Argument
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Forwarding, Tunnel, TunnelChecksum, TunnelKind
 from relevo.model.services import DEFAULT_FORWARDING

@@ -26,9 +26,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Located, entries, listing
-from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_types import Located, entries, listing
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, ServiceKey

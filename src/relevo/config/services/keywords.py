@@ -1,7 +1,7 @@
 """The keywords of ``virtual_server`` and ``real_server``.
 
 Larger topics have their own modules: ``forwarding``, ``persistence``, ``flood_protection``, ``groups``, ``discovery``, and
-``checkers`` for the health check types. ``build_model`` and ``servers`` build the model from the values.
+``checkers`` for the health check types. ``build_model`` and ``build_real_servers`` build the model from the values.
 
 A health check setting may appear in ``virtual_server``, ``real_server`` or the check itself. The innermost one applies.
 """
@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import (
+from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
+from relevo.config.language.argument_types import (
     MAX_UINT,
     Argument,
     boolean,
@@ -22,9 +23,8 @@ from relevo.config.language.arguments import (
     text,
     words_for,
 )
-from relevo.config.language.cursor import Cursor, Rejected, is_decimal
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS, no_effect
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.services.checkers import CHECK_TYPES

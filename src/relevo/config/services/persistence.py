@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor, is_decimal
+from relevo.config.language.argument_cursor import Cursor, is_decimal
+from relevo.config.language.argument_types import Argument
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.services.groups import Member
 from relevo.config.text.diagnostics import Severity

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import text
+from relevo.config.language.argument_types import text
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.services.checkers.http import URLS, VERIFY
 from relevo.config.services.checks import CHECKS

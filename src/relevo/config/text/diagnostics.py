@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from relevo.config.text.mask_secrets import MASK, KnownSecrets, masked_line, masked_message
 from relevo.config.text.position import Position
-from relevo.config.text.secrets import MASK, KnownSecrets, masked_line, masked_message
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH
 from relevo.non_utf8 import escape_unprintable
 

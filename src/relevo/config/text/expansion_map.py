@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from relevo.config.text.macro_definitions import Definition
+from relevo.config.text.mask_secrets import masked_line
 from relevo.config.text.position import Position, Step, StepKind
-from relevo.config.text.secrets import masked_line
 from relevo.config.text.tokenizer import Line, located_words, words
 
 MAX_STEPS: Final = 8

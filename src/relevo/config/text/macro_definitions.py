@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.text.secrets import is_secret
+from relevo.config.text.mask_secrets import is_secret
 from relevo.config.text.tokenizer import Line
 from relevo.non_utf8 import decode_lossless, encode_lossless
 

@@ -31,8 +31,8 @@ import msgspec
 from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.expansion_map import ExpandedLine, GeneratedLines, Origin
 from relevo.config.text.macro_definitions import DEFINITION, Definition, Definitions, name_in, uses
+from relevo.config.text.mask_secrets import secret_start
 from relevo.config.text.position import Position, Step
-from relevo.config.text.secrets import secret_start
 from relevo.config.text.tokenizer import MAX_LINE_LENGTH, Line, without_comment, words
 
 MAX_REPLACED: Final = 1000

@@ -10,7 +10,7 @@ together as a ``LineRun``, and equal lines are split only once. Only the other l
         }                             ┐
     }                                 ┘ the next run
 
-The slow path checks a line's characters, then passes it to ``macros`` and ``includes``. ``tree`` parses the result.
+The slow path checks a line's characters, then passes it to ``macros`` and ``includes``. ``parse_tree`` parses the result.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from relevo.config.text.expansion_map import ExpandedLine, GeneratedLines
 from relevo.config.text.includes import INCLUDES, IncludeResolver, Reader
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, Definitions, HostEnvironment
 from relevo.config.text.macros import SPECIAL, Expander
+from relevo.config.text.mask_secrets import secret_start
 from relevo.config.text.position import Position, Step, StepKind
-from relevo.config.text.secrets import secret_start
 from relevo.config.text.tokenizer import (
     MAX_LINE_LENGTH,
     Line,

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from relevo.config.services.servers import KEEPS_PORT
+from relevo.config.services.build_real_servers import KEEPS_PORT
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.position import PositionIndex
 from relevo.config.tools.lint_weights import weights_with_nopreempt

@@ -15,8 +15,8 @@ from collections.abc import Iterator
 
 import msgspec
 
+from relevo.config.text.parse_tree import Statement
 from relevo.config.text.tokenizer import CLOSE, OPEN, located_words
-from relevo.config.text.tree import Statement
 
 
 class _Span(msgspec.Struct, frozen=True, order=True):

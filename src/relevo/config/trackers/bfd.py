@@ -20,10 +20,10 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, address, boolean, flag, format_value, integer
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, address, boolean, flag, format_value, integer
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces, read_name
-from relevo.config.language.fields import Fields
 from relevo.config.language.no_effect_keywords import no_effect
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity

@@ -12,12 +12,12 @@ from typing import Any
 
 import msgspec
 
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import name_of
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.tree import Statement
+from relevo.config.text.parse_tree import Statement
 from relevo.config.trackers.bfd import BFD_INSTANCES, NEIGHBOUR, sessions
 from relevo.config.trackers.keywords import (
     COMMAND,

@@ -27,16 +27,16 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import name_of
-from relevo.config.language.fields import Fields
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.position import DeclarationSite, PositionIndex
 from relevo.config.trackers.build_model import DeclaredTrackers
 from relevo.config.trackers.keywords import FILE_WEIGHT, TRACK_FILE
-from relevo.config.trackers.lists import TRACKS
 from relevo.config.trackers.resolve import TrackerResolver, TrackLine
+from relevo.config.trackers.track_list_keywords import TRACKS
 from relevo.config.vrrp.sync_groups import TRACKING_WEIGHT
 from relevo.model import SyncGroup, Tracked, TrackerKind, VirtualServer, VrrpInstance
 from relevo.model.vrrp import PRIORITY_OWNER

@@ -25,8 +25,8 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, flag, integer, script, seconds, text, user
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, flag, integer, script, seconds, text, user
 from relevo.config.language.evaluate import in_braces, read_name
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity

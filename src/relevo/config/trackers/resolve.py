@@ -12,13 +12,13 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import Located
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import Located
+from relevo.config.language.block_values import Fields
 from relevo.config.text.diagnostics import Severity
-from relevo.config.text.tree import Statement
+from relevo.config.text.parse_tree import Statement
 from relevo.config.trackers.build_model import DeclaredTrackers
 from relevo.config.trackers.keywords import Weight
-from relevo.config.trackers.lists import TRACKS, Reference
+from relevo.config.trackers.track_list_keywords import TRACKS, Reference
 from relevo.model import Tracked, TrackerKind, VirtualServer
 
 _DECLARED_BY: Final = {

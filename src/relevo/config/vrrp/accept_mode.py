@@ -18,10 +18,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument, flag, integer
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, flag, integer
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model.vrrp import PRIORITY_OWNER

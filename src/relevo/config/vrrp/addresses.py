@@ -20,8 +20,8 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, valid_entries
-from relevo.config.language.cursor import Cursor, Rejected, is_decimal
+from relevo.config.language.argument_cursor import Cursor, Rejected, is_decimal
+from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT, Located, listing, valid_entries
 from relevo.config.language.registry import Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import VirtualAddress

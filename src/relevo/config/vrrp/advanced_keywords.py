@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument, boolean, flag, integer, interface, script, seconds
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, boolean, flag, integer, interface, script, seconds
 from relevo.config.language.no_effect_keywords import no_effect
 from relevo.config.language.registry import Keyword, Repeat
 from relevo.config.text.diagnostics import Severity

@@ -14,15 +14,15 @@
         skip_check_adv_addr
     }
 
-``adverts.py`` validates the values.
+``validate_advert_settings.py`` validates the values.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument, boolean, flag, integer, multicast
-from relevo.config.language.cursor import FALSE, TRUE, Cursor
+from relevo.config.language.argument_cursor import FALSE, TRUE, Cursor
+from relevo.config.language.argument_types import Argument, boolean, flag, integer, multicast
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.registry import RELEVO_ONLY, Keyword, Repeat
 from relevo.model import VrrpInstance, VrrpTransport

@@ -18,11 +18,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import Argument, Located, choice, integer
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, Located, choice, integer
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, AuthHmac, HmacKey, HmacMode, hmac_secret

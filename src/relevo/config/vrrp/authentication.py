@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import choice, text
+from relevo.config.language.argument_types import choice, text
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Authentication, AuthenticationType

@@ -29,10 +29,19 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_TIME_S, MAX_UINT, Argument, Located, boolean, entries, integer, whole_seconds
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import (
+    MAX_TIME_S,
+    MAX_UINT,
+    Argument,
+    Located,
+    boolean,
+    entries,
+    integer,
+    whole_seconds,
+)
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import GarpPolicy

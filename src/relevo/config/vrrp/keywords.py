@@ -2,7 +2,7 @@
 
 Many have a default in ``global_defs``, which shares their argument parser. Related keywords and their defaults have their own
 modules, such as ``auth_hmac``, ``virtual_link_keywords`` and ``garp``; ``advanced_keywords`` has the rarely used ones.
-``instances`` builds the model from the values.
+``build_instances`` builds the model from the values.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Final
 
-from relevo.config.language.arguments import (
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.language.argument_types import (
     Argument,
     Located,
     address,
@@ -25,14 +26,13 @@ from relevo.config.language.arguments import (
     seconds_or,
     valid_entries,
 )
-from relevo.config.language.cursor import Cursor, Rejected
 from relevo.config.language.defaults import defaults_of
 from relevo.config.language.evaluate import in_braces, read_single_word_name
 from relevo.config.language.no_effect_keywords import INSTANCE_KEYWORDS
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.routes.keywords import VIRTUAL_ROUTES, VIRTUAL_RULES
 from relevo.config.text.diagnostics import Severity
-from relevo.config.trackers.lists import TRACKS
+from relevo.config.trackers.track_list_keywords import TRACKS
 from relevo.config.vrrp.addresses import address_lines
 from relevo.config.vrrp.advanced_keywords import INSTANCE_KEYWORDS as ADVANCED_KEYWORDS
 from relevo.config.vrrp.advert_keywords import INSTANCE_KEYWORDS as ADVERT_KEYWORDS

@@ -17,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import Argument, Located, interface, valid_entries
-from relevo.config.language.cursor import Cursor
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, Located, interface, valid_entries
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
 from relevo.model import LinkDelay, VrrpInstance

@@ -16,9 +16,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.config.language.arguments import boolean, flag
-from relevo.config.language.cursor import Rejected
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Rejected
+from relevo.config.language.argument_types import boolean, flag
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 from relevo.model import VrrpInstance

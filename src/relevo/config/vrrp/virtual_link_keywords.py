@@ -8,7 +8,7 @@
         vmac_xmit_base
     }
 
-The arguments may come in any order; each is recognised by its form. ``virtual_links`` assigns the VIPs to the interfaces.
+The arguments may come in any order; each is recognised by its form. ``build_virtual_links`` assigns the VIPs to the interfaces.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import MAX_INTERFACE_NAME, MAX_UINT, Argument, flag
-from relevo.config.language.cursor import Cursor, is_decimal
+from relevo.config.language.argument_cursor import Cursor, is_decimal
+from relevo.config.language.argument_types import MAX_INTERFACE_NAME, MAX_UINT, Argument, flag
 from relevo.config.language.registry import Keyword
 from relevo.config.text.diagnostics import Severity
 

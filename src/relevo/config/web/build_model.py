@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from relevo.config.language.fields import Fields
+from relevo.config.language.block_values import Fields
 from relevo.config.text.diagnostics import Severity
 from relevo.config.web.keywords import CERTIFICATE, DEFAULT_LISTEN, KEY, LISTEN, READ_TOKEN, SOCKET, WEB
 from relevo.model import Endpoint

@@ -17,8 +17,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import Argument, flag, text
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, flag, text
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.model import Endpoint

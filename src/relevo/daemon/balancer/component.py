@@ -1,7 +1,7 @@
 """The supervisor's side of the balancer process. It has three tasks:
 
 - It keeps the state that must survive a worker restart, and starts each new worker from it (``entry_point``).
-- It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_commands``), and reads keys, certificates and
+- It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), and reads keys, certificates and
   prefix lists.
 - It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
 """
@@ -19,14 +19,14 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from relevo.daemon import sandbox
-from relevo.daemon.balancer import ENTRY, ROLES, messages, worker
-from relevo.daemon.balancer.messages import PlaneResponse, ReadAccess
-from relevo.daemon.balancer.misc_commands import MiscCommands
-from relevo.daemon.bgp.messages import SpeakerReport
+from relevo.daemon.balancer import ENTRY, ROLES, ipc_messages, worker
+from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
+from relevo.daemon.balancer.misc_check_runner import MiscCommands
+from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.config.server_overrides import ServerOverrides
-from relevo.daemon.messages import DryRun, Reload
+from relevo.daemon.ipc_messages import DryRun, Reload
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.daemon.worker_component import ProcessStarted, WorkerComponent
@@ -41,12 +41,12 @@ from relevo.host.processes import systemd
 from relevo.model import Configuration, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
 from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
-from relevo.model.problems import IncidentKind, Kind
-from relevo.node.balancer.bgp import Drained
-from relevo.node.balancer.checks import CheckKey
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.balancer.flood_protection import ShieldChanged
 from relevo.node.balancer.hello_exchange import HelloTaken, NodeHealth, StepDownReasons
 from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.balancer.select_bgp_routes import Drained
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
@@ -77,10 +77,10 @@ def _call_later(delay_s: float, work: Callable[[], None]) -> None:
     asyncio.get_running_loop().call_later(delay_s, work)
 
 
-class BalancerComponent(WorkerComponent[messages.ToWorker]):
+class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     entry = ENTRY
-    from_worker = messages.FromWorker
-    to_worker = messages.ToWorker
+    from_worker = ipc_messages.FromWorker
+    to_worker = ipc_messages.ToWorker
     section = "balancer"
 
     def __init__(self, daemon: Daemon) -> None:
@@ -113,7 +113,7 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         configuration, plane = self.daemon.configuration, self.daemon.plane
-        start = messages.Start(
+        start = ipc_messages.Start(
             configuration,
             plane.reason,
             local=self._local,
@@ -195,7 +195,7 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
                 self._step_down = event
                 self.send(event)
             case ProcessStarted(name="proxy"):
-                self.send(messages.PlaneRestarted())
+                self.send(ipc_messages.PlaneRestarted())
             case SessionChanged(name=name, up=up):
                 self.send(Observation(TrackerKind.BFD, int(up), name))
             case SpeakerReport(error=error):
@@ -208,9 +208,9 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
 
     def handle_message(self, message: Any) -> None:
         match message:
-            case messages.RunCheck() | messages.CancelCheck():
+            case ipc_messages.RunCheck() | ipc_messages.CancelCheck():
                 self._commands.handle(message)
-            case messages.ResultsChanged(changed=changed, removed=removed):
+            case ipc_messages.ResultsChanged(changed=changed, removed=removed):
                 self._results.update(changed)
                 for key in removed:
                     self._results.pop(key, None)
@@ -274,16 +274,16 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
 
     # -- data plane calls --------------------------------------------------------------------------------------
 
-    async def call(self, request: messages.PlaneRequest, limit_s: float) -> messages.PlaneResponse:
+    async def call(self, request: ipc_messages.PlaneRequest, limit_s: float) -> ipc_messages.PlaneResponse:
         """Send a data plane request to the balancer. Raise ``ControlError`` if it fails or times out."""
         if self.process is None:
             raise ControlError("the configuration has no virtual server")
-        pending = self.request(lambda number: messages.PlaneCall(number, request))
+        pending = self.request(lambda number: ipc_messages.PlaneCall(number, request))
         if pending is None:
             raise NoResponse("the balancer process is not running: see the log for the cause")
         try:
             async with asyncio.timeout(limit_s):
-                reply: messages.PlaneResponse | None = await pending
+                reply: ipc_messages.PlaneResponse | None = await pending
         except TimeoutError:
             raise NoResponse(f"the balancer process did not respond within {limit_s:g} s") from None
         if reply is None:
@@ -328,7 +328,7 @@ class BalancerComponent(WorkerComponent[messages.ToWorker]):
         if not synchronises or not self.daemon.find(VrrpComponent).masters or self.process is None:
             return
         try:
-            total = (await self.call(messages.CompleteSync(), FULL_SYNC_TIMEOUT_S)).total
+            total = (await self.call(ipc_messages.CompleteSync(), FULL_SYNC_TIMEOUT_S)).total
         except ControlError as error:
             self.report(Incident(f"connection sync is incomplete: {error}", kind=IncidentKind.CONTINUED))
         else:

@@ -7,7 +7,7 @@ supervisor itself. To add one, add its type to ``PlaneRequest``, its result to `
 from __future__ import annotations
 
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, TableView, Trace, TraceReport
-from relevo.daemon.balancer.messages import CompleteSync, PlaneCall, PlaneResponse, ReadAccess
+from relevo.daemon.balancer.ipc_messages import CompleteSync, PlaneCall, PlaneResponse, ReadAccess
 from relevo.errors import PlaneError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Reporter

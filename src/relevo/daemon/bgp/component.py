@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from relevo.daemon.bgp import ENTRY, worker
-from relevo.daemon.bgp.messages import (
+from relevo.daemon.bgp.ipc_messages import (
     AnnounceRoutes,
     ExpectRoutes,
     FromWorker,
@@ -33,8 +33,8 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem, raise_or_clear
 from relevo.host.processes.bgp_nexthop_interface import NextHopInterface
 from relevo.model import Configuration
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
-from relevo.model.problems import Kind, Level
-from relevo.node.balancer.bgp import RouteChanged, WithholdReason
+from relevo.model.problem_kinds import Kind, Level
+from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
 from relevo.observe.snapshot import BgpRouteSnapshot, BgpSnapshot
 
 

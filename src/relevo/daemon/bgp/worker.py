@@ -19,16 +19,16 @@ import msgspec
 
 from relevo.daemon import sandbox
 from relevo.daemon.bgp import ROLE
-from relevo.daemon.bgp.messages import AnnounceRoutes, ExpectRoutes, SpeakerReport, StaleRoutesCleared, Start, ToWorker
-from relevo.daemon.channel import AsyncChannel
+from relevo.daemon.bgp.ipc_messages import AnnounceRoutes, ExpectRoutes, SpeakerReport, StaleRoutesCleared, Start, ToWorker
 from relevo.daemon.clock import is_set_within
-from relevo.daemon.messages import Ready, Stop
+from relevo.daemon.ipc_channel import AsyncChannel
+from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.errors import SpeakerError, SpeakerRefusal
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem, process_limits_report
 from relevo.host.processes.landlock import OWN
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.speakers.base import Speaker, SpeakerState
 
 RECONCILE_INTERVAL_S: Final = 2.0

@@ -13,7 +13,7 @@ from typing import Final
 
 from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
-from relevo.daemon.config.references import KeywordPath
+from relevo.daemon.config.list_references import KeywordPath
 from relevo.errors import HostError
 from relevo.host.files import run_dir
 from relevo.host.files.secret_files import read_key, read_password, read_token

@@ -7,7 +7,7 @@ from typing import Final
 from relevo.config import Compiled, PositionIndex, Severity, compile_text, exit_status, flatten
 from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import collect_host_facts
-from relevo.host.files.includes import read_included
+from relevo.host.files.read_includes import read_included
 
 BLOCKING: Final = (Severity.MISSING, Severity.FATAL)
 """Severities that prevent a start or reload."""

@@ -19,10 +19,10 @@ import msgspec
 from relevo.config import Compiled, PositionIndex, Severity
 from relevo.config.tools.lint import likely_mistakes
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.daemon.config.list_references import KeywordPath, sync_path
 from relevo.daemon.config.load_protocol import next_frame
-from relevo.daemon.config.references import KeywordPath, sync_path
 from relevo.model import Configuration
-from relevo.wire.framing import Deframer, decoder
+from relevo.wire.ipc_framing import Deframer, decoder
 
 NOT_CHECKED: Final = ModelDiagnostic(
     Severity.WARNING,
@@ -62,7 +62,7 @@ def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, sen
 
 def serve(reader: socket.socket) -> None:
     """Respond to the reader's request, if one arrives."""
-    from relevo.daemon.config.preflight import HostChecks  # imported here because the compiler does not need it
+    from relevo.daemon.config.check_host import HostChecks  # imported here because the compiler does not need it
 
     if body := next_frame(reader, Deframer()):
         request: HostCheckRequest = decoder(HostCheckRequest)(body)

@@ -1,7 +1,7 @@
 """The result of loading a configuration, and the protocol between the processes that produce it.
 
-A configuration is untrusted input: other users may write to an included file. So the ``reader`` opens files and parses nothing,
-and the ``compiler`` parses them without privileges. Each frame from the compiler starts with a type byte:
+A configuration is untrusted input: other users may write to an included file. So the ``reader_process`` opens files and parses
+nothing, and the ``compiler_process`` parses them without privileges. Each frame from the compiler starts with a type byte:
 
     reader                                  compiler
     MainFile                      ───────▶
@@ -23,7 +23,7 @@ import msgspec
 
 from relevo.model import Configuration
 from relevo.non_utf8 import encode_lossless
-from relevo.wire.framing import Deframer
+from relevo.wire.ipc_framing import Deframer
 
 LOAD_TIMEOUT_S: Final = 120.0
 """Timeout for loading a configuration: ten times what 100 000 real servers take on a slow host."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from relevo.host.files.configuration_file import is_pseudo_file
-from relevo.host.files.regular_file import nonblocking_opener
+from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model import Configuration
 from relevo.observe.config_diff import Difference
 

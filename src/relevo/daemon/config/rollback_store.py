@@ -24,7 +24,7 @@ from relevo.daemon.config.load_protocol import SourceFile, SourceFiles
 from relevo.errors import ControlError
 from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.configuration_file import MAX_CONFIGURATION
-from relevo.host.files.regular_file import nonblocking_opener
+from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model import Configuration
 from relevo.non_utf8 import decode_lossless, encode_lossless
 

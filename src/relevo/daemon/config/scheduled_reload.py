@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Final
 
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.control.requests import reload_for
+from relevo.daemon.control.request_handlers import reload_for
 from relevo.fsm.reporting import ClearProblem, Incident, raise_or_clear
-from relevo.host.files.text_encoding import as_utf_8
+from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.watched_files import FileWatcher, read_head
 from relevo.model import Configuration
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.process import ReloadSettings
 from relevo.severity import Severity
 

@@ -27,9 +27,9 @@ from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter, raise_or_clear
 from relevo.fsm.server_health import MAX_WEIGHT
 from relevo.host.files.atomic_write import write_atomically
-from relevo.host.files.regular_file import nonblocking_opener
+from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.non_utf8 import escape_line
 from relevo.observe.service_names import is_named, is_same, normalise, server_and_service
 from relevo.severity import Severity

@@ -9,7 +9,7 @@ from relevo.api.schema import Request, response_timeout_s
 from relevo.api.server import ControlServer
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.control.requests import handle
+from relevo.daemon.control.request_handlers import handle
 from relevo.errors import NoResponse
 from relevo.host.files.run_dir import SOCKET_NAME
 

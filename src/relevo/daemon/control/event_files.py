@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.host.files.regular_file import nonblocking_opener
+from relevo.host.files.open_regular_file import nonblocking_opener
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import Event, EventKind
 

@@ -10,7 +10,7 @@ import msgspec
 from relevo.daemon.component import Component, Daemon
 from relevo.daemon.control.event_files import EventFiles
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason
 from relevo.observe.event_history import MAX_OTHER_EVENTS, Event, EventKind
 

@@ -18,7 +18,7 @@ from relevo.daemon.control.event_files import EventFiles
 from relevo.model.reason import Reason, Why
 from relevo.observe.event_history import Event, EventKind, History
 from relevo.observe.explain import format_duration
-from relevo.observe.rates import INTERVAL_S, Rates
+from relevo.observe.rate_history import INTERVAL_S, Rates
 from relevo.observe.snapshot import Snapshot
 
 MAX_WAIT_S: Final = 60.0

@@ -22,7 +22,7 @@ import msgspec
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
 from relevo.daemon.discovery import ENTRY, worker
-from relevo.daemon.discovery.messages import (
+from relevo.daemon.discovery.ipc_messages import (
     DirectoryReplaced,
     ForgetSource,
     FromWorker,
@@ -41,13 +41,13 @@ from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, raise_or_clear, set_problems
 from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.secret_files import read_token
+from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_for_output
-from relevo.host.processes.scripts import prepare
 from relevo.model import Configuration
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, SourceKind, with_problem
-from relevo.model.problems import IncidentKind, Kind, Level
+from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.node.balancer.inputs import UseConfiguration
-from relevo.node.discovery.discovered import DiscoveredServers
+from relevo.node.discovery.discovered_servers import DiscoveredServers
 from relevo.observe.snapshot import SourceSnapshot
 
 MIN_UPDATE_INTERVAL_S: Final = 1.0

@@ -18,10 +18,18 @@ from pathlib import Path
 from typing import Final
 
 from relevo.daemon import sandbox
-from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.discovery import ROLE
-from relevo.daemon.discovery.messages import DirectoryReplaced, ForgetSource, ResolveNames, SourceResult, Start, Tokens, ToWorker
-from relevo.daemon.messages import Ready, Stop
+from relevo.daemon.discovery.ipc_messages import (
+    DirectoryReplaced,
+    ForgetSource,
+    ResolveNames,
+    SourceResult,
+    Start,
+    Tokens,
+    ToWorker,
+)
+from relevo.daemon.ipc_channel import AsyncChannel
+from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.discovery.base import RETRY_S, Token, Watch, sanitise_result
 from relevo.discovery.resolve_hosts import with_addresses
 from relevo.fsm.reporting import process_limits_report

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from relevo.alerts.dispatch import Dispatcher
 from relevo.alerts.fifo import Fifos
-from relevo.alerts.notify import Notifier
-from relevo.daemon.balancer.messages import ShutdownNotice
+from relevo.alerts.notify_scripts import Notifier
+from relevo.daemon.balancer.ipc_messages import ShutdownNotice
 from relevo.daemon.component import Component, Daemon
-from relevo.daemon.config import references
+from relevo.daemon.config import list_references
 from relevo.daemon.mail.pending_alerts import PendingAlerts
 from relevo.model import Configuration
 from relevo.node.balancer.inputs import UseConfiguration
@@ -43,7 +43,7 @@ class AlertsComponent(Component):
 
     def _forget_failures(self, configuration: Configuration) -> None:
         if self._notifier.has_failures:
-            self._notifier.prune_failures({script for script, _, _ in references.scripts(configuration)})
+            self._notifier.prune_failures({script for script, _, _ in list_references.scripts(configuration)})
 
     def receive(self, event: object) -> None:
         match event:

@@ -22,10 +22,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.alerts.message import Alert
-from relevo.daemon.child import Process, wait_for_exit
+from relevo.alerts.alert_texts import Alert
+from relevo.daemon.child_process import Process, wait_for_exit
 from relevo.daemon.mail import worker
-from relevo.daemon.mail.messages import (
+from relevo.daemon.mail.ipc_messages import (
     Finish,
     FromWorker,
     QueueAlert,
@@ -44,10 +44,10 @@ from relevo.host.files.secret_files import read_password
 from relevo.host.processes.fork import describe_exit
 from relevo.model import Mail
 from relevo.model.configuration import is_url
-from relevo.model.problems import MAILS, WEBHOOK_ALERTS, IncidentKind, Kind, mails_to
+from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, IncidentKind, Kind, mails_to
 from relevo.observe.snapshot import MailSnapshot
 from relevo.severity import Severity
-from relevo.wire.framing import decoder
+from relevo.wire.ipc_framing import decoder
 
 MAX_UNSTORED: Final = 25_000
 """Maximum number of alerts that wait for a mail process, which equals the size of its queue."""

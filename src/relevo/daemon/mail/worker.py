@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from relevo.alerts.message import Alert
+from relevo.alerts.alert_texts import Alert
 from relevo.daemon import sandbox
-from relevo.daemon.channel import AsyncChannel
+from relevo.daemon.ipc_channel import AsyncChannel
 from relevo.daemon.mail import ROLE
-from relevo.daemon.mail.messages import (
+from relevo.daemon.mail.ipc_messages import (
     Finish,
     QueueAlert,
     QueueCounters,
@@ -33,7 +33,7 @@ from relevo.daemon.mail.messages import (
 from relevo.errors import ConfigurationError
 from relevo.fsm.reporting import Incident, process_limits_report
 from relevo.host.processes.landlock import OWN
-from relevo.model.problems import IncidentKind
+from relevo.model.problem_kinds import IncidentKind
 from relevo.observe.snapshot import MailSnapshot
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues

@@ -13,8 +13,8 @@ from typing import Final
 
 from relevo.daemon import sandbox
 from relevo.daemon.balancer import ROLES
-from relevo.daemon.channel import pack
 from relevo.daemon.component import Daemon
+from relevo.daemon.ipc_channel import pack
 from relevo.daemon.proxy import ENTRY, ROLE
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.fsm.reporting import Reportable, process_limits_report
@@ -24,7 +24,7 @@ from relevo.host.sockets.unix_socket import private_listener
 from relevo.model import Configuration
 from relevo.planes import registry
 from relevo.planes.proxy import native_relay, worker
-from relevo.planes.proxy.messages import Unserved
+from relevo.planes.proxy.ipc_messages import Unserved
 from relevo.severity import Severity
 
 PORT_REUSE: Final = Path("/proc/sys/net/ipv4/tcp_tw_reuse")

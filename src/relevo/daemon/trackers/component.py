@@ -19,11 +19,11 @@ from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem
 from relevo.host.files import track_files
 from relevo.host.files.track_files import read_number
 from relevo.host.files.watched_files import FileWatcher
+from relevo.host.processes.resolve_script import Command, prepare, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
-from relevo.host.processes.scripts import Command, prepare, start_error
 from relevo.host.processes.track_processes import ProcessWatcher
 from relevo.model import Configuration, TrackerKind, TrackFile
-from relevo.model.problems import IncidentKind
+from relevo.model.problem_kinds import IncidentKind
 from relevo.node.balancer.effects import ServiceFound
 from relevo.node.trackers import Effect, RunScript, StopScript, Trackers, WatchFiles, WatchProcesses
 from relevo.node.vrrp.effects import SessionChanged

@@ -15,7 +15,7 @@ import msgspec
 from relevo.errors import HostError
 from relevo.fsm.reporting import ProblemLog, Reporter
 from relevo.host.sockets.vrrp_socket import RawVrrpSocket, ReceivedPacket, UdpVrrpSocket, open_socket
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.effects import CloseSocket, LimitSenders, OpenSocket, SendPacket, SocketSpec
 from relevo.node.vrrp.inputs import Input, PacketReceived, SendFailed, SocketFailed, SocketOpened
 

@@ -13,7 +13,7 @@ from relevo.fsm.reporting import Reporter, set_problems
 from relevo.host.files.key_files import Key
 from relevo.model import Configuration
 from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 
 
 def key_files(configuration: Configuration) -> tuple[str, ...]:

@@ -17,12 +17,12 @@ from typing import Any, Final
 
 from relevo.daemon.component import Daemon, StepsFuture
 from relevo.daemon.control.event_persistence import Recovered
-from relevo.daemon.messages import DryRun, Reload
+from relevo.daemon.ipc_messages import DryRun, Reload
 from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
-from relevo.daemon.vrrp.messages import FromWorker, LinkCreated, PeerHelloReceived, Start, ToWorker
+from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, PeerHelloReceived, Start, ToWorker
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import ControlError, HostError
 from relevo.fsm.reporting import ProblemLog
@@ -30,10 +30,10 @@ from relevo.host.files.key_files import read_keys
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import systemd
+from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_command
-from relevo.host.processes.scripts import prepare
 from relevo.model import Configuration
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node.balancer.hello_exchange import HelloTaken
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, PeerChanged, SessionChanged

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from relevo.daemon.component import Daemon
-from relevo.host.network.neighbours import NeighbourTable
+from relevo.host.network.neighbour_table import NeighbourTable
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.reason import Reason, Why
 from relevo.node.balancer.hello_exchange import HelloTaken

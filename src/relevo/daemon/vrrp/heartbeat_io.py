@@ -24,7 +24,7 @@ from relevo.host.files.key_files import Key
 from relevo.host.sockets.heartbeat_socket import MAX_BATCH, HeartbeatSocket
 from relevo.host.sockets.hello_socket import local_address_and_peers
 from relevo.model import Configuration
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.effects import PublishInstanceStatus
 
 RETRY_S: Final = 1.0

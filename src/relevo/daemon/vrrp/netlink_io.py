@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relevo.daemon.vrrp.messages import LinkCreated
+from relevo.daemon.vrrp.ipc_messages import LinkCreated
 from relevo.errors import HostError
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reportable
 from relevo.host.network.addresses import AddressTable
@@ -16,12 +16,12 @@ from relevo.host.network.interfaces import Interfaces, change_monitor, watch_rou
 from relevo.host.network.routes import RouteTable
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.model import Configuration
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import AddressOperationFailed, LinkFailed, NetworkState, RouteFailed
-from relevo.node.vrrp.links import links_to_observe
-from relevo.node.vrrp.routes import has_routes
+from relevo.node.vrrp.reconcile_routes import has_routes
+from relevo.node.vrrp.reconcile_virtual_links import links_to_observe
 
 
 class NetlinkIo:

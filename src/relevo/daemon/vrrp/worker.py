@@ -20,15 +20,15 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from relevo.daemon import sandbox
-from relevo.daemon.channel import VrrpChannel
 from relevo.daemon.clock import Clock
-from relevo.daemon.messages import DryRun, Ready, Reload, ReloadSteps, Stop, TakeSnapshot
+from relevo.daemon.ipc_channel import VrrpChannel
+from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Stop, TakeSnapshot
 from relevo.daemon.vrrp import ROLE
 from relevo.daemon.vrrp.advert_sockets import AdvertSockets
+from relevo.daemon.vrrp.arp_and_icmp_listeners import Listeners
 from relevo.daemon.vrrp.auth_hmac_keys import advert_keys, key_files
 from relevo.daemon.vrrp.heartbeat_io import HeartbeatIo
-from relevo.daemon.vrrp.listeners import Listeners
-from relevo.daemon.vrrp.messages import PeerHelloReceived, SnapshotResponse, Start, ToWorker
+from relevo.daemon.vrrp.ipc_messages import PeerHelloReceived, SnapshotResponse, Start, ToWorker
 from relevo.daemon.vrrp.netlink_io import NetlinkIo
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
@@ -37,17 +37,17 @@ from relevo.host import libc
 from relevo.host.files.key_files import Key, read_keys
 from relevo.host.network.addresses import AddressTable
 from relevo.host.network.interfaces import drain
-from relevo.host.network.neighbours import NeighbourTable
+from relevo.host.network.neighbour_table import NeighbourTable
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_socket import BfdSockets
 from relevo.host.sockets.garp_sender import GarpSender
 from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
+from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
 from relevo.node.recorder.ring_buffer import Memory
-from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s

@@ -23,16 +23,16 @@ from relevo.api.rate_limiter import RateLimiter
 from relevo.api.schema import Request, RequestRefusal
 from relevo.api.server import respond
 from relevo.daemon.component import Daemon
-from relevo.daemon.control.requests import handle
+from relevo.daemon.control.request_handlers import handle
 from relevo.daemon.web import ENTRY, worker
-from relevo.daemon.web.messages import ApiCall, ApiResponse, CertificateInUse, FromWorker, ToWorker
+from relevo.daemon.web.ipc_messages import ApiCall, ApiResponse, CertificateInUse, FromWorker, ToWorker
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import NoResponse
 from relevo.fsm.reporting import raise_or_clear
 from relevo.host.sockets.web_listeners import WebListeners
 from relevo.model import Configuration
 from relevo.model.certificate import Certificate
-from relevo.model.problems import Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.web import Web
 
 READ_OR_CHANGE: Final = (schema.Connections, schema.Access)

@@ -20,20 +20,20 @@ from msgspec.structs import replace
 
 from relevo.api.schema import Request, response_timeout_s
 from relevo.daemon import sandbox
-from relevo.daemon.channel import AsyncChannel, PendingRequests
-from relevo.daemon.messages import Ready, Stop
+from relevo.daemon.ipc_channel import AsyncChannel, PendingRequests
+from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.daemon.web import ROLE
-from relevo.daemon.web.messages import ApiCall, ApiResponse, CertificateInUse, ToWorker
+from relevo.daemon.web.ipc_messages import ApiCall, ApiResponse, CertificateInUse, ToWorker
 from relevo.errors import HostError, NoResponse
 from relevo.fsm.reporting import Incident, process_limits_report, raise_or_clear
 from relevo.host import libc
+from relevo.host.files.decode_bom_and_newlines import starts_with_bom
 from relevo.host.files.secret_files import read_password
-from relevo.host.files.text_encoding import starts_with_bom
 from relevo.host.files.tls_files import MAX_FILE, first_certificate
 from relevo.host.files.watched_files import read_head
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.web import Web
 
 if TYPE_CHECKING:

@@ -1,7 +1,9 @@
-"""The VRRP state machine: states, inputs and effects (``states``), the transition table (``machine``), and ``actions``."""
+"""The VRRP state machine: states, inputs and effects (``states_and_inputs``), the transition table (``machine``), and
+``actions``.
+"""
 
 from relevo.fsm.vrrp.machine import VrrpMachine
-from relevo.fsm.vrrp.states import (
+from relevo.fsm.vrrp.states_and_inputs import (
     AdvertReceived,
     AllowPreemption,
     Announce,

@@ -27,7 +27,7 @@ from relevo.fsm.preemption import Preemption, PreemptionWait
 from relevo.fsm.reporting import Incident, ProblemLog
 from relevo.fsm.vrrp import timers
 from relevo.fsm.vrrp.address_defence import AddressDefence
-from relevo.fsm.vrrp.states import (
+from relevo.fsm.vrrp.states_and_inputs import (
     AdvertReceived,
     Announce,
     ConfirmedMaster,
@@ -50,7 +50,7 @@ from relevo.fsm.vrrp.states import (
 )
 from relevo.fsm.vrrp.throttle import Throttle
 from relevo.model import VrrpInstance
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, Why, join_reasons
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
 from relevo.wire.vrrp import PRIORITY_STOP, address_rank

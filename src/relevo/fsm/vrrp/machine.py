@@ -32,7 +32,7 @@ from relevo.fsm.base import Rule, Table, find_rule, ignored
 from relevo.fsm.faults import Fault
 from relevo.fsm.preemption import PreemptionWait
 from relevo.fsm.vrrp.actions import Actions
-from relevo.fsm.vrrp.states import (
+from relevo.fsm.vrrp.states_and_inputs import (
     AdvertReceived,
     AllowPreemption,
     BeginFailover,

@@ -6,8 +6,8 @@ import os
 from typing import Final
 
 from relevo.errors import ConfigurationError
-from relevo.host.files.regular_file import NotRegularFile, open_regular
-from relevo.host.files.text_encoding import DecodedFile, InvalidText, decode_text_file
+from relevo.host.files.decode_bom_and_newlines import DecodedFile, InvalidText, decode_text_file
+from relevo.host.files.open_regular_file import NotRegularFile, open_regular
 from relevo.non_utf8 import BOM
 
 DEFAULT_CONFIGURATION: Final = "/etc/keepalived/keepalived.conf"

@@ -16,9 +16,9 @@ from typing import BinaryIO, Final
 
 import msgspec
 
+from relevo.host.files.decode_bom_and_newlines import InvalidText, decode_text_file, starts_with_bom
+from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.prefix_notation import IPV4_OFFSET, Prefix, parse_line, without_ipv4
-from relevo.host.files.regular_file import open_regular
-from relevo.host.files.text_encoding import InvalidText, decode_text_file, starts_with_bom
 from relevo.non_utf8 import encode_lossless
 
 CHUNK_BYTES: Final = 1 << 20

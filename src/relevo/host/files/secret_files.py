@@ -7,8 +7,8 @@ import stat
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.regular_file import NotRegularFile, open_regular
-from relevo.host.files.text_encoding import InvalidText, as_utf_8, plain_text
+from relevo.host.files.decode_bom_and_newlines import InvalidText, as_utf_8, plain_text
+from relevo.host.files.open_regular_file import NotRegularFile, open_regular
 
 MIN_KEY: Final = 16
 """Minimum key length in bytes: a shorter key can be brute-forced."""

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from relevo.host.files.atomic_write import write_atomically
-from relevo.host.files.regular_file import open_regular
+from relevo.host.files.open_regular_file import open_regular
 
 FORMAT: Final = 1
 """Increment this when an older release would lose or misread the stored data. A directory with a higher value is left alone."""

@@ -12,8 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.host.files.regular_file import NotRegularFile, open_regular
-from relevo.host.files.text_encoding import as_utf_8
+from relevo.host.files.decode_bom_and_newlines import as_utf_8
+from relevo.host.files.open_regular_file import NotRegularFile, open_regular
 from relevo.model import Configuration, HttpCheck
 from relevo.model.certificate import Certificate
 from relevo.model.secret import WithSecrets

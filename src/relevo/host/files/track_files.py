@@ -7,7 +7,7 @@ import stat
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.text_encoding import as_utf_8
+from relevo.host.files.decode_bom_and_newlines import as_utf_8
 from relevo.host.files.watched_files import read_head
 from relevo.model import TrackFile
 from relevo.strtol import strtol

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from relevo.host import libc
-from relevo.host.files.regular_file import open_regular
+from relevo.host.files.open_regular_file import open_regular
 
 IN_CLOSE_WRITE: Final = 0x8
 IN_MOVED_FROM: Final = 0x40

@@ -21,7 +21,7 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-from relevo.host.processes.scripts import DEFAULT_PATH
+from relevo.host.processes.resolve_script import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 
 TIMEOUT_S: Final = 10.0

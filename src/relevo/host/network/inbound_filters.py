@@ -14,7 +14,7 @@ from typing import Final
 
 from relevo.host.network.iptables import LegacyIptables
 from relevo.host.network.netlink import NETFILTER, ROUTE, dump_or_empty
-from relevo.wire import nftables, policy_rules, routes
+from relevo.wire import nftables, rtnetlink_routes, rtnetlink_rules
 
 STRICT, LOOSE = "1", "2"
 """Values of ``rp_filter`` (RFC 3704). Strict needs a return route via the ingress interface; loose needs any return route."""
@@ -73,6 +73,6 @@ def _rp_filter_modes() -> set[str]:
 
 def _any_reject_route() -> bool:
     """Whether any IPv4 route or policy rule is ``blackhole``, ``unreachable`` or ``prohibit``."""
-    requests: list[Callable[[int], bytes]] = [partial(policy_rules.list_rules, ipv6=False)]
-    requests += [partial(routes.list_reject_routes, kind=kind) for kind in routes.REJECT_TYPES]
-    return any(routes.is_reject_type(reply) for request in requests for reply in dump_or_empty(ROUTE, request))
+    requests: list[Callable[[int], bytes]] = [partial(rtnetlink_rules.list_rules, ipv6=False)]
+    requests += [partial(rtnetlink_routes.list_reject_routes, kind=kind) for kind in rtnetlink_routes.REJECT_TYPES]
+    return any(rtnetlink_routes.is_reject_type(reply) for request in requests for reply in dump_or_empty(ROUTE, request))

@@ -10,8 +10,8 @@ from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model.routes import Route, Rule
 from relevo.node.vrrp.effects import AddRoute, RemoveRoute
-from relevo.node.vrrp.routes import is_same
-from relevo.wire import policy_rules, routes
+from relevo.node.vrrp.reconcile_routes import is_same
+from relevo.wire import rtnetlink_routes, rtnetlink_rules
 from relevo.wire.netlink import Malformed, Message
 
 _NOT_FOUND_ERRORS = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
@@ -32,8 +32,8 @@ class RouteTable:
         own_rules: list[Rule] = []
         try:
             for ipv6 in (False, True):
-                own_routes += routes.decode_routes(self._list(routes.list_routes, ipv6=ipv6), names)
-                own_rules += policy_rules.decode_rules(self._list(policy_rules.list_rules, ipv6=ipv6))
+                own_routes += rtnetlink_routes.decode_routes(self._list(rtnetlink_routes.list_routes, ipv6=ipv6), names)
+                own_rules += rtnetlink_rules.decode_rules(self._list(rtnetlink_rules.list_rules, ipv6=ipv6))
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list routes: {error}") from error
         # Drop duplicates: a kernel without IPv6 may answer the request for IPv6 with the entries of IPv4.
@@ -57,10 +57,10 @@ class RouteTable:
     def _add(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.request(policy_rules.add_rule, entry)
+                self._socket.request(rtnetlink_rules.add_rule, entry)
             else:
-                self._socket.request(routes.add_route, entry, _interface_indices())
-        except routes.UnknownInterface as error:
+                self._socket.request(rtnetlink_routes.add_route, entry, _interface_indices())
+        except rtnetlink_routes.UnknownInterface as error:
             raise _failure("add", entry, f"interface {error} does not exist") from error
         except OSError as error:
             if error.errno != errno.EEXIST:
@@ -73,10 +73,10 @@ class RouteTable:
     def _remove(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.request(policy_rules.delete_rule, entry)
+                self._socket.request(rtnetlink_rules.delete_rule, entry)
             else:
-                self._socket.request(routes.delete_route, entry, _interface_indices())
-        except routes.UnknownInterface:
+                self._socket.request(rtnetlink_routes.delete_route, entry, _interface_indices())
+        except rtnetlink_routes.UnknownInterface:
             pass  # the kernel has removed the route together with its interface
         except OSError as error:
             if error.errno not in _NOT_FOUND_ERRORS:

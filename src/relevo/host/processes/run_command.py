@@ -5,7 +5,8 @@
     run_for_output             returns its standard output
     start, terminate_session   start and stop a long-running command
 
-``scripts`` finds the program and the user. The callers decide which commands run, how many at once, and what a failure means.
+``resolve_script`` finds the program and the user. The callers decide which commands run, how many at once, and what a failure
+means.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ import msgspec
 from relevo.errors import HostError
 from relevo.host import libc
 from relevo.host.processes import privileges
-from relevo.host.processes.scripts import FILE_REDIRECTION, SOCKET_REDIRECTION, Command, Identity, needs_shell
+from relevo.host.processes.resolve_script import FILE_REDIRECTION, SOCKET_REDIRECTION, Command, Identity, needs_shell
 from relevo.non_utf8 import decode_lossless, encode_lossless, escape_line
 
 KILL_AFTER_S: Final = 2.0

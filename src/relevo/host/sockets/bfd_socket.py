@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from relevo.errors import HostError
-from relevo.host.sockets.options import mark_as_network_control, opening_udp
+from relevo.host.sockets.socket_setup import mark_as_network_control, opening_udp
 from relevo.node.vrrp.effects import BfdEndpoint
 from relevo.node.vrrp.inputs import BfdReceived
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.sockets.options import mark_as_network_control, opening_udp
+from relevo.host.sockets.socket_setup import mark_as_network_control, opening_udp
 from relevo.wire import hello
 from relevo.wire.heartbeat import MAX_SIZE, PORT
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 from relevo.model import Endpoint
-from relevo.wire.unreachable import port_unreachable
+from relevo.wire.icmp_unreachable import port_unreachable
 
 
 def send_port_unreachable(client: Endpoint, local: Endpoint) -> None:

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 from typing import Final, Self
 
-from relevo.host.sockets.options import enlarge_buffer, opening_udp
 from relevo.host.sockets.socket_filter import limit_senders
+from relevo.host.sockets.socket_setup import enlarge_buffer, opening_udp
 
 BUFFER: Final = 8 << 20
 """Bytes of each socket buffer: room for some hundred thousand connections."""

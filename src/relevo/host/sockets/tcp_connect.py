@@ -18,7 +18,7 @@ from collections import deque
 from itertools import zip_longest
 from typing import Any, Final
 
-from relevo.host.sockets.openssl import system_policy
+from relevo.host.sockets.openssl_policy import system_policy
 
 NEXT_ADDRESS_S: Final = 0.25
 """Seconds before the next address of a name is tried in parallel (RFC 8305 §8, "Connection Attempt Delay")."""

@@ -16,8 +16,8 @@ from typing import Final
 import msgspec
 
 from relevo.errors import HostError
-from relevo.host.sockets.options import enlarge_buffer, mark_as_network_control, opening_udp
 from relevo.host.sockets.socket_filter import limit_senders
+from relevo.host.sockets.socket_setup import enlarge_buffer, mark_as_network_control, opening_udp
 from relevo.model.link import Link
 from relevo.node.flood_guard import SAMPLE
 from relevo.node.vrrp.effects import SocketSpec

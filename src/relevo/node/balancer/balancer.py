@@ -19,7 +19,6 @@ from relevo.fsm.pool import PoolMachine
 from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.address_index import AddressIndex
 from relevo.model.service_table import ServiceState
-from relevo.node.balancer.bgp import BgpRoutes, ServingState
 from relevo.node.balancer.effects import Effect, ReconcileTable
 from relevo.node.balancer.hello_exchange import HelloExchange, NodeHealth, StepDownReasons
 from relevo.node.balancer.inputs import (
@@ -33,7 +32,8 @@ from relevo.node.balancer.inputs import (
     UseConfiguration,
 )
 from relevo.node.balancer.plane_table import PlaneTable
-from relevo.node.balancer.services import Services
+from relevo.node.balancer.select_bgp_routes import BgpRoutes, ServingState
+from relevo.node.balancer.service_pools import Services
 from relevo.node.component import Component
 
 
@@ -98,9 +98,9 @@ class Balancer:
         return [*effects, ReconcileTable()]
 
 
-# BGP route announcement. ``bgp.BgpRoutes`` announces or withdraws routes based on a ``ServingState``, which is collected here:
-# whether the data plane is ready, responds and has each service, whether the pools have quorum and first check results, whether
-# VRRP has placed an address on another node, and whether the peers serve something else.
+# BGP route announcement. ``select_bgp_routes.BgpRoutes`` announces or withdraws routes based on a ``ServingState``, which is
+# collected here: whether the data plane is ready, responds and has each service, whether the pools have quorum and first check
+# results, whether VRRP has placed an address on another node, and whether the peers serve something else.
 
 
 PLANE_TIMEOUT_S: Final = 1.0

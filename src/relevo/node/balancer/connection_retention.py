@@ -26,7 +26,7 @@ from relevo.fsm.pool_entries import at_port
 from relevo.fsm.server_health import ServerHealth
 from relevo.model import Endpoint, Protocol, ServerMode
 from relevo.model.service_table import RetainedServers
-from relevo.node.balancer.checks import CheckKey, CheckRunner
+from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
 
 LINK_FAILURES: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
 """The failures that a broken link can also cause. A failed script is excluded: it may mean that a database is no longer the

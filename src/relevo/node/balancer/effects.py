@@ -7,10 +7,10 @@ import msgspec
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
 from relevo.model import Check
-from relevo.node.balancer.bgp import Drained, RouteChanged
-from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.flood_protection import ShieldChanged
 from relevo.node.balancer.hello_exchange import SendHello
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import PlaneReady
 

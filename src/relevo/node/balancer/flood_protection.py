@@ -16,7 +16,7 @@ import msgspec
 
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ProblemLog
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.service_table import ServiceState
 
 LOG_INTERVAL_S: Final = 60.0

@@ -11,8 +11,8 @@ from relevo.fsm.check import Result
 from relevo.model import Configuration, ServerOverride
 from relevo.model.bgp import BgpRoute
 from relevo.model.service_table import Operation, ServiceState
-from relevo.node.balancer.checks import CheckKey
 from relevo.node.balancer.hello_exchange import NodeHealth, StepDownReasons
+from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
 from relevo.wire.hello import Hello

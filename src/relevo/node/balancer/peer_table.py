@@ -18,7 +18,7 @@ import msgspec
 
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem
-from relevo.model.problems import IncidentKind, Kind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.vrrp.effects import PeerChanged
 from relevo.wire.hello import Hello
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ProblemLog, raise_or_clear
 from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.service_table import Desired, Operation, RetainedServers, ServiceState, SyncRole, SyncTask
 from relevo.model.sysctls import EXPIRE_QUIESCENT
 from relevo.node.balancer.effects import Effect, ReconcileTable
@@ -29,7 +29,7 @@ from relevo.node.balancer.flood_protection import FloodProtectionMonitor
 from relevo.node.balancer.inputs import Input, MasterInstances, PlaneFailed, TableReconciled
 from relevo.node.balancer.ipvsadm_changes import ManualChanges
 from relevo.node.balancer.reconcile_table import reconcile
-from relevo.node.balancer.services import Services
+from relevo.node.balancer.service_pools import Services
 from relevo.node.vrrp.inputs import PlaneReady
 
 MAX_NAMED: Final = 3

@@ -9,6 +9,6 @@ With the default ``max_leaving`` of 50 %:
     F                    B C D E F     The answer is deferred: only its additions are used, and a warning is logged.
     F, after a reload    F             A reload soon after the warning confirms it. A registry's is accepted after 5 minutes.
 
-``discovered`` is the entry point. It has a ``service`` for each virtual server, which consults a ``RemovalGuard`` before it
-removes servers. ``found_servers`` validates a listed server and converts it to a real server.
+``discovered_servers`` is the entry point. It has a ``service_state`` for each virtual server, which consults a ``RemovalGuard``
+before it removes servers. ``validate_servers`` validates a listed server and converts it to a real server.
 """

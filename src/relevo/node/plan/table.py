@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from relevo.model import ServiceKey
-from relevo.model.plan import Step, StepAction
+from relevo.model.reload_plan import Step, StepAction
 from relevo.model.service_table import (
     AddServer,
     AddService,

@@ -15,20 +15,20 @@ import msgspec
 
 from relevo.model.routes import Route, Rule
 from relevo.node.balancer.inputs import Input as BalancerInput
-from relevo.node.recorder import balancer, vrrp
+from relevo.node.recorder import record_balancer, record_vrrp
 from relevo.node.recorder.records import Called, Decided, Gap, Input, Record, Value
 from relevo.node.vrrp.inputs import Input as DirectorInput
 from relevo.node.vrrp.inputs import RouteFailed
 
-Decision = vrrp.Decision | balancer.Decision
+Decision = record_vrrp.Decision | record_balancer.Decision
 INPUTS: Final = {
     kind.__struct_config__.tag: kind
     for kind in (
         *get_args(DirectorInput),
         *get_args(BalancerInput),
-        vrrp.VrrpStart,
-        balancer.BalancerStart,
-        balancer.TableRead,
+        record_vrrp.VrrpStart,
+        record_balancer.BalancerStart,
+        record_balancer.TableRead,
     )
 }
 """The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format and must not change."""

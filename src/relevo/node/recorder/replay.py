@@ -20,13 +20,13 @@ from msgspec.structs import replace
 
 from relevo.fsm.events import ServerChanged
 from relevo.model.reason import Reason
-from relevo.node.balancer.bgp import RouteChanged
-from relevo.node.recorder.balancer import BalancerStart
+from relevo.node.balancer.select_bgp_routes import RouteChanged
 from relevo.node.recorder.decode_calls import Call, Decision, Segment
+from relevo.node.recorder.record_balancer import BalancerStart
+from relevo.node.recorder.record_vrrp import VrrpStart
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay_balancer import ReplayedBalancer
 from relevo.node.recorder.replay_vrrp import ReplayedEngine
-from relevo.node.recorder.vrrp import VrrpStart
 from relevo.node.vrrp.effects import InstanceChanged
 
 _DECISIONS: Final = frozenset(get_args(Decision))

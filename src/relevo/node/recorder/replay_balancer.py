@@ -37,7 +37,7 @@ from relevo.node.balancer.inputs import (
     UseConfiguration,
     UseOverrides,
 )
-from relevo.node.recorder.balancer import BalancerStart, CheckSnapshot, TableRead, as_observed
+from relevo.node.recorder.record_balancer import BalancerStart, CheckSnapshot, TableRead, as_observed
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.wire.hello import Hello
 

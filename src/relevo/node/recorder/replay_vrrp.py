@@ -14,8 +14,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from relevo.model.bfd import BfdSession
-from relevo.node.recorder.vrrp import VrrpStart
-from relevo.node.vrrp.bfd import MAX_DISCRIMINATOR, MAX_TTL
+from relevo.node.recorder.record_vrrp import VrrpStart
+from relevo.node.vrrp.bfd_sessions import MAX_DISCRIMINATOR, MAX_TTL
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.engine import assume_success
 from relevo.node.vrrp.inputs import AddressOperationFailed, BfdReceived, Input, SendFailed, SocketFailed

@@ -17,12 +17,12 @@ import msgspec
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.fsm.vrrp import State
-from relevo.model.problems import Kind, Level
+from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect, ProbeAddress
 from relevo.node.vrrp.inputs import AddressClaimed
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 
 CONFIRM_S: Final = 1.5
 """A conflict is reported if it persists for this many seconds. A previous master releases its VIPs within one second."""

@@ -20,18 +20,18 @@ from relevo.fsm.vrrp import State
 from relevo.model import Configuration
 from relevo.node.component import Component
 from relevo.node.vrrp import inputs as observation
-from relevo.node.vrrp.bfd import BfdSessions
-from relevo.node.vrrp.context import VrrpContext
+from relevo.node.vrrp.bfd_sessions import BfdSessions
+from relevo.node.vrrp.dispatch_packets import PacketReceiver
 from relevo.node.vrrp.effect_ordering import EffectBuffer
 from relevo.node.vrrp.effects import Confirm, Effect, OpenSocket
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
 from relevo.node.vrrp.inputs import AddressKey, Input, InterfaceAddress, NetworkState, ObservedAddress
-from relevo.node.vrrp.interfaces import NetworkReconciler
-from relevo.node.vrrp.receive import PacketReceiver
 from relevo.node.vrrp.reconcile_addresses import desired_addresses, removal
+from relevo.node.vrrp.reconcile_host_network import NetworkReconciler
 from relevo.node.vrrp.reevaluate_instances import InstanceEvaluator
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.tracker_values import SourceKey, TrackerValues
 from relevo.node.vrrp.unicast_peers import UnicastPeerMonitor
 from relevo.node.vrrp.virtual_routers import VirtualRouters

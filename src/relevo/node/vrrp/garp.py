@@ -12,12 +12,12 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from relevo.model.problems import IncidentKind
-from relevo.node.vrrp.context import VrrpContext
+from relevo.model.problem_kinds import IncidentKind
 from relevo.node.vrrp.effects import Effect, SendGarp
 from relevo.node.vrrp.inputs import AnnouncementFailed, InterfaceAddress, NetworkState
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 
 MAX_QUEUED: Final = 100_000
 """Maximum queue length: five for each of 20 000 addresses. Further announcements are dropped; the next burst repeats them."""

@@ -15,14 +15,14 @@ from relevo.fsm.reporting import ProblemLog
 from relevo.fsm.tracker import TrackingResult
 from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect, InstanceNoticed
-from relevo.node.vrrp.groups import update_group_state
 from relevo.node.vrrp.reconcile_addresses import with_static_last
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.sync_groups import update_group_state
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 

@@ -23,15 +23,15 @@ from relevo.fsm.reporting import Incident
 from relevo.fsm.tracker import TrackingResult, evaluate
 from relevo.fsm.vrrp import VrrpMachine
 from relevo.model import VrrpInstance
-from relevo.model.problems import IncidentKind
+from relevo.model.problem_kinds import IncidentKind
 from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_OWNER, is_link_local
 from relevo.node.vrrp.address_failures import AddressFailures
-from relevo.node.vrrp.adverts import AdvertCodec
+from relevo.node.vrrp.build_and_check_adverts import AdvertCodec
 from relevo.node.vrrp.effects import CloseSocket, Effect, OpenSocket, SendPacket, SocketSpec
 from relevo.node.vrrp.inputs import NetworkState, is_loopback_address
-from relevo.node.vrrp.links import VirtualLinks
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.reconcile_virtual_links import VirtualLinks
 from relevo.node.vrrp.tracker_values import TrackerValues
 from relevo.wire.vrrp import AdvertDropReason
 

@@ -25,10 +25,9 @@ from relevo.fsm.reporting import RaiseProblem
 from relevo.fsm.sync_group import SyncGroupMachine
 from relevo.fsm.vrrp import State
 from relevo.model import Configuration, VrrpInstance
-from relevo.model.diff import changes
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
+from relevo.model.reload_diff import changes
 from relevo.node.vrrp import inputs
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import (
     CloseSocket,
     Confirm,
@@ -41,9 +40,10 @@ from relevo.node.vrrp.effects import (
     state_name,
 )
 from relevo.node.vrrp.garp import GarpScheduler
-from relevo.node.vrrp.groups import SyncGroups
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router, identity_change
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.sync_groups import SyncGroups
 from relevo.wire.vrrp import PRIORITY_STOP
 
 

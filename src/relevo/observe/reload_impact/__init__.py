@@ -16,9 +16,9 @@ from typing import Any
 import msgspec
 
 from relevo.model import RealServer
-from relevo.model.diff import changed_fields
-from relevo.model.plan import Certainty, Consequence, Step, StepAction
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_diff import changed_fields
+from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
 from relevo.observe.reload_impact import checks
 from relevo.observe.reload_impact.change import Change, ReloadContext, Rule, unknown_impact
 from relevo.observe.reload_impact.rules import FILE_RULES, RULES

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from relevo.model import Configuration
-from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence
 from relevo.observe.snapshot import InstanceSnapshot
 
 T = TypeVar("T")

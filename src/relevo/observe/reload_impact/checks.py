@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from relevo.fsm.check import Failure, Result
 from relevo.model import Check, Configuration, Endpoint, HttpCheck, RealServer, VirtualServer
 from relevo.model.checks import AgentCheck, MiscCheck, ProbeCheck
-from relevo.model.diff import check_names
-from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_diff import check_names
+from relevo.model.reload_plan import Certainty, Consequence
 from relevo.observe.reload_impact.change import Change, ReloadContext
 
 MAX_TRIALS: Final = 64

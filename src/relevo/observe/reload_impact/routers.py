@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from relevo.model import VrrpInstance
-from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.observe.reload_impact.change import Change, ReloadContext, Rule, always, no_impact
 from relevo.observe.snapshot import InstanceSnapshot

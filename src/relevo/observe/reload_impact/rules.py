@@ -9,9 +9,9 @@ from typing import Final
 
 from relevo.model import checks as check
 from relevo.model.configuration import Configuration, Directors, DumpFiles, GlobalDefs, Mail
-from relevo.model.plan import Certainty
 from relevo.model.process import ReloadSettings
 from relevo.model.reason import Why
+from relevo.model.reload_plan import Certainty
 from relevo.model.services import RealServer, VirtualServer
 from relevo.model.trackers import Trackers
 from relevo.model.vrrp import Authentication, SyncGroup, VrrpInstance, VrrpNotify

@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Final
 
 from relevo.model import RealServer, VirtualServer
-from relevo.model.plan import Certainty, Consequence
 from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence
 from relevo.model.services import Forwarding
 from relevo.observe.reload_impact.change import Change, ReloadContext, unknown_impact
 from relevo.schedulers.remap_estimate import HASHING

@@ -3,13 +3,13 @@
 Packets are processed by the programs in ``bpf``; start reading at ``balance.h``. The Python modules fill their maps:
 
     plane              implements the data plane interface with the modules below
-    table              services and servers: map_entries, server_lists, server_slots, snat_addresses, allocator
-    instance           open maps and programs: layout, control_calls, mmap_array, syscall
-    loading            loading, pinning and upgrades: map_sizes, build, objects, libbpf, pins
-    host_integration   host setup: attach, devices, netfilter, loopback_sysctls, local_ports
+    table              services and servers: map_entries, server_lists, server_slots, snat_addresses, array_slot_allocator
+    loaded_instance    open maps and programs: layout, control_calls, mmap_array, syscall
+    load_or_adopt      loading, pinning and upgrades: map_sizes, build, object_paths, libbpf, pins
+    host_integration   host setup: attach, select_interfaces, netfilter, loopback_sysctls, fullnat_port_range
     sync_daemon        connection sync: sync_export, ring_buffer, sync_import
-    flood_protection, access_lists, prefixes    SYN challenge, per-source limits, deny and allow lists
-    connections, drop_counters                  listings and statistics
+    flood_protection, access_lists     SYN challenge, per-source limits, deny and allow lists
+    connections, drop_counters         listings and statistics
 
 ``requirements`` checks whether this host supports the data plane, without importing the rest.
 """

@@ -22,8 +22,8 @@ from msgspec.structs import replace
 
 from relevo.host.network.netlink import ROUTE, NetlinkError, request_once
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.devices import Device, devices, is_nic, no_xdp_reason, supports_xdp_redirect
-from relevo.planes.ebpf.instance import LINKS, Instance
+from relevo.planes.ebpf.loaded_instance import LINKS, Instance
+from relevo.planes.ebpf.select_interfaces import Device, devices, is_nic, no_xdp_reason, supports_xdp_redirect
 from relevo.planes.interface import PlaneEvent
 from relevo.wire import traffic_control
 

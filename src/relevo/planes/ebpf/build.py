@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.planes.build_objects import Target, build
-from relevo.planes.ebpf.objects import PROGRAMS, SOURCES, object_file
+from relevo.planes.ebpf.object_paths import PROGRAMS, SOURCES, object_file, source_file
 
 FLAGS: Final = (
     "-O2",
@@ -56,7 +56,7 @@ def _commands(program: str, target: Path) -> list[list[str]]:
     # Keep local paths out of the debug information, so that the build is reproducible.
     names = {Path.cwd(): ".", _zig(): "zig", SOURCES: "bpf"}
     renamed = [f"-ffile-prefix-map={path}={name}" for path, name in names.items() if path]
-    return [[*command, *FLAGS, *renamed, "-c", str(SOURCES / f"{program}.bpf.c"), "-o", str(target)]]
+    return [[*command, *FLAGS, *renamed, "-c", str(source_file(program)), "-o", str(target)]]
 
 
 def main() -> int:

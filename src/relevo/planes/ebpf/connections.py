@@ -8,9 +8,9 @@ from typing import Final
 
 from relevo.model import Endpoint, Protocol
 from relevo.model.service_table import Connection, ConnectionFilter
-from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Connection as Entry
 from relevo.planes.ebpf.layout import ConnectionFlag, TcpState, address_text, port_from_network, signed
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF
 from relevo.planes.ebpf.table import Table
 

@@ -18,11 +18,11 @@ from typing import Final
 
 from relevo.model import Shield
 from relevo.model.service_table import Offender, ShieldState
-from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import mask_bytes
 from relevo.planes.ebpf.mmap_array import MmapArray
-from relevo.planes.ebpf.prefixes import IPV4_OFFSET, KEY, text_of
+from relevo.planes.ebpf.prefix_map_keys import IPV4_OFFSET, KEY, text_of
 
 KEY_LIFETIME_S: Final = 3600.0
 """Seconds after which the challenge key is rotated. A client whose challenge is in progress then gets a new one."""

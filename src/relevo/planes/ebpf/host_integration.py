@@ -23,14 +23,14 @@ from relevo.host.network.netlink import ROUTE, XFRM, request_once
 from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.planes.ebpf import loopback_sysctls
 from relevo.planes.ebpf.attach import Attacher
-from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.fullnat_port_range import LocalPorts
 from relevo.planes.ebpf.layout import mapped
-from relevo.planes.ebpf.local_ports import LocalPorts
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.netfilter import NetfilterProgram
 from relevo.planes.ebpf.syscall import Map
 from relevo.planes.ebpf.table import Table
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.threads import in_thread
+from relevo.planes.run_in_thread import in_thread
 from relevo.wire import xfrm
 
 # Multicast groups of rtnetlink.

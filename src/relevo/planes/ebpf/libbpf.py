@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import PlaneError
-from relevo.planes.ebpf.objects import PROGRAMS, object_file
+from relevo.planes.ebpf.object_paths import PROGRAMS, object_file
 
 LOG_SIZE: Final = 1 << 20
 LOG_LEVEL_STATS: Final = 4

@@ -24,13 +24,13 @@ from relevo.host.network.inbound_filters import InboundFilters as HostFilters
 from relevo.host.network.netlink import NETFILTER, ROUTE
 from relevo.host.network.netlink_monitor import NetlinkMonitor
 from relevo.planes.ebpf import syscall
-from relevo.planes.ebpf.instance import LINKS, Instance
 from relevo.planes.ebpf.layout import SettingFlag
+from relevo.planes.ebpf.loaded_instance import LINKS, Instance
 from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
 from relevo.planes.ebpf.ring_buffer import RingBuffer
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.threads import in_thread
-from relevo.wire import fragments, nftables, routes
+from relevo.planes.run_in_thread import in_thread
+from relevo.wire import nftables, refragment, rtnetlink_routes
 
 PROGRAM: Final = "relevo_filters"
 NFPROTO_IPV4: Final = 2
@@ -52,7 +52,7 @@ class NetfilterProgram:
         self._firewall = HostFilters()
         self._changes = (
             NetlinkMonitor(NETFILTER, nftables.CHANGES, self._on_ruleset_change),
-            NetlinkMonitor(ROUTE, routes.IPV4_CHANGES, self._firewall.invalidate_routes),
+            NetlinkMonitor(ROUTE, rtnetlink_routes.IPV4_CHANGES, self._firewall.invalidate_routes),
         )
         self._reinjector: Reinjector | None = None
         self.attach_error = ""
@@ -203,10 +203,10 @@ class Reinjector:
                     self._send(record)
 
     def _send(self, record: bytes) -> None:
-        header, packet = record[: HEADER.size], fragments.complete_checksum(record[HEADER.size :])
+        header, packet = record[: HEADER.size], refragment.complete_checksum(record[HEADER.size :])
         (largest,) = HEADER.unpack(header)
         size = max(SMALLEST_FRAGMENT, min(largest or ETHERNET_MTU, ETHERNET_MTU))
-        for fragment in fragments.fragment_packet(packet, size, secrets.randbits(32)):
+        for fragment in refragment.fragment_packet(packet, size, secrets.randbits(32)):
             syscall.test_run(self._program, header + fragment)
 
     def close(self) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import PlaneError
-from relevo.host.network.host_network_survey import kernel_version
+from relevo.host.network.inspect_firewall_and_routing import kernel_version
 from relevo.host.processes import privileges
 from relevo.model import Forwarding, Protocol, TunnelKind
 from relevo.planes.ebpf import syscall

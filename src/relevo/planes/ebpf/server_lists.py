@@ -18,7 +18,7 @@ from ipaddress import ip_address
 from math import gcd
 from typing import Final
 
-from relevo.planes.ebpf.allocator import Allocator
+from relevo.planes.ebpf.array_slot_allocator import Allocator
 from relevo.planes.ebpf.layout import SchedulerNumber
 from relevo.planes.ebpf.map_entries import HASH_SCHEDULERS, Server, Service, known_scheduler
 from relevo.planes.ebpf.syscall import Map

@@ -19,9 +19,9 @@ from typing import Final
 
 from relevo.model import Endpoint, Forwarding, ServiceKey
 from relevo.model.service_table import ServerEntry
-from relevo.planes.ebpf.allocator import SlotAllocator
-from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
 from relevo.planes.ebpf.layout import BUCKET_SLOTS, NOWHERE, Bucket, ServerValue
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import FORWARDINGS, Server
 from relevo.planes.ebpf.mmap_array import MmapArray
 

@@ -25,7 +25,7 @@ from relevo.host.sockets.sync_socket import SyncReceiver, SyncSender, interface_
 from relevo.model.service_table import SyncPeer, SyncRole, SyncState, SyncTask
 from relevo.node.flood_guard import SAMPLE, FloodGuard
 from relevo.planes.ebpf.control_calls import SyncExport
-from relevo.planes.ebpf.instance import Instance
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.sync_export import Exporter
 from relevo.planes.ebpf.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from relevo.planes.ebpf.control_calls import SyncExport
-from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import SettingFlag
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.ring_buffer import RingBuffer
-from relevo.planes.threads import in_thread
+from relevo.planes.run_in_thread import in_thread
 
 BATCH_S: Final = 0.02
 """How long entries are collected for one batch. A crash loses the entries that are younger than this."""

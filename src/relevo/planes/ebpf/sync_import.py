@@ -20,7 +20,6 @@ import msgspec
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
 from relevo.planes.ebpf.control_calls import Outcome
-from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import (
     MAPPED,
     Connection,
@@ -32,6 +31,7 @@ from relevo.planes.ebpf.layout import (
     packed,
     port_to_network,
 )
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import PROTOCOL_OF, Server, Service
 from relevo.planes.ebpf.table import Table
 from relevo.wire import ipvs_sync

@@ -31,9 +31,8 @@ from relevo.model.service_table import (
     ServiceState,
     Traffic,
 )
-from relevo.planes.ebpf.allocator import SlotAllocator
+from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
 from relevo.planes.ebpf.flood_protection import FloodProtection
-from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import (
     MAX_SERVERS,
     ConnectionFlag,
@@ -48,6 +47,7 @@ from relevo.planes.ebpf.layout import (
     packed,
     port_to_network,
 )
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import (
     COUNTER_NAMES,
     FORWARDINGS,

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import HostError, PlaneError
-from relevo.host.network import modules
+from relevo.host.network import kernel_modules
 from relevo.host.network.generic_netlink import GenericNetlink
 from relevo.planes.errors import Kind, Refusal
 from relevo.wire import ipvs_netlink as wire
@@ -103,7 +103,7 @@ def _connect() -> GenericNetlink:
     try:
         return GenericNetlink(wire.FAMILY, wire.VERSION)
     except HostError:
-        modules.load(MODULE)
+        kernel_modules.load(MODULE)
         return GenericNetlink(wire.FAMILY, wire.VERSION)
 
 

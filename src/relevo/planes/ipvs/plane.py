@@ -48,7 +48,7 @@ from relevo.planes.ipvs import convert, sync
 from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
-from relevo.planes.threads import in_thread
+from relevo.planes.run_in_thread import in_thread
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command, Destination, Timeouts
 from relevo.wire.ipvs_proc import read_connections

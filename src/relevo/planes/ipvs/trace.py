@@ -8,8 +8,8 @@ from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import Connection, Flow, ServerEntry, ServiceState, Trace, TraceDecision
-from relevo.planes.servers import Server, folded
-from relevo.planes.table import find_connection
+from relevo.planes.user_space_server import Server, folded
+from relevo.planes.user_space_table import find_connection
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 

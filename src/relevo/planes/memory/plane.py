@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from relevo.model import Endpoint, ServiceKey
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused, RejectReason
-from relevo.planes.servers import Server, address_number
-from relevo.planes.table import Assignment, ServiceTable
 from relevo.planes.user_space import UserSpacePlane, user_space_capabilities
+from relevo.planes.user_space_server import Server, address_number
+from relevo.planes.user_space_table import Assignment, ServiceTable
 
 
 class MemoryPlane(UserSpacePlane):

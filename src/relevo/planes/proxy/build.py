@@ -1,4 +1,4 @@
-"""Compiles ``relay.c`` for each architecture in ``objects.py`` with the ``ziglang`` wheel's compiler.
+"""Compiles ``relay.c`` for each architecture in ``object_paths.py`` with the ``ziglang`` wheel's compiler.
 
 ``make bpf`` and the package build run ``python -m relevo.planes.proxy.build``. The objects link no library: they use
 the libc of the process that loads them.
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.planes.build_objects import Target, build
-from relevo.planes.proxy.objects import ARCHITECTURES, SOURCE, object_file
+from relevo.planes.proxy.object_paths import ARCHITECTURES, SOURCE, object_file
 
 COMPILE: Final = ("-c", "-O2", "-fPIC", "-Wall", "-Wextra", "-Werror")
 LINK: Final = ("-shared", "-nostdlib", "-s", "-Wl,--build-id=none")

@@ -1,6 +1,7 @@
 """The proxy engine: it owns the listeners and the connections, picks a server for each client, and times them out.
 
-The event loop is in ``loop``; ``relay`` and ``udp`` forward the data. A TCP connection passes through these methods::
+The event loop is in ``event_loop``; ``python_relay`` and ``udp`` forward the data. A TCP connection passes through these
+methods::
 
     accepted ─▶ _connect ─▶ half_closed ─▶ relay_closed
                  ▲   │
@@ -22,19 +23,19 @@ from relevo.host.processes.privileges import raise_descriptor_limit
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, RetainedServers, ServiceState, Trace
 from relevo.planes.interface import Refused, RejectReason
-from relevo.planes.proxy.keepalive import Keepalives
+from relevo.planes.proxy.detect_keepalive_probes import Keepalives
+from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.listener import REBIND_S, TcpListener
-from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.native_relay import NativeBackend
-from relevo.planes.proxy.relay import PythonBackend
+from relevo.planes.proxy.python_relay import PythonBackend
 from relevo.planes.proxy.relay_interface import MAX_TRIES, Relay, RelayBackend
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
 from relevo.planes.proxy.splice_pipes import PipePool
 from relevo.planes.proxy.udp import UdpListener
 from relevo.planes.proxy.udp_sessions import Address, Session, Sessions
-from relevo.planes.servers import Server, client_address
-from relevo.planes.table import Assignment, Service, ServiceTable
 from relevo.planes.user_space import DEFAULT_TIMEOUTS
+from relevo.planes.user_space_server import Server, client_address
+from relevo.planes.user_space_table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
 CONNECT_TIMEOUT_S: Final = 5.0

@@ -11,11 +11,11 @@ from typing import Final, Protocol
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
 from relevo.planes.interface import RejectReason
-from relevo.planes.proxy import keepalive
-from relevo.planes.proxy.loop import Loop
+from relevo.planes.proxy import detect_keepalive_probes
+from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.relay_interface import Relay, RelayBackend
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
-from relevo.planes.table import Service
+from relevo.planes.user_space_table import Service
 
 MAX_ACCEPTS: Final = 64
 """Maximum connections accepted from one listener before the others are served."""
@@ -119,7 +119,7 @@ def bound_socket(key: ServiceKey) -> socket.socket:
         if kind == socket.SOCK_STREAM:
             # Connections of a previous process stay in TIME_WAIT for a minute, and would block the bind.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            keepalive.enable(sock)  # a client may have ended its connection while another node had the VIP
+            detect_keepalive_probes.enable(sock)  # a client may have ended its connection while another node had the VIP
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)  # [::]:80 and 0.0.0.0:80 are two services
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)

@@ -1,6 +1,6 @@
 """The Python side of ``relay.c``, which copies the data of the proxy's TCP connections in this process and thread.
 
-``NativeBackend`` and ``NativeRelay`` implement the interfaces of ``relay_interface.py``; ``relay.py`` does so in Python.
+``NativeBackend`` and ``NativeRelay`` implement the interfaces of ``relay_interface.py``; ``python_relay.py`` does so in Python.
 So that one call of the library serves many connections, the two sides exchange three kinds of records:
 
     clients   C ─▶ Python   the connections that ``relevo_accept`` has accepted
@@ -20,10 +20,10 @@ import struct
 from typing import Final
 
 from relevo.model import Endpoint
-from relevo.planes.proxy.objects import ARCHITECTURES, object_file
+from relevo.planes.proxy.object_paths import ARCHITECTURES, object_file
 from relevo.planes.proxy.relay_interface import Owner
-from relevo.planes.servers import Server
-from relevo.planes.table import Assignment
+from relevo.planes.user_space_server import Server
+from relevo.planes.user_space_table import Assignment
 
 # The records, and how many of each the buffers hold. These and the states must agree with relay.c.
 _CLIENT: Final = struct.Struct("@iIQQ")  # descriptor, port, the two halves of the address

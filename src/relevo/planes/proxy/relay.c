@@ -1,5 +1,5 @@
 /*
- * The native relay of the proxy data plane: it copies data between connected pairs in its own epoll loop, as relay.py does.
+ * The native relay of the proxy data plane: it copies data between connected pairs in its own epoll loop, as python_relay.py does.
  *
  * Python accepts, schedules and times out connections; see native_relay.py. Everything runs in the caller's thread. Sockets are
  * registered once, edge-triggered: a flow copies data until the kernel has no more, and an event is only a hint to try.

@@ -1,4 +1,4 @@
-"""The interface between the engine and its TCP relay backends: ``relay`` in Python, and ``native_relay`` in C."""
+"""The interface between the engine and its TCP relay backends: ``python_relay`` in Python, and ``native_relay`` in C."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import socket
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from relevo.planes.servers import Server
-from relevo.planes.table import Assignment
+from relevo.planes.user_space_server import Server
+from relevo.planes.user_space_table import Assignment
 
 MAX_TRIES: Final = 3
 """Servers tried for one connection before the client is rejected."""

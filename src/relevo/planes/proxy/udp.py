@@ -23,13 +23,13 @@ from relevo.model import Endpoint
 from relevo.model import Protocol as Transport
 from relevo.model.service_table import Connection
 from relevo.planes.interface import RejectReason
+from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.listener import bound_socket
-from relevo.planes.proxy.loop import Loop
 from relevo.planes.proxy.relay_interface import MAX_TRIES
 from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
 from relevo.planes.proxy.udp_sessions import SHORT_FLOW_DATAGRAMS, Address, Session, Sessions
-from relevo.planes.servers import Server, address_number
-from relevo.planes.table import Assignment, Service, ServiceTable
+from relevo.planes.user_space_server import Server, address_number
+from relevo.planes.user_space_table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
 MAX_BATCH: Final = 64
@@ -90,7 +90,7 @@ class UdpListener:
             self.socket = None
 
     def _on_event(self, session: Session | None, mask: int) -> None:
-        """Queue a readable socket until the end of the batch, when new sockets may be opened (``loop.py``)."""
+        """Queue a readable socket until the end of the batch, when new sockets may be opened (``event_loop.py``)."""
         if not self._readable:
             self.loop.defer(self._serve)
         self._readable.append(session)

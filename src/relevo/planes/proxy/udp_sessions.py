@@ -20,10 +20,10 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
-from relevo.planes.proxy.loop import Loop
-from relevo.planes.servers import Server
-from relevo.planes.table import Assignment, ServiceTable
+from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.user_space import DEFAULT_TIMEOUTS
+from relevo.planes.user_space_server import Server
+from relevo.planes.user_space_table import Assignment, ServiceTable
 
 SHORT_FLOW_DATAGRAMS: Final = 2
 """Maximum datagrams each way in a short UDP flow: resolvers send their A and AAAA queries together."""

@@ -17,7 +17,7 @@ from typing import Final
 from relevo.host import libc
 from relevo.model import Endpoint
 from relevo.planes.proxy.engine import Engine
-from relevo.planes.proxy.messages import (
+from relevo.planes.proxy.ipc_messages import (
     Apply,
     DropConnections,
     ListConnections,
@@ -31,7 +31,7 @@ from relevo.planes.proxy.messages import (
     pack,
 )
 from relevo.planes.proxy.udp_sessions import Address
-from relevo.wire.framing import Deframer
+from relevo.wire.ipc_framing import Deframer
 
 READ_SIZE: Final = 1 << 16
 ICMP_ERRORS_PER_S: Final = 200

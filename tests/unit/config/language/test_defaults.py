@@ -15,13 +15,13 @@ import msgspec
 import pytest
 
 from relevo.config import Diagnostics, compile_text
-from relevo.config.language.cursor import Cursor, Rejected
+from relevo.config.language.argument_cursor import Cursor, Rejected
 from relevo.config.language.defaults import default_of, default_owners, defaults_of
 from relevo.config.language.inheritance import plan_of
-from relevo.config.language.reference import PLACEHOLDER, entry, explain
+from relevo.config.language.keyword_reference import PLACEHOLDER, entry, explain
 from relevo.config.language.registry import Block, Keyword, SupportLevel
-from relevo.config.root import ROOT
-from relevo.config.text.tree import parse
+from relevo.config.root_block import ROOT
+from relevo.config.text.parse_tree import parse
 from relevo.daemon import balancer, vrrp
 from relevo.web import access_control
 from tests.unit.config.test_corpus import blocks

@@ -9,10 +9,10 @@ from itertools import product
 import pytest
 
 from relevo.config import Diagnostics, compile_text
-from relevo.config.language.cursor import Cursor, Rejected
-from relevo.config.root import ROOT
-from relevo.config.text.tree import parse
-from relevo.config.tools.pair import generate_peer
+from relevo.config.language.argument_cursor import Cursor, Rejected
+from relevo.config.root_block import ROOT
+from relevo.config.text.parse_tree import parse
+from relevo.config.tools.generate_peer_config import generate_peer
 from tests.unit.config.test_corpus import blocks
 
 NUMBERS = ("9" * 5000, "٣", "1_000", "0x1", "-1", "1e400")

@@ -5,19 +5,19 @@ import msgspec
 import pytest
 
 from relevo.config import Diagnostics, Severity
-from relevo.config.language.arguments import Argument, entries, integer, text, word_list
-from relevo.config.language.cursor import Cursor
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, entries, integer, text, word_list
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import evaluate, in_braces, read
-from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
 from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, added_in
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
-from relevo.config.root import ROOT
+from relevo.config.root_block import ROOT
 from relevo.config.services import checkers
 from relevo.config.services.checks import CHECK_TYPES
 from relevo.config.services.keywords import REAL_SERVER
+from relevo.config.text.parse_tree import Statement, parse
 from relevo.config.text.tokenizer import Line
-from relevo.config.text.tree import Statement, parse
 from relevo.model import Check
 from tests.unit.config.compile_shortcuts import INSTANCE, compiled, with_globals, with_server, with_service
 from tests.unit.config.test_corpus import blocks

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from relevo.daemon.balancer import component as access_files
-from relevo.daemon.balancer.messages import PlaneResponse, ReadAccess
+from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
 from relevo.errors import NoResponse
 from relevo.fsm.reporting import RaiseProblem, Reportable
 from relevo.host.files import prefix_lists
 from relevo.model import GlobalDefs
 from relevo.model.access_lists import Access, AccessPart
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 
 
 def raised_problems(settings: GlobalDefs, call: access_files.Call) -> list[RaiseProblem]:

@@ -11,9 +11,9 @@ import msgspec
 
 from relevo.config import compile_text
 from relevo.daemon.balancer.component import BalancerComponent
-from relevo.daemon.balancer.messages import FromWorker, UseOverrides
+from relevo.daemon.balancer.ipc_messages import FromWorker, UseOverrides
 from relevo.daemon.balancer.worker import BalancerWorker
-from relevo.daemon.bgp.messages import SpeakerReport
+from relevo.daemon.bgp.ipc_messages import SpeakerReport
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.events import QuorumChanged
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer

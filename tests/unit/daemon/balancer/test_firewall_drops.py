@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from relevo.api import schema
-from relevo.planes.proxy.client import ProxyPlane
+from relevo.planes.proxy.control_client import ProxyPlane
 from tests.unit.in_process_daemon import FIRST, RunningDaemon, service
 
 

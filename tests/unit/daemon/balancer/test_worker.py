@@ -13,21 +13,21 @@ import pytest
 
 from relevo.api.schema import Table, TableAnswer
 from relevo.daemon.balancer import ROLES
-from relevo.daemon.balancer.messages import Start
+from relevo.daemon.balancer.ipc_messages import Start
 from relevo.daemon.balancer.plane_calls import change_table
 from relevo.daemon.balancer.worker import BalancerWorker, PendingReload, serve
-from relevo.daemon.bgp.messages import SpeakerReport
-from relevo.daemon.messages import Reload, ReloadSteps, Stop
+from relevo.daemon.bgp.ipc_messages import SpeakerReport
+from relevo.daemon.ipc_messages import Reload, ReloadSteps, Stop
 from relevo.errors import PlaneError
 from relevo.host import libc
 from relevo.host.files.tls_files import TlsFiles
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServiceKey, VirtualServer
 from relevo.model.bgp import Bgp, BgpRoute
-from relevo.model.plan import StepAction
 from relevo.model.process import PlaneAtStop
+from relevo.model.reload_plan import StepAction
 from relevo.model.service_table import AddService, EditService, Operation, ServiceEntry
-from relevo.node.balancer.bgp import BgpRoutes
 from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.balancer.select_bgp_routes import BgpRoutes
 from relevo.node.plan.balancer import BalancerBefore
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.planes.errors import Kind

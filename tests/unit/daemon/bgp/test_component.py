@@ -6,12 +6,12 @@ import pytest
 
 from relevo.daemon.bgp import component as module
 from relevo.daemon.bgp.component import BgpComponent
-from relevo.daemon.bgp.messages import AnnounceRoutes, ExpectRoutes, SpeakerReport, StaleRoutesCleared
+from relevo.daemon.bgp.ipc_messages import AnnounceRoutes, ExpectRoutes, SpeakerReport, StaleRoutesCleared
 from relevo.daemon.worker_component import WorkerGivenUp
 from relevo.errors import HostError
 from relevo.model import Configuration
 from relevo.model.bgp import Announcement, Bgp, BgpRoute, RoutingDaemon
-from relevo.node.balancer.bgp import RouteChanged
+from relevo.node.balancer.select_bgp_routes import RouteChanged
 from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
 
 ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")

@@ -5,10 +5,10 @@ import socket
 
 import pytest
 
-from relevo.daemon.bgp.messages import AnnounceRoutes, FromWorker, SpeakerReport, ToWorker
+from relevo.daemon.bgp.ipc_messages import AnnounceRoutes, FromWorker, SpeakerReport, ToWorker
 from relevo.daemon.bgp.worker import BgpWorker
-from relevo.daemon.channel import AsyncChannel
-from relevo.daemon.messages import Stop
+from relevo.daemon.ipc_channel import AsyncChannel
+from relevo.daemon.ipc_messages import Stop
 from relevo.errors import SpeakerRefusal
 from relevo.fsm.events import Log
 from relevo.model.bgp import BgpRoute

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.config import load_protocol, reader
-from relevo.daemon.config.candidate import load_async
-from relevo.daemon.config.preflight import HostChecks
+from relevo.daemon.config import load_protocol, reader_process
+from relevo.daemon.config.check_host import HostChecks
+from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from tests.unit.in_process_daemon import RunningDaemon
 
@@ -54,7 +54,7 @@ def test_pitfalls_and_host_warnings_have_positions_and_pass_strict(tmp_path: Pat
     assert ("file:2:" in strict_warning, "vrrp_strict drops every packet" in strict_warning) == (True, True)
     assert ("file:5:" in missing, "nonesuch0" in missing) == (True, True)
     assert (read.error, read.blocking, read.status, read.ignored_errors) == ("", "", 0, "")
-    assert reader.load_in_child(str(tmp_path / "file"), None, strict=True).diagnostics == ()
+    assert reader_process.load_in_child(str(tmp_path / "file"), None, strict=True).diagnostics == ()
 
 
 @pytest.mark.parametrize("fault", [lambda _: time.sleep(3600), lambda _: os._exit(1)], ids=["hangs", "dies"])
@@ -62,7 +62,7 @@ def test_failed_host_check_process_loses_only_its_diagnostics(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[HostChecks], None]
 ) -> None:
     monkeypatch.setattr(HostChecks, "run_in_daemon", fault)
-    monkeypatch.setattr(reader, "HOST_CHECK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(reader_process, "HOST_CHECK_TIMEOUT_S", 0.1)
     read = read_strictly(tmp_path)
     assert (read.error, read.blocking, len(read.configuration.vrrp_instances)) == ("", "", 1)
     assert ["could not check" in finding for finding in read.diagnostics] == [True, False]

@@ -16,10 +16,10 @@ import pytest
 
 from relevo import config
 from relevo.config import Compiled
-from relevo.daemon.config import compiler, load_protocol, reader
-from relevo.daemon.config.candidate import load_async
+from relevo.daemon.config import compiler_process, load_protocol, reader_process
 from relevo.daemon.config.compile_file import compile_file
-from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.config.reader_process import load_in_child
+from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from relevo.errors import ConfigurationError
 from tests.unit.planes.proxy.harness import wait_until
@@ -100,7 +100,7 @@ def test_compiler_preloads_all_lazy_imports() -> None:
         for node in (inner for function in functions for inner in ast.walk(function)):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 late.add(node.module if isinstance(node, ast.ImportFrom) else node.names[0].name)
-    assert late <= {*compiler.COMPILER.modules}
+    assert late <= {*compiler_process.COMPILER.modules}
 
 
 def test_compiler_crash_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,24 +109,24 @@ def test_compiler_crash_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_compiler_memory_exhaustion_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compiler, "MAX_MEMORY", resource.getpagesize() * (1 << 16))
+    monkeypatch.setattr(compiler_process, "MAX_MEMORY", resource.getpagesize() * (1 << 16))
     in_the_compiler(monkeypatch, lambda: len(b"x" * (1 << 40)))
     assert "exited with status 1" in read(EXAMPLE).error
 
 
 def test_load_times_out_and_the_reader_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reader, "LOAD_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(reader_process, "LOAD_TIMEOUT_S", 0.5)
     started = []
-    begin = reader.fork_reader
+    begin = reader_process.fork_reader
 
     def note(*arguments: Any, **named: Any) -> tuple[int, socket.socket]:
         pid, sock = begin(*arguments, **named)
         started.append(pid)
         return pid, sock
 
-    monkeypatch.setattr(reader, "fork_reader", note)
+    monkeypatch.setattr(reader_process, "fork_reader", note)
     in_the_compiler(monkeypatch, lambda: time.sleep(3600))
-    assert read(EXAMPLE) is reader.TIMED_OUT
+    assert read(EXAMPLE) is reader_process.TIMED_OUT
     assert started
     wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in started), "the end of the reader")
 
@@ -137,12 +137,12 @@ def test_fork_failure_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> tuple[int, socket.socket]:
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
-    monkeypatch.setattr(reader, "fork_connected", refuse)
+    monkeypatch.setattr(reader_process, "fork_connected", refuse)
     options = Options(str(EXAMPLE), Path(), Path())
     for found in (read(EXAMPLE), asyncio.run(load_async(str(EXAMPLE), options))):
         assert found.error == "cannot start the configuration reader process: Resource temporarily unavailable"
 
 
 def test_invalid_compiler_result_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compiler, "encode", lambda value: b"\xc1")
+    monkeypatch.setattr(compiler_process, "encode", lambda value: b"\xc1")
     assert "protocol error" in read(EXAMPLE).error or "sent an invalid result" in read(EXAMPLE).error

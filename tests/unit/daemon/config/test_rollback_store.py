@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.config.candidate import load_async
 from relevo.daemon.config.load_protocol import LoadResult, SourceFiles
-from relevo.daemon.config.reader import load_in_child
+from relevo.daemon.config.reader_process import load_in_child
 from relevo.daemon.config.rollback_store import RollbackStore
+from relevo.daemon.config.validate_candidate import load_async
 from relevo.daemon.options import Options
 from relevo.errors import ControlError
 

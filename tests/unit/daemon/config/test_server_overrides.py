@@ -17,7 +17,7 @@ from relevo.errors import ControlError
 from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reportable
 from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
 from relevo.model.discovery import Discovery, Source, SourceKind
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 
 NAME = "[192.0.2.1]:tcp:80"
 

@@ -18,10 +18,10 @@ WORKER = """
 import asyncio, socket, sys, threading
 from relevo.daemon import sandbox
 from relevo.daemon.discovery import worker
-from relevo.daemon.discovery.messages import FromWorker, SourceResult, Start
+from relevo.daemon.discovery.ipc_messages import FromWorker, SourceResult, Start
 from relevo.model import Endpoint
 from relevo.model.discovery import Source, SourceKind
-from relevo.wire.framing import Deframer, decoder
+from relevo.wire.ipc_framing import Deframer, decoder
 
 def receive(sock, sources):
     frames, decode = Deframer(), decoder(FromWorker)

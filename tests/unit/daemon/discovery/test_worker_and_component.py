@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 from relevo.config import compile_text
-from relevo.daemon.channel import AsyncChannel
 from relevo.daemon.discovery import component
 from relevo.daemon.discovery.component import DiscoveryComponent
-from relevo.daemon.discovery.messages import FromWorker, SourceResult, Tokens, ToWorker
+from relevo.daemon.discovery.ipc_messages import FromWorker, SourceResult, Tokens, ToWorker
 from relevo.daemon.discovery.worker import DiscoveryWorker, _directories
-from relevo.daemon.messages import Stop
+from relevo.daemon.ipc_channel import AsyncChannel
+from relevo.daemon.ipc_messages import Stop
 from relevo.fsm.events import Log
 from relevo.model.discovery import FoundServer, Source, SourceKind
 from tests.unit.daemon.fake_daemon import FakeDaemon, until

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from relevo.alerts.message import Alert
+from relevo.alerts.alert_texts import Alert
 from relevo.alerts.spool import Spool
-from relevo.daemon import child, sandbox
+from relevo.daemon import child_process, sandbox
 from relevo.daemon.mail import ROLE
 from relevo.daemon.mail import pending_alerts as mailboxes
 from relevo.daemon.mail import worker as mailer
@@ -88,7 +88,7 @@ async def arrives_and_logs(directory: Path, line: str) -> None:
 
 
 def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    fork, refused = child.fork_connected, []
+    fork, refused = child_process.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
         if not refused:
@@ -96,7 +96,7 @@ def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.Monkey
             raise BlockingIOError(11, "Resource temporarily unavailable")
         return fork(*how)
 
-    monkeypatch.setattr(child, "fork_connected", refuse_once)
+    monkeypatch.setattr(child_process, "fork_connected", refuse_once)
 
     run(lambda: arrives_and_logs(tmp_path, "mail process failed to start (Resource temporarily unavailable): retrying in 0.05 s"))
 

@@ -12,9 +12,9 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from relevo.alerts.alert_texts import StoredAlert
 from relevo.alerts.mail import DefaultSender
-from relevo.alerts.message import StoredAlert
-from relevo.daemon.mail.messages import Finish, QueueAlert, QueueCounters, Settings, Stored
+from relevo.daemon.mail.ipc_messages import Finish, QueueAlert, QueueCounters, Settings, Stored
 from relevo.daemon.mail.worker import Mailer
 from relevo.model import Endpoint, Mail
 from tests.unit.alerts.smtp import ADDRESS, settings

@@ -9,10 +9,10 @@ from typing import Any, cast
 
 import pytest
 
-from relevo.daemon.channel import VrrpChannel
-from relevo.daemon.messages import DryRun, Reload
+from relevo.daemon.ipc_channel import VrrpChannel
+from relevo.daemon.ipc_messages import DryRun, Reload
 from relevo.daemon.vrrp import worker as module
-from relevo.daemon.vrrp.messages import Start, ToWorker
+from relevo.daemon.vrrp.ipc_messages import Start, ToWorker
 from relevo.daemon.vrrp.netlink_io import NetlinkIo
 from relevo.daemon.vrrp.worker import VrrpWorker
 from relevo.errors import HostError

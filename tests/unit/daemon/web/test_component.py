@@ -13,7 +13,7 @@ import pytest
 from relevo.api import schema
 from relevo.daemon.web import component as module
 from relevo.daemon.web.component import MAX_CALLS, WebComponent, rejection_reason
-from relevo.daemon.web.messages import ApiCall, CertificateInUse
+from relevo.daemon.web.ipc_messages import ApiCall, CertificateInUse
 from relevo.model import Configuration, PlaneTimeouts, ServerMode
 from relevo.model.certificate import Certificate
 from relevo.model.web import Web

@@ -14,7 +14,7 @@ from relevo.host.files import host_facts
 from relevo.host.files.atomic_write import remove_pid_file, write_atomically, write_pid_file
 from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import routing_tables
-from relevo.host.files.includes import read_included
+from relevo.host.files.read_includes import read_included
 from relevo.host.files.run_dir import directory_of_daemon
 from relevo.host.files.secret_files import MAX_KEY, MIN_KEY, read_key, read_password, read_token
 from relevo.host.files.track_files import read_number

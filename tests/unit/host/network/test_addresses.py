@@ -12,7 +12,7 @@ import pytest
 
 from relevo.errors import HostError
 from relevo.host.network.addresses import AddressTable
-from relevo.host.network.host_network_survey import kernel_version
+from relevo.host.network.inspect_firewall_and_routing import kernel_version
 from relevo.host.network.local_addresses import local_addresses, local_networks
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.wire import rtnetlink

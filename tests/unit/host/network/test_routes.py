@@ -17,7 +17,7 @@ from relevo.model.link import Link
 from relevo.node.vrrp.effects import AddRoute, RemoveRoute
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
 from relevo.node.vrrp.reconcile_addresses import static_network
-from relevo.node.vrrp.routes import RouteReconciler, is_same
+from relevo.node.vrrp.reconcile_routes import RouteReconciler, is_same
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 

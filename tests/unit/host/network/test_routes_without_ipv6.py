@@ -9,8 +9,8 @@ import pytest
 from relevo.host.network.netlink import NetlinkError, NetlinkSocket
 from relevo.host.network.routes import RouteTable
 from relevo.model.routes import Route, Rule
-from relevo.wire import policy_rules
-from relevo.wire import routes as wire
+from relevo.wire import rtnetlink_routes as wire
+from relevo.wire import rtnetlink_rules
 from relevo.wire.netlink import Message, messages
 
 ROUTE = Route(destination="10.1.0.0/16", kind="blackhole", scope=0)
@@ -20,10 +20,10 @@ RULE = Rule(priority=7, source="10.0.0.1/32", table=5)
 @pytest.mark.parametrize("refusal", [errno.EAFNOSUPPORT, errno.EOPNOTSUPP, 0], ids=["EAFNOSUPPORT", "EOPNOTSUPP", "returns IPv4"])
 def test_ipv4_routes_are_listed_once_without_ipv6(monkeypatch: pytest.MonkeyPatch, refusal: int) -> None:
     def answer(_: NetlinkSocket, request: bytes, number: int) -> list[Message]:
-        if refusal and request in (wire.list_routes(number, ipv6=True), policy_rules.list_rules(number, ipv6=True)):
+        if refusal and request in (wire.list_routes(number, ipv6=True), rtnetlink_rules.list_rules(number, ipv6=True)):
             raise NetlinkError(refusal)
         of_routes = request in (wire.list_routes(number, ipv6=False), wire.list_routes(number, ipv6=True))
-        return list(messages(wire.add_route(number, ROUTE, {}) if of_routes else policy_rules.add_rule(number, RULE)))
+        return list(messages(wire.add_route(number, ROUTE, {}) if of_routes else rtnetlink_rules.add_rule(number, RULE)))
 
     monkeypatch.setattr(NetlinkSocket, "exchange", answer)
     table = RouteTable()

@@ -14,7 +14,7 @@ from relevo.host.network.netlink import NetlinkError
 from relevo.host.network.virtual_links import VirtualLinks
 from relevo.model import LinkKind, VirtualLink
 from relevo.node.vrrp.effects import AddLink, RemoveLink, SetLinkDown, SetLinkUp
-from relevo.node.vrrp.links import is_same
+from relevo.node.vrrp.reconcile_virtual_links import is_same
 from relevo.wire import rtnetlink
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]

@@ -19,8 +19,8 @@ import pytest
 from relevo.host import libc
 from relevo.host.processes import privileges
 from relevo.host.processes import run_command as module
+from relevo.host.processes.resolve_script import Command, Identity, find_identity, prepare, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command, run_for_output, use_pidfd_watcher
-from relevo.host.processes.scripts import Command, Identity, find_identity, prepare, start_error
 from relevo.model import GlobalDefs, Script
 from relevo.non_utf8 import decode_lossless
 from tests.forked import in_child

@@ -31,9 +31,9 @@ from relevo.model import (
     VrrpInstance,
 )
 from relevo.model.checks import AgentCheck, BfdCheck, CheckTiming, FileCheck, MiscCheck
-from relevo.model.diff import CheckName
-from relevo.model.plan import StepAction
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
+from relevo.model.reload_diff import CheckName
+from relevo.model.reload_plan import StepAction
 from relevo.model.service_table import (
     AddServer,
     AddService,

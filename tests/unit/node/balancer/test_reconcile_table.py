@@ -17,7 +17,7 @@ from relevo.model.service_table import (
     Traffic,
 )
 from relevo.node.balancer.reconcile_table import reconcile
-from relevo.planes.table import ServiceTable
+from relevo.planes.user_space_table import ServiceTable
 from tests.unit.planes.tables import KEY, OTHER, at, entry, name_of, server
 
 

@@ -15,7 +15,6 @@ from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
 from relevo.model.link import Link
 from relevo.model.service_table import EditServer
-from relevo.node.balancer.bgp import RouteChanged, WithholdReason
 from relevo.node.balancer.inputs import (
     DrainRoutes,
     HelloReceived,
@@ -24,14 +23,15 @@ from relevo.node.balancer.inputs import (
     TableReconciled,
     UseConfiguration,
 )
+from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
 from relevo.node.plan.vrrp import dry_run_vrrp
-from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
 from relevo.node.recorder.decode_calls import Segment
+from relevo.node.recorder.record_balancer import BalancerRecorder, BalancerStart
+from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
 from relevo.node.recorder.recorder import PAUSE_S
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, replay
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.recorder.vrrp import VrrpRecorder, VrrpStart
 from relevo.node.vrrp.effects import InstanceChanged, OpenSocket, PeerChanged, SessionChanged
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import (
@@ -163,7 +163,7 @@ def test_oversized_snapshot_is_reported_and_decisions_are_still_recorded() -> No
 def test_recorder_error_does_not_crash_the_master(monkeypatch: pytest.MonkeyPatch) -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(Observation(TrackerKind.FILE, 1, "half a surrogate \udc80"), 1.0)
-    monkeypatch.setattr("relevo.node.recorder.vrrp.snapshot", lambda *_: 1 // 0)
+    monkeypatch.setattr("relevo.node.recorder.record_vrrp.snapshot", lambda *_: 1 // 0)
     recorded.node.begin(2.0)
     recorded.node.expire(5.0)
     recorded.node.receive(Confirmed(), 5.0)

@@ -3,7 +3,7 @@
 import pytest
 
 from relevo.model import VirtualAddress
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node.vrrp.inputs import InterfaceAddress
 from relevo.sim.host import Host
 from tests.sim.test_segment import VIP, Cluster

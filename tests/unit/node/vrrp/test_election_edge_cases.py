@@ -4,7 +4,7 @@ import pytest
 
 from relevo.fsm.vrrp import State
 from relevo.model import Authentication, AuthenticationType, VirtualAddress
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.vrrp import PeerLimits
 from relevo.node.vrrp.inputs import Stalled
 from relevo.wire import vrrp as wire

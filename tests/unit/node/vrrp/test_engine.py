@@ -58,7 +58,7 @@ from relevo.node.vrrp.inputs import (
     StopRequested,
     Synced,
 )
-from relevo.node.vrrp.interfaces import LinkDelays
+from relevo.node.vrrp.reconcile_host_network import LinkDelays
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 from relevo.wire import ah, auth_hmac, bfd, rtnetlink

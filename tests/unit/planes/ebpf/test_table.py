@@ -19,8 +19,8 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.planes.ebpf.instance import Instance
 from relevo.planes.ebpf.layout import SchedulerNumber
+from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.map_entries import HASH_SCHEDULERS
 from relevo.planes.ebpf.table import Table
 from relevo.planes.errors import Kind, Refusal

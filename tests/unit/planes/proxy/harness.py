@@ -33,7 +33,7 @@ from relevo.model.service_table import (
 )
 from relevo.planes.interface import Refused
 from relevo.planes.proxy import native_relay, worker
-from relevo.planes.proxy.client import ProxyPlane
+from relevo.planes.proxy.control_client import ProxyPlane
 
 VIRTUAL = "127.0.40.1"
 SERVERS = "127.0.41."

@@ -5,7 +5,7 @@ import pytest
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteServer, ServerEntry, ServiceEntry
 from relevo.planes.proxy.engine import Engine
-from relevo.planes.table import ServiceTable
+from relevo.planes.user_space_table import ServiceTable
 from tests.unit.complexity import grows_linearly
 
 SERVER = ServerEntry(endpoint=Endpoint("127.0.0.1", 9))

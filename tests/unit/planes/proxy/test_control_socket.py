@@ -16,10 +16,10 @@ import pytest
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, ServerEntry, ServiceEntry
-from relevo.planes.proxy.client import ProxyPlane
+from relevo.planes.proxy.control_client import ProxyPlane
 from relevo.planes.proxy.engine import SPARE_DESCRIPTORS
-from relevo.planes.proxy.messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack
-from relevo.wire.framing import LENGTH_SIZE, MAX_BODY, body_size
+from relevo.planes.proxy.ipc_messages import Apply, ListConnections, Observe, Reply, decode_reply, encode, pack
+from relevo.wire.ipc_framing import LENGTH_SIZE, MAX_BODY, body_size
 from tests.unit.planes.proxy.harness import (
     Backend,
     ProxyProcess,
@@ -230,7 +230,7 @@ def test_invalid_reply_raises_plane_error_and_next_call_reconnects(tmp_path: Pat
 
 
 def test_request_timeout_raises_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from relevo.planes.proxy import client
+    from relevo.planes.proxy import control_client as client
 
     monkeypatch.setattr(client, "TIMEOUT_S", 0.05)
 

@@ -14,8 +14,8 @@ import pytest
 
 from relevo.model import Endpoint, PlaneTimeouts, Protocol, ServiceKey
 from relevo.model.service_table import AddServer, AddService, DeleteService, ServerEntry, ServiceEntry, ServiceState
+from relevo.planes.proxy.detect_keepalive_probes import IDLE_BEFORE_COUNT_S
 from relevo.planes.proxy.engine import CONNECT_TIMEOUT_S, MOVED_VIP_IDLE_S, Engine
-from relevo.planes.proxy.keepalive import IDLE_BEFORE_COUNT_S
 from relevo.planes.user_space import DEFAULT_TIMEOUTS
 from tests.conftest import program, shell
 from tests.unit.planes.proxy.harness import (

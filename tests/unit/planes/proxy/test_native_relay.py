@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from relevo.planes.proxy import native_relay
-from relevo.planes.proxy.objects import ARCHITECTURES, object_file
+from relevo.planes.proxy.object_paths import ARCHITECTURES, object_file
 from tests.unit.planes.proxy.harness import library_of
 
 

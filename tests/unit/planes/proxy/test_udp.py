@@ -10,7 +10,7 @@ import pytest
 
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import DeleteService
-from relevo.planes.proxy.messages import Unserved, pack
+from relevo.planes.proxy.ipc_messages import Unserved, pack
 from tests.unit.planes.proxy.harness import SERVERS, DatagramBackend, ProxyProcess, closed_port_server, wait_until
 
 UDP = Protocol.UDP

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import text
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import text
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword
 from relevo.config.services.checks import CONNECT_PORT, CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity

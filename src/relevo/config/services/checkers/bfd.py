@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import boolean, text
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import boolean, text
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import CheckType, CommonSettings, from_server, register
 from relevo.config.text.diagnostics import Severity

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import Argument, words_for
-from relevo.config.language.cursor import Cursor
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, words_for
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.model.checks import RECORD_TYPES, CheckTiming, DnsCheck

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import Argument, text
-from relevo.config.language.cursor import Cursor
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, text
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import ASSEMBLED, Block, Keyword
 from relevo.config.services.checks import CheckType, CommonSettings, register
 from relevo.config.text.diagnostics import Severity

@@ -26,11 +26,11 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from relevo.config.language.arguments import MAX_UINT, Argument, boolean, flag, host_name, integer
-from relevo.config.language.cursor import Cursor, is_decimal
+from relevo.config.language.argument_cursor import Cursor, is_decimal
+from relevo.config.language.argument_types import MAX_UINT, Argument, boolean, flag, host_name, integer
+from relevo.config.language.block_values import Fields
 from relevo.config.language.defaults import default_of
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.no_effect_keywords import ONE_OR_MORE_WORDS, no_effect
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, from_server, register, timing

@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
-from relevo.config.language.arguments import flag, script, user, whole_seconds
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import flag, script, user, whole_seconds
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.fields import Fields
+from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block
 from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.model.checks import CheckTiming, PingCheck

@@ -24,9 +24,9 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import text
+from relevo.config.language.argument_types import text
+from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.fields import Fields
 from relevo.config.language.inheritance import NO_BLOCKS, plan_of
 from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, bind_to, connect_to, register, timing

@@ -27,9 +27,8 @@ from relevo.fsm import vrrp
 from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, HEARTBEAT_INTERVAL_S, SHORTEST_LOSS_S, PeerLiveness
 from relevo.fsm.split_brain_arbitration import Precedence, outranks
 from relevo.fsm.vrrp import State
-from relevo.model.problems import IncidentKind
+from relevo.model.problem_kinds import IncidentKind
 from relevo.model.reason import Reason, Why
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.heartbeat.fast_adverts import FastAdverts
@@ -40,6 +39,7 @@ from relevo.node.vrrp.heartbeat.quorum_and_fencing import QuorumAndFencing
 from relevo.node.vrrp.heartbeat.reachability_probe import ReachabilityProber
 from relevo.node.vrrp.heartbeat.sync_group_failover import SyncGroupFailover
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire.heartbeat import MAX_INSTANCES
 

@@ -17,12 +17,12 @@ from typing import ClassVar, Final
 from relevo.fsm import vrrp
 from relevo.fsm.base import earliest
 from relevo.fsm.vrrp import State
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.heartbeat.peers import HeartbeatPeers
 from relevo.node.vrrp.inputs import AddressClaimed
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 FAST_DURATION_S: Final = 0.5

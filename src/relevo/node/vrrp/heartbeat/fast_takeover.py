@@ -19,12 +19,12 @@ from typing import NamedTuple
 
 from relevo.fsm.vrrp import ConfirmedMaster, State
 from relevo.model.reason import Reason, Why
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.heartbeat.peers import HeartbeatPeers, PeerInstance
 from relevo.node.vrrp.heartbeat.quorum_and_fencing import QuorumAndFencing
 from relevo.node.vrrp.heartbeat.reachability_probe import ReachabilityProber
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 
 
 class TakeoverDecision(NamedTuple):

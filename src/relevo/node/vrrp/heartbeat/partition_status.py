@@ -21,14 +21,14 @@ from relevo.fsm.heartbeat import Liveness
 from relevo.fsm.reporting import set_problems
 from relevo.fsm.split_brain_arbitration import Precedence, precedence
 from relevo.fsm.vrrp import State
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect, PublishInstanceStatus
 from relevo.node.vrrp.heartbeat.peers import HeartbeatPeers, PeerInstance
 from relevo.node.vrrp.heartbeat.quorum_and_fencing import QuorumAndFencing
 from relevo.node.vrrp.heartbeat.reachability_probe import ReachabilityProber
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.heartbeat import InstanceStatus, Reachability
 
 

@@ -21,11 +21,11 @@ from relevo.fsm.base import earliest
 from relevo.fsm.faults import Fault, FaultKind
 from relevo.fsm.heartbeat import Liveness, PeerLiveness
 from relevo.fsm.reporting import ClearProblem, RaiseProblem, raise_or_clear
-from relevo.model.problems import Kind, Level
-from relevo.node.vrrp.context import VrrpContext
+from relevo.model.problem_kinds import Kind, Level
 from relevo.node.vrrp.effects import Effect, Fence
 from relevo.node.vrrp.heartbeat.reachability_probe import Host, ReachabilityProber
 from relevo.node.vrrp.inputs import Fenced
+from relevo.node.vrrp.shared_context import VrrpContext
 
 STARTUP_GRACE_S: Final = 0.5
 """Seconds that nodes get to exchange heartbeats after a start or a reload."""

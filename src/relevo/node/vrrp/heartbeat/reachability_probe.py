@@ -19,9 +19,9 @@ from typing import ClassVar, Final
 import msgspec
 
 from relevo.model import VrrpInstance
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect, ListNeighbours, ProbeAddress
 from relevo.node.vrrp.inputs import AddressClaimed, NeighboursListed
+from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.heartbeat import InstanceStatus, Reachability
 
 PROBE_INTERVAL_S: Final = 0.015

@@ -17,11 +17,11 @@ from typing import Final
 from relevo.fsm import vrrp
 from relevo.fsm.split_brain_arbitration import Precedence, precedence
 from relevo.fsm.vrrp import State
-from relevo.node.vrrp.context import VrrpContext
 from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.heartbeat.partition_status import PartitionStatus
 from relevo.node.vrrp.heartbeat.peers import HeartbeatPeers
 from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 
 MIN_FAILOVER_INTERVAL_S: Final = 600.0

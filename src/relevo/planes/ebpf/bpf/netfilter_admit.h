@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * The host's firewall (nftables, iptables) checks every new connection, and rechecks a UDP flow about once a second. The packet
- * goes up the kernel's stack unchanged, and a program after the firewall (filters.bpf.c) takes it out again. That program cannot
+ * goes up the kernel's stack unchanged, and a program after the firewall (netfilter.bpf.c) takes it out again. That program cannot
  * send packets, so the packet returns to TC in exactly one of two ways:
  *
  *   at once   A copy is queued on lo and arrives next. It is forwarded if the program has admitted the original by then.

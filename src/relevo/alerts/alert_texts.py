@@ -1,0 +1,153 @@
+"""The texts of alerts, for email and webhooks: a subject, one sentence between ``=>`` and ``<=``, and the reason.
+
+Users filter their email by subject, so subjects never change, and those that keepalived also sends match it exactly.
+``StoredAlert.reason`` extracts the reason from the body by the prefix of its line.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Final
+
+import msgspec
+
+from relevo.model.active_problem import Condition
+
+_BODIES: Final = {
+    "MASTER": "is now owning VRRP VIPs",
+    "BACKUP": "is no longer owning VRRP VIPs",
+    "FAULT": "is in fault: no longer owning VRRP VIPs",
+    "STOP": "is stopping",
+    "DELETED": "was removed by a reload",
+}
+_ADMIN_CAUSES: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
+"""Pseudo check names for changes that an administrator caused (``fsm.pool``), and their wording in an alert."""
+_PROBLEM_SUBJECTS: Final = {
+    "nothing_configured": "has no virtual router, server or route: this node does nothing",
+    "reload_refused": "was refused at the last reload: the former one counts",
+    "former_in_use": "is not in use, and the next reload or restart reads it",
+    "file_faulty": "has errors, and is used in part only",
+    "not_in_force": "is not in force",
+    "process_silent": "does not answer",
+    "process_limited": "does not run as it should",
+    "state_not_kept": "cannot be written: a restart would lose orders and alerts",
+    "state_not_read": "has what the daemon may not read",
+    "orders_lost": "has orders that cannot be read: their servers may be in service",
+    "list_faulty": "has wrong lines",
+    "web_fails": "fails: dashboard, API and metrics may not answer",
+    "flapping": "comes and goes",
+    "tracker_fails": "has a tracker that fails",
+    "two_masters": "may have two masters",
+    "adverts_cut": "has adverts that do not arrive, and beats alone decide",
+    "beats_cut": "runs, but beats fail, and adverts alone decide",
+    "not_fenced": "is lost and not fenced: this node does not take over",
+    "address_taken": "is this node's own address, and another host's too",
+    "router_id_shared": "has the virtual_router_id of another cluster",
+    "bfd_shut_down": "is shut down, and its last verdict counts",
+    "cannot_send": "cannot reach its neighbours",
+    "adverts_flood": "hears a flood of adverts",
+    "clocks_differ": "may soon drop the signed adverts of its peer",
+    "kernel_refuses": "is refused by the kernel",
+    "directors_differ": "has other services than this node",
+    "sync_fails": "fails: a takeover would lose connections",
+    "sync_incomplete": "is not complete: a takeover now would lose connections",
+    "plane_failed": "fails: nothing new is forwarded",
+    "plane_limited": "does not do all that the file asks for",
+    "check_not_run": "cannot run: nobody looks at what it guards",
+    "source_unusable": "gives no usable answer",
+    "everybody_denied": "lets nobody in",
+    "sources_limited": "refuses sources above their limits",
+    "certificate_ends": "must be replaced",
+    "routes_fail": "cannot be told what to announce",
+    "route_unheard": "is announced to nobody",
+    "alerts_stuck": "do not leave",
+    "alerts_lost": "are refused, and lost",
+    "notify_failed": "has a script that failed",
+    "pipe_fails": "gets no events to its reader",
+}
+"""The published email subjects by problem kind. Mail filters match them, so they do not follow ``Kind.sentence``."""
+
+
+class Alert(msgspec.Struct, frozen=True):
+    """The subject, without the ``router_id`` prefix, and the body of an email."""
+
+    subject: str
+    body: str
+
+
+class StoredAlert(msgspec.Struct, frozen=True):
+    """A queued alert. ``at`` is its Unix time, and ``identification`` its Message-ID in every attempt (RFC 5322 §3.6.4).
+
+    ``recipient`` is the only recipient that has not received it yet; empty means all recipients.
+    """
+
+    at: float
+    subject: str
+    body: str
+    identification: str
+    recipient: str = ""
+
+    @property
+    def when(self) -> datetime:
+        """The time, in the local time zone."""
+        return datetime.fromtimestamp(self.at, UTC).astimezone()
+
+    @property
+    def reason(self) -> str:
+        return next((line.removeprefix("Reason: ") for line in self.body.splitlines() if line.startswith("Reason: ")), "")
+
+
+def _body(sentence: str, reason: str = "") -> str:
+    return f"=> {sentence} <=\n\nReason: {reason}" if reason else f"=> {sentence} <="
+
+
+def vrrp_alert(kind: str, name: str, state: str, reason: str = "") -> Alert:
+    """Return the alert for a transition of an instance or group; ``kind`` is ``Instance`` or ``Group``."""
+    transition = {"STOP": "Stopping", "DELETED": "Deleted"}.get(state, f"Entering {state} state")
+    return Alert(f"VRRP {kind} {name} - {transition}", _body(f"VRRP {kind} {_BODIES[state]}", reason))
+
+
+def address_conflict_alert(name: str, reason: str) -> Alert:
+    return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host is using the VRRP VIPs", reason))
+
+
+def server_alert(service: str, server: str, up: bool, check: str, reason: str) -> Alert:
+    if check in _ADMIN_CAUSES:  # no check has failed or succeeded
+        sentence = f"{_ADMIN_CAUSES[check]} has {'put it into' if up else 'taken it out of'} service"
+    else:
+        sentence = f"{check.replace('_', ' ')} {'succeeded' if up else 'failed'} on service"
+    return Alert(f"Realserver {server} of virtual server {service} - {'UP' if up else 'DOWN'}", _body(sentence, reason))
+
+
+def quorum_alert(service: str, up: bool, quorum: int, hysteresis: int, weight: int) -> Alert:
+    """Return the alert for a quorum change of a virtual server, with the threshold and the live ``weight``."""
+    if up:
+        gained = f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight}"
+        return Alert(f"Virtualserver {service} - UP", _body(gained))
+    lost = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight}"
+    return Alert(f"Virtualserver {service} - DOWN", _body(lost))
+
+
+def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
+    if announced:
+        return Alert(f"BGP route {prefix} - ANNOUNCED", _body("This node may receive traffic for the prefix"))
+    return Alert(f"BGP route {prefix} - WITHDRAWN", _body("This node no longer attracts traffic for the prefix", reason))
+
+
+def peer_alert(name: str, up: bool, reason: str) -> Alert:
+    if up:
+        return Alert(f"Director {name} - HEARD", _body("The peer is reachable and can take over again", reason))
+    return Alert(f"Director {name} - SILENT", _body("The peer is unreachable and may not take over if this node fails", reason))
+
+
+def condition_alert(condition: Condition, *, raised: bool) -> Alert:
+    problem = f"{condition.subject} {_PROBLEM_SUBJECTS.get(condition.kind, condition.kind.sentence)}"
+    if not raised:
+        return Alert(f"Problem OVER - {problem}", _body(f"Problem cleared: {condition}"))
+    steps = "".join(f"\n{step}" for step in (condition.ask, condition.advice) if step)
+    reason = f"Reason: {condition.reason}\n" if condition.reason else ""
+    return Alert(f"Problem {condition.level.upper()} - {problem}", f"=> {condition} <=\n\n{reason}{steps}")
+
+
+def stopping_alert(service: str) -> Alert:
+    return Alert(f"Virtualserver {service} - DOWN", _body("Shutting down"))

@@ -1,0 +1,203 @@
+"""Messages between the balancer process and the supervisor."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, Trace, TraceReport
+from relevo.daemon.bgp.ipc_messages import SpeakerReport
+from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
+from relevo.fsm.check import Result
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.reporting import Reportable
+from relevo.host.files.tls_files import TlsFiles
+from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model.access_lists import AccessListSummary, AccessPart
+from relevo.model.checks import ProbeCheck
+from relevo.model.service_table import SyncState
+from relevo.node.balancer.effects import ServerFound, ServiceFound
+from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.hello_exchange import HelloTaken, NodeHealth, StepDownReasons
+from relevo.node.balancer.inputs import DrainRoutes, Input, MasterInstances, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
+from relevo.node.vrrp.effects import LocalAddresses, PeerChanged
+from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
+from relevo.observe.snapshot import BalancerSnapshot
+
+
+class Start(msgspec.Struct, frozen=True):
+    """The initial state of a balancer process.
+
+    ``local`` holds the VIPs on this node (``None`` without VRRP), ``masters`` the instances in MASTER state, ``observed`` the
+    tracker values that checks use, and ``overrides`` the overrides. ``withdrawn`` is true if the routes were withdrawn on
+    request. ``removed`` holds the services that reloads have removed, and is ``None`` when the daemon starts.
+    """
+
+    configuration: Configuration
+    plane_reason: str = ""
+    local: frozenset[str] | None = None
+    masters: frozenset[str] = frozenset()
+    observed: tuple[Observation, ...] = ()
+    overrides: tuple[ServerOverride, ...] = ()
+    withdrawn: bool = False
+    removed: frozenset[ServiceKey] | None = None
+    step_down: StepDownReasons = StepDownReasons()
+    """Needed in the very first hello, because the new master may be waiting for it."""
+    restored: RestoredState | None = None
+
+    def inputs(self) -> Iterator[Input]:
+        """Yield the inputs that restore the previous worker's state. They must precede the first configuration."""
+        yield MasterInstances(self.masters)
+        yield from self.observed
+        yield UseOverrides(self.overrides)
+        yield self.step_down
+        if self.restored is not None:
+            yield self.restored
+        if self.local is not None:
+            yield LocalAddresses(self.local, frozenset())
+        if self.withdrawn:
+            yield DrainRoutes(gone=True)
+
+
+# -- from the balancer ------------------------------------------------------------------------------------------------
+
+
+class ShutdownNotice(msgspec.Struct, frozen=True, tag=True):
+    """The balancer is stopping. ``services`` maps each ``omega`` service to its live servers, whose down notifiers must run."""
+
+    services: dict[str, tuple[str, ...]]
+
+
+class ResultsChanged(msgspec.Struct, frozen=True, tag=True):
+    """Changes to ``Services.results``. The supervisor keeps a copy for the next worker."""
+
+    changed: tuple[tuple[CheckKey, Result], ...]
+    removed: tuple[CheckKey, ...]
+
+
+class SnapshotResponse(Response, frozen=True, tag=True):
+    snapshot: BalancerSnapshot
+
+
+class PlaneResponse(Response, frozen=True, tag=True):
+    """Response to ``PlaneCall``. ``total`` counts synced connections; ``invalid_lines`` describes errors in a prefix list."""
+
+    total: int = 0
+    invalid_lines: str = ""
+    connections: ConnectionList | None = None
+    access: AccessListSummary | None = None
+    trace: TraceReport | None = None
+    sync: SyncState | None = None
+    table: TableAnswer | None = None
+    error: str = ""
+
+
+class DryRunResults(Response, frozen=True, tag=True):
+    """Response to ``DryRunChecks``: the result of each check, or ``None`` for a check that did not finish in time."""
+
+    results: tuple[Result | None, ...]
+
+
+class RunCheck(msgspec.Struct, frozen=True, tag=True):
+    """Run the command of a real server's MISC_CHECK with index ``check``. The response is ``CheckEnded``."""
+
+    number: int
+    service: str
+    server: str
+    check: int
+
+
+class CancelCheck(msgspec.Struct, frozen=True, tag=True):
+    number: int
+
+
+FromWorker = (
+    Ready
+    | Reportable
+    | ServerChanged
+    | ServerFound
+    | QuorumChanged
+    | ServiceFound
+    | PlaneReady
+    | RouteChanged
+    | ShieldChanged
+    | PeerChanged
+    | HelloTaken
+    | Drained
+    | Synced
+    | ShutdownNotice
+    | ResultsChanged
+    | SnapshotResponse
+    | PlaneResponse
+    | ReloadSteps
+    | DryRunResults
+    | RunCheck
+    | CancelCheck
+)
+
+# -- to the balancer --------------------------------------------------------------------------------------------------
+
+
+class PlaneRestarted(msgspec.Struct, frozen=True, tag=True):
+    """The data plane's process was restarted, and its table is empty."""
+
+
+class CompleteSync(msgspec.Struct, frozen=True, tag_field="command", tag="completesync"):
+    """Sync every connection to the peers now."""
+
+
+class CheckEnded(msgspec.Struct, frozen=True, tag=True):
+    """Response to ``RunCheck``. ``status`` is the exit status, -1 if the command was killed, or ``None`` if it cannot run."""
+
+    number: int
+    status: int | None
+    reason: str = ""
+    attempted: bool = True
+    """False if the command was not run because this node is temporarily out of resources."""
+
+
+class DryRunChecks(msgspec.Struct, frozen=True, tag=True):
+    """Run the checks of a planned configuration once, with its certificates."""
+
+    number: int
+    checks: tuple[ProbeCheck, ...]
+    tls_files: TlsFiles
+
+
+class ReadAccess(msgspec.Struct, frozen=True, tag_field="command", tag="readaccess"):
+    chunk: AccessPart
+
+
+PlaneRequest = Connections | Access | Trace | Table | Sync | CompleteSync | ReadAccess
+
+
+class PlaneCall(msgspec.Struct, frozen=True, tag=True):
+    """A data plane request from a control socket client or a planned failover. The response is ``PlaneResponse``."""
+
+    number: int
+    request: PlaneRequest
+
+
+ToWorker = (
+    PlaneCall
+    | CheckEnded
+    | DrainRoutes
+    | SpeakerReport
+    | UseConfiguration
+    | UseOverrides
+    | Observation
+    | TakeSnapshot
+    | Reload
+    | TlsFiles
+    | DryRun
+    | DryRunChecks
+    | Stop
+    | LocalAddresses
+    | MasterInstances
+    | NodeHealth
+    | StepDownReasons
+    | PlaneRestarted
+)

@@ -1,0 +1,132 @@
+"""Runs MISC_CHECK commands for the sandboxed balancer. A request identifies a check; the configuration supplies the command."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from relevo.daemon.balancer.ipc_messages import CancelCheck, CheckEnded, RunCheck
+from relevo.errors import HostError
+from relevo.fsm.reporting import Reporter, raise_or_clear
+from relevo.host.processes.resolve_script import Command, prepare, start_error
+from relevo.host.processes.run_command import CommandResult, Outcome, run_command
+from relevo.model import Configuration, Script
+from relevo.model.checks import MiscCheck
+from relevo.model.problem_kinds import Kind
+from relevo.model.reload_diff import check_names
+
+STARTS_AT_ONCE: Final = 4
+"""Number of commands that are started before the supervisor yields to other work."""
+MAX_RUNS_PER_CHECK: Final = 2
+"""Concurrent commands per check: one may still be ending because a reload changed the check."""
+MAX_RUNNING: Final = 256
+"""Maximum number of concurrent commands. Further commands wait."""
+RESOURCE_ERRORS: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
+"""Errors that indicate a shortage of processes, memory or file descriptors."""
+
+
+class MiscCommands:
+    """Runs the commands. ``send`` sends results to the balancer; ``report`` reports commands that cannot run."""
+
+    def __init__(self, send: Callable[[CheckEnded], None], report: Reporter) -> None:
+        self._send = send
+        self._report = report
+        self._defaults = Configuration().global_defs
+        self._checks: dict[tuple[str, str, int], MiscCheck] = {}
+        self._running: dict[int, asyncio.Task[None]] = {}
+        self._starting = asyncio.Semaphore(STARTS_AT_ONCE)
+        self._slots = asyncio.Semaphore(MAX_RUNNING)
+        self._unusable: set[str] = set()
+
+    def configure(self, configuration: Configuration) -> None:
+        self._defaults = configuration.global_defs
+        self._checks = {
+            (service.name, str(server.endpoint), name.number): check
+            for service in configuration.virtual_servers
+            for server in service.real_servers
+            for name, check in check_names(server)
+            if isinstance(check, MiscCheck)
+        }
+        scripts = {_name(check.script): check.script for check in self._checks.values()}
+        for name in self._unusable - scripts.keys():
+            self._report_problem(name, "")
+        for script in scripts.values():  # report problems now: the first run may be a minute away
+            self._prepared(script)
+
+    def handle(self, request: RunCheck | CancelCheck) -> None:
+        number = request.number
+        if isinstance(request, CancelCheck):
+            if number in self._running:
+                self._running[number].cancel()
+            return
+        check = self._checks.get((request.service, request.server, request.check))
+        if check is None:  # a reload has just removed it
+            self._send(CheckEnded(number, None, "the check is no longer configured"))
+            return
+        if len(self._running) >= MAX_RUNS_PER_CHECK * len(self._checks):  # only a compromised balancer requests this many
+            self._send(CheckEnded(number, None, "too many check commands are running", attempted=False))
+            return
+        task = asyncio.create_task(self._run(number, check), name=f"check {request.server}")
+        self._running[number] = task
+        task.add_done_callback(partial(self._forget, number))  # also called if the task is cancelled before it starts
+
+    def cancel_all(self) -> None:
+        """Cancel all commands after the balancer has died. The next worker restarts its request numbers."""
+        for task in self._running.values():
+            task.cancel()
+        self._running.clear()
+
+    async def stop(self) -> None:
+        """Cancel all commands, and wait until they have ended."""
+        running = list(self._running.values())
+        self.cancel_all()
+        if running:
+            await asyncio.wait(running)
+
+    async def _run(self, number: int, check: MiscCheck) -> None:
+        command = self._prepared(check.script)
+        if command is None:
+            self._send(CheckEnded(number, None, "the command cannot run"))
+            return
+        async with self._slots:
+            result = await run_command(
+                command.argv, timeout_s=check.timeout_s, identity=command.identity, starting=self._starting
+            )
+        self._send(_response(number, result))
+
+    def _forget(self, number: int, task: asyncio.Task[None]) -> None:
+        if self._running.get(number) is task:  # a restarted balancer reuses numbers from 1
+            del self._running[number]
+
+    def _prepared(self, script: Script) -> Command | None:
+        """Return the command for a script, or ``None`` if it cannot run."""
+        try:
+            command = prepare(script, self._defaults)
+            problem = start_error(command)
+        except HostError as error:
+            problem = str(error)
+        self._report_problem(_name(script), problem)
+        return None if problem else command
+
+    def _report_problem(self, script: str, problem: str) -> None:
+        if bool(problem) != (script in self._unusable):
+            self._unusable ^= {script}
+            why = problem and f"{problem}. Its real servers are treated as up, as in keepalived"
+            self._report(raise_or_clear(Kind.CHECK_NOT_RUN, script, why, ask="relevo check"))
+
+
+def _name(script: Script) -> str:
+    return f"MISC_CHECK {script.argv[0]}"
+
+
+def _response(number: int, result: CommandResult) -> CheckEnded:
+    match result.outcome:
+        case Outcome.EXITED:
+            return CheckEnded(number, result.number, result.reason)
+        case Outcome.NOT_STARTED:
+            return CheckEnded(number, None, result.reason, attempted=result.number not in RESOURCE_ERRORS)
+        case _:
+            return CheckEnded(number, -1, result.reason)

@@ -1,0 +1,308 @@
+"""Checks a configuration against this host: interfaces, addresses, users, scripts, files, and data plane support.
+
+    $ relevo check keepalived.conf
+    keepalived.conf:2:15: warning: interface eth7 of vrrp_instance 'VI_1' does not exist on this host
+        2 |     interface eth7
+          |               ^^^^
+        = hint: the instance stays in FAULT until the interface appears; --offline skips this check
+
+The compiler does no I/O, so it cannot run these checks. ``relevo check --offline`` skips them, for another host's file.
+"""
+
+from __future__ import annotations
+
+import grp
+import pwd
+from ipaddress import ip_address
+from typing import Final
+
+from relevo.config import Compiled, PositionIndex, Severity
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.config.tools.own_addresses import own_addresses
+from relevo.daemon.config import list_references
+from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_files, check_prefix_lists, permission_note
+from relevo.errors import HostError, PlaneError
+from relevo.host.network.interfaces import Interfaces
+from relevo.host.network.local_addresses import local_addresses, local_networks
+from relevo.host.processes.resolve_script import needs_shell, prepare, start_error
+from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Script
+from relevo.model.script import DEFAULT_USER
+
+LOOKUP_TIMEOUT_S: Final = 3.0
+
+
+class Preflight:
+    """Adds the host checks' diagnostics to the compiler's. ``positions`` supplies their source positions."""
+
+    def __init__(self, compiled: Compiled, positions: PositionIndex, file: str) -> None:
+        self._compiled, self._positions, self._file = compiled, positions, file
+        self.plane = compiled.configuration.global_defs.plane  # after ``run``, the data plane that "auto" selects on this host
+
+    def run(self) -> None:
+        model = self._compiled.configuration
+        checks = HostChecks(model, list_references.sync_path(model, self._positions))
+        checks.run()
+        self.plane = checks.plane
+        for diagnostic in checks.diagnostics:
+            diagnostic.add_to(self._compiled.diagnostics, self._positions, self._file)
+
+
+class HostChecks:
+    """Checks a model against this host. A user is waiting, so each check imports its dependencies only if it is needed."""
+
+    def __init__(self, model: Configuration, sync_path: list_references.KeywordPath) -> None:
+        self.model = model
+        self.diagnostics: list[ModelDiagnostic] = []
+        self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
+        self._sync_path = sync_path
+
+    def run(self) -> None:
+        self.run_in_daemon()
+        self._check_regexes()
+        self._check_mail_server()
+        self.diagnostics += check_prefix_lists(self.model)
+
+    def run_in_daemon(self) -> None:
+        """Run the checks that are safe in the daemon: root parses no regex or prefix list, and a reload must not wait for DNS."""
+        self._check_interfaces()
+        self._check_scripts()
+        self._check_certificates()
+        self._check_own_addresses()
+        self.diagnostics += check_files(self.model)
+        if self._uses_data_plane():
+            self._check_data_plane()
+
+    def _add(self, severity: Severity, message: str, hint: str, *path: str) -> None:
+        """Add a diagnostic at the position of ``path``, whose last element is a keyword."""
+        self._add_at(path, severity, message, hint, path[-1])
+
+    def _add_at(self, path: list_references.KeywordPath, severity: Severity, message: str, hint: str, keyword: str) -> None:
+        self.diagnostics.append(ModelDiagnostic(severity, message, hint, path, keyword))
+
+    # -- interfaces and scripts --------------------------------------------------------------------------------
+
+    def _check_interfaces(self) -> None:
+        interfaces = Interfaces()
+        namespace = self.model.global_defs.processes.net_namespace  # that namespace's interfaces are not visible from here
+        for interface in list_references.interfaces(self.model, self._sync_path):
+            if "$" in interface.name:  # an undefined variable is left unexpanded
+                message = f"{interface.owner}: '{interface.name}' contains an undefined variable"
+                hint = "define the variable before this line, or write the interface name"
+            elif not namespace and interfaces.find(interface.name) is None:
+                message = f"interface {interface.name} of {interface.owner} does not exist on this host"
+                hint = f"{interface.if_missing}; {OFFLINE_HINT}"
+            else:
+                continue
+            self._add_at(interface.path, Severity.WARNING, message, hint, interface.keyword)
+        interfaces.close()
+
+    def _check_scripts(self) -> None:
+        """Report the users that do not exist, and the scripts that cannot run, each once."""
+        defaults = self.model.global_defs
+        missing_default = _missing_identity(defaults.script_user, defaults.script_group)
+        if missing_default:
+            message = f"{missing_default} of script_user does not exist on this host: scripts cannot run"
+            hint = f"create it, or specify another one; {OFFLINE_HINT}"
+            self._add(Severity.WARNING, message, hint, "global_defs", "script_user")
+        inspected: set[Script] = set()
+        runs_without_user = False
+        for script, keyword, path in list_references.scripts(self.model):
+            if script in inspected or (missing_default and not script.user):
+                continue
+            inspected.add(script)
+            if self._check_script(script, keyword, path) and not (script.user or defaults.script_user):
+                runs_without_user = True
+        if runs_without_user and defaults.enable_script_security and _missing_identity(DEFAULT_USER, ""):
+            # keepalived never ran these scripts (get_default_script_user), so they start running after the migration.
+            message = (
+                f"user '{DEFAULT_USER}' does not exist on this host: scripts run as the daemon's user; keepalived ignores them"
+            )
+            self._add(Severity.WARNING, message, "specify their user with script_user", "global_defs", "enable_script_security")
+
+    def _check_script(self, script: Script, keyword: str, path: list_references.KeywordPath) -> bool:
+        """Report a script that cannot run or has no ``#!`` line. Return whether it can run."""
+        owner = path[0] if path[0] in ("global_defs", "bgp") else f"{path[0]} '{path[1]}'"
+        try:
+            program = _runnable_program(script, self.model.global_defs)
+        except HostError as error:
+            self._add_at(path, Severity.WARNING, f"{keyword} of {owner} cannot run: {error}", OFFLINE_HINT, keyword)
+            return False
+        if needs_shell(program):
+            # A keepalived built without libmagic, such as Debian's, fails to start it and treats that as a success.
+            message = f"{keyword} of {owner} has no #! line: Relevo runs it with sh, but some keepalived builds do not run it"
+            self._add_at(path, Severity.NOTE, message, "test it with sh, and add #!/bin/sh as its first line", keyword)
+        return True
+
+    # -- health checks -----------------------------------------------------------------------------------------
+
+    def _check_regexes(self) -> None:
+        """Report each invalid regular expression of the HTTP checks once."""
+        expressions: dict[tuple[str, tuple[str, ...]], list_references.KeywordPath] = {}
+        for check, path in list_references.checks(self.model):
+            for url in check.urls if isinstance(check, HttpCheck) else ():
+                if url.regex:
+                    expressions.setdefault((url.regex, url.regex_options), path)
+        if not expressions:
+            return
+        from relevo.host import pcre
+
+        for expression, path in expressions.items():
+            try:
+                pcre.pattern(*expression)
+            except HostError as error:
+                hint = error.hint or "see pcre2pattern(3)"
+                self._add_at(path, Severity.ERROR, f"{error}: the check always fails", hint, "regex")
+
+    def _check_certificates(self) -> None:
+        """Report the files of the ``SSL`` block that cannot be used."""
+        if not any(isinstance(check, HttpCheck) and check.tls for check, _ in list_references.checks(self.model)):
+            return
+        from relevo.host.files.tls_files import read_tls_files
+        from relevo.probes.tls import TlsContexts
+
+        tls = self.model.tls
+        for file in filter(None, (tls.authorities, tls.certificate, tls.key)):
+            if note := permission_note(file, ("SSL",)):
+                self.diagnostics.append(note)
+                return
+        for problem in TlsContexts(read_tls_files(self.model)).problems:
+            self._add(Severity.WARNING, f"SSL: {problem}", f"provide files in PEM format; {OFFLINE_HINT}", "SSL")
+
+    # -- names and addresses -----------------------------------------------------------------------------------
+
+    def _check_mail_server(self) -> None:
+        server = self.model.global_defs.mail.server
+        if server is None:
+            return
+        from relevo.host.processes.hostname import resolution_error
+
+        if problem := resolution_error(server.address, LOOKUP_TIMEOUT_S):
+            message = f"cannot resolve mail server {server.address}: {problem}"
+            hint = f"emails are queued until the name resolves; {OFFLINE_HINT}"
+            self._add(Severity.WARNING, message, hint, "global_defs", "smtp_server")
+
+    def _check_own_addresses(self) -> None:
+        """Report addresses that should be local but are not. The file may belong to the other node."""
+        addresses = own_addresses(self.model)
+        # That namespace's addresses are not visible from here.
+        if not addresses or self.model.global_defs.processes.net_namespace:
+            return
+        try:
+            local = local_addresses() | {static.address for static in self.model.static.addresses}
+        except HostError:
+            return
+        for own in addresses:
+            if own.address not in local:
+                message = f"{own.keyword} {own.address} is not an address of this host: {own.consequence}"
+                self._add_at(own.path, Severity.WARNING, message, f"use an address of this node; {OFFLINE_HINT}", own.keyword)
+
+    # -- the data plane ----------------------------------------------------------------------------------------
+
+    def _uses_data_plane(self) -> bool:
+        settings = self.model.global_defs
+        return settings.plane != "auto" or bool(self.model.virtual_servers or settings.lvs_sysctls or settings.lvs_sync_daemon)
+
+    def _check_data_plane(self) -> None:
+        """Report features that the data plane does not support. Importing the data planes takes as long as all other checks."""
+        from relevo.planes import registry
+        from relevo.planes.unsupported_features import unsupported_features
+
+        try:
+            plane = registry.choose(self.model)
+        except PlaneError as error:
+            self._add(Severity.FATAL, str(error), error.hint, "global_defs", "data_plane")
+            return
+        self.plane, capabilities = plane.name, registry.capabilities(plane.name)
+        names = {service.name for service in self.model.virtual_servers}
+        for unsupported in unsupported_features(self.model, capabilities):
+            name = unsupported.message.partition(": ")[0]
+            path = ("virtual_server", name) if name in names else ("global_defs",)
+            self._add(Severity.NOTE, unsupported.message, unsupported.hint, *path, unsupported.keyword)
+        for message in registry.host_limitations(plane.name, self.model) if self.model.virtual_servers else ():
+            text = f"data plane {plane.name} on this host: {message}"
+            hint = "run relevo doctor to see what the other data planes support"
+            self._add(Severity.NOTE, text, hint, "global_defs", "data_plane")
+        if plane.name != "proxy":  # with the proxy, real servers reply to the proxy itself
+            self._check_nat_subnets()
+        if not capabilities.any_address:
+            self._check_announced_addresses(plane.name)
+        if capabilities.sync_keys:
+            self._check_sync_key()
+
+    def _check_nat_subnets(self) -> None:
+        """Warn about NAT servers on the same subnet as their VIP, whose replies bypass the director."""
+        try:
+            networks = local_networks()
+        except HostError:
+            return
+        for service in self.model.virtual_servers:
+            virtual = ip_address(service.endpoint.address)
+            vip_networks = [network for network in networks if virtual in network]
+            for server in service.real_servers:
+                address = server.endpoint.address
+                shared = next((network for network in vip_networks if ip_address(address) in network), None)
+                if server.forwarding is not Forwarding.NAT or shared is None:
+                    continue
+                message = (
+                    f"{service.name}: {server.endpoint} is on the same subnet as the VIP ({shared}): clients on that subnet "
+                    "receive replies directly from the real server, with the wrong source address"
+                )
+                hint = (
+                    f"lb_kind FULLNAT works for all clients; with NAT, {address} must route its replies to other subnets "
+                    "via this node"
+                )
+                path = ("virtual_server", service.name, "real_server", address)
+                self._add_at(path, Severity.WARNING, message, hint, "lb_kind")
+
+    def _check_announced_addresses(self, plane: str) -> None:
+        """Report VIPs that are announced by BGP but are not configured on this node."""
+        if self.model.bgp is None:
+            return
+        # The daemon adds these addresses itself, so they need not exist yet.
+        declared = self.model.virtual_addresses() | {static.address for static in self.model.static.addresses}
+        try:
+            local = declared | local_addresses()
+        except HostError:
+            return
+        announced = {name for announcement in self.model.bgp.announcements for name in announcement.services}
+        for service in self.model.virtual_servers:
+            if service.name in announced and (missing := service.endpoint.address) not in local:
+                message = (
+                    f"{missing} is announced but is not configured on this node: data plane '{plane}' will not receive its "
+                    "packets"
+                )
+                hint = f"static_ipaddress {{ {missing} dev lo }}; {OFFLINE_HINT}"
+                self._add(Severity.WARNING, message, hint, "virtual_server", service.name)
+
+    def _check_sync_key(self) -> None:
+        daemon = self.model.global_defs.lvs_sync_daemon
+        if daemon is not None and not daemon.key_file:
+            message = f"connection sync has no key: any host on {daemon.interface} can inject forged connections"
+            hint = "set lvs_sync_key file:PATH if all nodes run Relevo; local connections take precedence over forged ones"
+            self._add(Severity.NOTE, message, hint, *self._sync_path)
+
+
+def _runnable_program(script: Script, defaults: GlobalDefs) -> str:
+    """Return the program of a script. Raise ``HostError`` if it cannot run on this host."""
+    if missing := _missing_identity(script.user, script.group):
+        raise HostError(f"{missing} does not exist on this host")
+    command = prepare(script, defaults)
+    if problem := start_error(command):
+        raise HostError(problem)
+    return command.argv[0]
+
+
+def _missing_identity(user: str, group: str) -> str:
+    """Return the user or group that does not exist on this host, or an empty string if both exist or no user is given."""
+    if not user:
+        return ""
+    try:
+        pwd.getpwnam(user)
+    except KeyError:
+        return f"user '{user}'"
+    try:
+        if group:
+            grp.getgrnam(group)
+    except KeyError:
+        return f"group '{group}'"
+    return ""

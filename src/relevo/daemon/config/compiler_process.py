@@ -1,0 +1,167 @@
+"""The compiler process: turns the texts that the ``reader_process`` sends into a ``LoadResult``. It cannot open files.
+
+The daemon imports this module but must not keep ``relevo.config`` in memory. That package is therefore imported inside the
+functions, and ``serve`` imports it before entering the sandbox. ``load_protocol`` defines the protocol.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import math
+import os
+import resource
+import socket
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from relevo.daemon import sandbox
+from relevo.daemon.config.load_protocol import (
+    INCLUDE,
+    INSPECT,
+    LOAD_TIMEOUT_S,
+    RESULT,
+    Include,
+    IncludedFile,
+    LoadRequest,
+    LoadResult,
+    MainFile,
+    SourceFile,
+    encode,
+    next_frame,
+)
+from relevo.errors import ConfigurationError, RelevoError
+from relevo.non_utf8 import decode_lossless
+from relevo.wire.ipc_framing import Deframer, decoder, frame
+
+if TYPE_CHECKING:
+    from relevo.config import Compiled, Included
+
+MAX_MEMORY: Final = 4 << 30
+"""Address space limit of the compiler, in bytes. A file of the maximum size needs less."""
+COMPILER: Final = sandbox.Role(
+    "compiler",
+    "relevo-config",
+    64845,
+    "compiles the configuration text into a model, and opens no files",
+    ends_with_parent=True,
+    modules=(
+        "difflib",
+        "ipaddress",
+        "random",
+        "relevo.config.bgp.build_model",
+        "relevo.config.web.build_model",
+        "relevo.config.language.keepalived_keywords",
+        "relevo.config.language.suggestions",
+        "relevo.config.routes.parse_route",
+        "relevo.config.routes.parse_rule",
+        "relevo.config.text.loop_macros",
+        "relevo.wire.dns",
+        "unicodedata",
+        "urllib.parse",
+    ),
+)
+
+
+def serve(job: LoadRequest, sock: socket.socket) -> None:
+    """Enter the sandbox, compile the texts received from ``sock``, and send the result."""
+    from relevo.config import PositionIndex, compile_text
+    from relevo.daemon.config.compile_file import blocking_error
+    from relevo.daemon.config.host_check_process import add_diagnostics
+    from relevo.host.files.host_facts import collect_host_facts
+
+    environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files
+    gc.disable()  # the process is too short-lived to need garbage collection
+    sandbox_errors = _confine()
+    reader, positions = _Reader(sock), PositionIndex()
+    main = decoder(MainFile)(reader.receive())
+    try:
+        if main.error:
+            raise ConfigurationError(main.error, hint=main.hint)
+        compiled = compile_text(main.text, job.file, reader.include, positions=positions, environment=environment)
+        loaded = _as_load_result(compiled, blocking_error(compiled, strict=job.strict), sandbox_errors)
+        if job.check_host and not loaded.blocking:
+            add_diagnostics(compiled, positions, job.file, reader.inspect)
+            loaded = replace(loaded, diagnostics=(*sandbox_errors, *_log_lines(compiled)))
+        loaded.texts.files.extend([SourceFile(decode_lossless(os.fsencode(job.file)), main.text), *reader.included_texts()])
+    except RelevoError as error:
+        loaded = LoadResult(error=_encodable(str(error)), hint=_encodable(error.hint))
+    try:
+        result = encode(loaded)
+    except UnicodeEncodeError:
+        result = encode(LoadResult(error="a value in the configuration is not valid UTF-8; save the files as UTF-8"))
+    sock.sendall(frame(RESULT + result))
+
+
+def _confine() -> list[str]:
+    """Limit memory and CPU time, and drop all privileges. Return the errors for any that could not be dropped."""
+    limits = {resource.RLIMIT_AS: MAX_MEMORY, resource.RLIMIT_CPU: math.ceil(LOAD_TIMEOUT_S), resource.RLIMIT_CORE: 0}
+    for kind, limit in limits.items():
+        with contextlib.suppress(ValueError, OSError):  # the existing limit is already lower
+            resource.setrlimit(kind, (limit, limit))
+    return sandbox.confine(COMPILER)
+
+
+class _Reader:
+    """The connection to the reader. It keeps the included files that it has received."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._sock = sock
+        self._frames = Deframer()
+        self._decode_files = decoder(list[IncludedFile])
+        self._included: dict[Include, list[IncludedFile]] = {}
+
+    def receive(self) -> bytes:
+        message = next_frame(self._sock, self._frames)
+        if message is None:
+            os._exit(1)  # the reader has exited, so the result is not needed
+        return message
+
+    def include(self, pattern: str, including: str) -> list[Included]:
+        from relevo.config import Included
+
+        include = Include(os.fsencode(pattern), os.fsencode(including))
+        self._sock.sendall(frame(INCLUDE + encode(include)))
+        files = self._included[include] = self._decode_files(self.receive())
+        return [Included(os.fsdecode(file.path), file.text, file.error, file.missing) for file in files]
+
+    def inspect(self, request: bytes) -> bytes:
+        self._sock.sendall(frame(INSPECT + request))
+        return self.receive().removeprefix(INSPECT)
+
+    def included_texts(self) -> Iterator[SourceFile]:
+        for include, files in self._included.items():
+            pattern, including = decode_lossless(include.pattern), decode_lossless(include.including)
+            for file in files:
+                yield SourceFile(decode_lossless(file.path), file.text, file.error, file.missing, pattern, including)
+
+
+def _as_load_result(compiled: Compiled, blocking: str, sandbox_errors: list[str]) -> LoadResult:
+    from relevo.config import Severity, exit_status, render
+
+    diagnostics = compiled.diagnostics.in_order()
+    errors = [
+        f"{diagnostic.position}: {diagnostic.message}" for diagnostic in diagnostics if diagnostic.severity is Severity.ERROR
+    ]
+    more = f", and {len(errors) - 1} more" if len(errors) > 1 else ""
+    return LoadResult(
+        configuration=compiled.configuration,
+        diagnostics=(*sandbox_errors, *_log_lines(compiled)),
+        rendered=(*sandbox_errors, *(_encodable(render(diagnostic, compiled.sources)) for diagnostic in diagnostics)),
+        blocking=_encodable(blocking),
+        status=exit_status(compiled.diagnostics),
+        truncated=_encodable(compiled.diagnostics.truncation_reason),
+        ignored_errors=_encodable(f"{errors[0]}{more}" if errors else ""),
+    )
+
+
+def _log_lines(compiled: Compiled) -> list[str]:
+    diagnostics = compiled.diagnostics.in_order()
+    return [_encodable(f"{diagnostic.position}: {diagnostic.severity.value}: {diagnostic.message}") for diagnostic in diagnostics]
+
+
+def _encodable(text: str) -> str:
+    """Escape bytes that are not valid UTF-8, which file names may contain and MessagePack would reject."""
+    return text.encode("utf-8", "backslashreplace").decode()

@@ -1,0 +1,99 @@
+"""Reads a configuration for a reload. It is compiled once, and the running daemon accepts or rejects it as a whole."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+
+import msgspec
+
+from relevo.daemon.config.load_protocol import CHUNK, LOAD_TIMEOUT_S, LoadRequest, LoadResult, SourceFiles
+from relevo.daemon.config.reader_process import TIMED_OUT, decode_result, fork_failure, fork_reader
+from relevo.daemon.options import Options, apply_options
+from relevo.errors import PlaneError
+from relevo.fsm.reporting import Incident, Reporter
+from relevo.host.processes.fork import kill_and_reap
+from relevo.model import Configuration
+from relevo.model.problem_kinds import IncidentKind
+from relevo.planes import registry
+from relevo.wire.ipc_framing import MAX_BODY
+
+
+async def read_candidate(
+    file: str | SourceFiles, options: Options, current: Configuration, plane: str, refused: Mapping[str, str]
+) -> LoadResult:
+    """Read ``file`` for a reload. The result's ``error`` is set if the running daemon cannot use it.
+
+    ``current`` and ``plane`` are in use and limit what can change. ``refused`` holds the data planes that the system rejected.
+    """
+    loaded = await load_async(file, options)
+    if loaded.error or loaded.blocking:
+        return LoadResult(diagnostics=loaded.diagnostics, error=loaded.error or loaded.blocking)
+    if loaded.truncated:
+        return LoadResult(diagnostics=loaded.diagnostics, error=f"{loaded.truncated}: the file may still be being written")
+    configuration = apply_options(loaded.configuration, options)
+    try:
+        chosen = registry.choose(configuration, refused).name
+    except PlaneError as error:
+        return LoadResult(diagnostics=loaded.diagnostics, error=str(error))
+    rejection = _restart_required(current, configuration)
+    # Connections live in the current data plane. A file that stops the balancer needs none, whichever `auto` would choose.
+    if chosen != plane and current.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
+        rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
+    return msgspec.structs.replace(loaded, configuration=configuration, error=rejection)
+
+
+def _restart_required(previous: Configuration, new: Configuration) -> str:
+    """Return an error if a setting that requires a restart has changed, otherwise an empty string."""
+    for name in ("net_namespace", "instance"):
+        if getattr(previous.global_defs.processes, name) != getattr(new.global_defs.processes, name):
+            return f"{name} cannot change while running; restart instead"
+    return ""
+
+
+async def load_async(file: str | SourceFiles, options: Options) -> LoadResult:
+    """Read and compile ``file`` and run the host checks in child processes, without blocking the event loop."""
+    try:
+        pid, sock = fork_reader(LoadRequest(file, options.config_id, options.strict, check_host=True))
+    except OSError as error:
+        return fork_failure(error)
+    sock.setblocking(False)
+    loop = asyncio.get_running_loop()
+    data = bytearray()
+    try:
+        async with asyncio.timeout(LOAD_TIMEOUT_S):
+            while len(data) <= MAX_BODY and (chunk := await loop.sock_recv(sock, CHUNK)):
+                data += chunk
+        return decode_result(data)
+    except TimeoutError:
+        return TIMED_OUT
+    except OSError as error:
+        return LoadResult(error=f"cannot receive the result from the configuration reader process: {error.strerror}")
+    finally:
+        kill_and_reap(pid, sock)
+
+
+@contextmanager
+def reload_marker(marker: str, report: Reporter) -> Iterator[None]:
+    """Keep the empty file ``marker`` in place while the configuration is read. An empty name disables this."""
+    if not marker:
+        yield
+        return
+    # Root opens this in a possibly world-writable directory: follow no symlink, and never block on a FIFO without a reader.
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    try:
+        os.close(os.open(marker, flags, 0o644))
+    except OSError as error:
+        report(Incident(f"cannot create reload_file {marker}: {error.strerror}", kind=IncidentKind.NOT_WRITTEN))
+    try:
+        yield
+    finally:
+        remove_marker(marker)
+
+
+def remove_marker(marker: str) -> None:
+    if marker:
+        with suppress(OSError):
+            os.unlink(marker)

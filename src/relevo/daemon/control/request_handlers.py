@@ -1,0 +1,283 @@
+"""Handles requests from the control socket and the web process, in the supervisor.
+
+To add a request, define a type in ``api.schema`` and a function here with ``@dispatch.register``, which dispatches on the
+annotation of its first argument. It returns the response or raises ``ControlError``; ``handle`` does the logging.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import time
+from functools import singledispatch
+from socket import gethostname
+from typing import Any, Final
+
+from relevo import __version__
+from relevo.alerts.alert_texts import Alert
+from relevo.api import schema
+from relevo.api.schema import Request
+from relevo.api.server import display_user
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.component import Daemon
+from relevo.daemon.mail.component import AlertsComponent
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.errors import ControlError, NoResponse, RelevoError, UnknownName
+from relevo.model import Configuration, PlaneTimeouts, ServerMode, service_table
+from relevo.model.access_lists import AccessListSummary
+from relevo.model.process import PlaneAtStop
+from relevo.model.reason import Reason, Why
+from relevo.node.recorder.recording_file import encode_recording
+from relevo.non_utf8 import escape_line
+from relevo.observe.event_history import EventKind
+from relevo.observe.service_names import is_same
+from relevo.observe.snapshot import Snapshot
+from relevo.severity import Severity
+
+MAX_LISTED: Final = 5
+"""Maximum number of prefixes or operations in one log line."""
+BGP: Final = "bgp"
+"""The name by which ``relevo failover`` refers to all BGP routes of this node."""
+
+
+async def handle(daemon: Daemon, request: Request) -> Any:
+    """Handle a request, or raise ``ControlError``. Requests that change state are logged with the requester."""
+    if not schema.changes(request):
+        return await dispatch(request, daemon)
+    action = _describe(request)
+    try:
+        result = await dispatch(request, daemon)
+    except RelevoError as error:
+        _log_request(daemon, action, "refused", f"{request.by}: {error}")
+        raise
+    why = escape_line(request.reason) if isinstance(request, schema.Server) else ""
+    _log_request(daemon, action, "done", f"{request.by}: {why}" if why else request.by)
+    return result
+
+
+@singledispatch
+async def dispatch(request: Request, daemon: Daemon) -> Any:
+    raise ControlError(f"unsupported request {type(request).__name__}")
+
+
+async def reload_for(daemon: Daemon, requester: str) -> None:
+    """Reload for a trigger that expects no response, such as a signal. The result goes to the log and the events."""
+    with contextlib.suppress(RelevoError):
+        await handle(daemon, schema.Reload(by=requester))
+
+
+def handle_signal(daemon: Daemon, number: signal.Signals) -> None:
+    """Reload or stop, and record the signal as the cause. The event loop does not provide the sender."""
+    requester = Reason(Why.SIGNAL, (number.name,))
+    if number is signal.SIGHUP:
+        daemon.start_task(reload_for(daemon, str(requester)), "reload")
+    else:
+        _stop_for(daemon, requester)
+        _log_request(daemon, "stop", "done", str(requester))
+
+
+def _stop_for(daemon: Daemon, requester: Reason | str, at_stop: PlaneAtStop | None = None) -> None:
+    if not daemon.stopping:  # the first requester is recorded as the cause
+        daemon.find(VrrpComponent).failover_reasons.record_stop(requester)
+    daemon.stop(at_stop)
+
+
+# -- the daemon ---------------------------------------------------------------------------------------------------------
+
+
+@dispatch.register
+async def _status(request: schema.Status, daemon: Daemon) -> Snapshot:
+    snapshot = await daemon.snapshot(request.age_s)
+    # A snapshot cannot express that a worker has exited on request, and would show a fault.
+    if daemon.stopping and (daemon.find(VrrpComponent).has_ended or daemon.find(BalancerComponent).has_ended):
+        raise NoResponse("the daemon is stopping", hint="it may still be sending alerts or running its shutdown_script")
+    return snapshot
+
+
+@dispatch.register
+async def _events(request: schema.Events, daemon: Daemon) -> schema.EventList:
+    return await daemon.history_store.query(request)
+
+
+@dispatch.register
+async def _record(_: schema.Record, daemon: Daemon) -> schema.Recording:
+    recordings = {"director": daemon.find(VrrpComponent).recording, "balancer": daemon.find(BalancerComponent).recording}
+    node = daemon.configuration.global_defs.router_id or gethostname()
+    # This takes about a second, so it runs in a thread to avoid delaying other requests.
+    content = await asyncio.to_thread(encode_recording, recordings, __version__, node, time.time())
+    return schema.Recording(content.decode())
+
+
+@dispatch.register
+async def _rates(_: schema.Rates, daemon: Daemon) -> schema.RateHistory:
+    return schema.RateHistory(daemon.history_store.rates.series())
+
+
+@dispatch.register
+async def _reload(request: schema.Reload | schema.ReloadPrevious, daemon: Daemon) -> schema.Reloaded:
+    outcome = await daemon.reload(previous=isinstance(request, schema.ReloadPrevious))
+    if isinstance(outcome, str):  # why the file was rejected
+        raise ControlError(outcome)
+    return outcome
+
+
+@dispatch.register
+async def _plan(request: schema.Plan, daemon: Daemon) -> schema.ReloadPlan:
+    return await daemon.plan(request)
+
+
+@dispatch.register
+async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Done:
+    _stop_for(daemon, _requester(request), request.plane)
+    return schema.Done()
+
+
+@dispatch.register
+async def _test_alert(_: schema.TestAlert, daemon: Daemon) -> schema.Done:
+    mail = daemon.configuration.global_defs.mail
+    if not mail.webhook and (not mail.recipients or mail.server is None):
+        raise ControlError("cannot send a test alert: global_defs needs notification_email and smtp_server, or a webhook")
+    alert = Alert("Test", "=> relevo alert test: alerts from this node are being delivered <=")
+    daemon.find(AlertsComponent).pending_alerts.send(alert)
+    return schema.Done()
+
+
+# -- services and the data plane ----------------------------------------------------------------------------------------
+
+
+@dispatch.register
+async def _server(request: schema.Server, daemon: Daemon) -> schema.ServersSet:
+    overrides = daemon.find(BalancerComponent).overrides
+    new_overrides = overrides.apply(request, daemon.configuration, _requester(request))
+    return schema.ServersSet(new_overrides, overrides.write_error_for(new_overrides))
+
+
+@dispatch.register
+async def _plane(_: schema.Plane, daemon: Daemon) -> schema.PlaneName:
+    return schema.PlaneName(daemon.plane.name)
+
+
+@dispatch.register
+async def _connections(request: schema.Connections, daemon: Daemon) -> schema.ConnectionList | None:
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).connections
+
+
+@dispatch.register
+async def _access(request: schema.Access, daemon: Daemon) -> AccessListSummary | None:
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).access
+
+
+@dispatch.register
+async def _trace(request: schema.Trace, daemon: Daemon) -> schema.TraceReport | None:
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).trace
+
+
+@dispatch.register
+async def _table(request: schema.Table, daemon: Daemon) -> schema.TableAnswer | None:
+    return (await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)).table
+
+
+@dispatch.register
+async def _sync(request: schema.Sync, daemon: Daemon) -> schema.SyncReport:
+    reply = await daemon.find(BalancerComponent).call(request, schema.LONG_TIMEOUT_S)
+    return schema.SyncReport(daemon.plane.name, time.time(), reply.sync)
+
+
+# -- planned failover ---------------------------------------------------------------------------------------------------
+
+
+@dispatch.register
+async def _failover(request: schema.Failover, daemon: Daemon) -> schema.FailoverResult:
+    """Fail an instance over to a peer, or withdraw the BGP routes. With ``back``, undo that."""
+    instance = _instance_named(request.instance, daemon.configuration)
+    vrrp, balancer = daemon.find(VrrpComponent), daemon.find(BalancerComponent)
+    names = [declared.name for declared in daemon.configuration.vrrp_instances]
+    if instance == BGP and BGP not in names and daemon.configuration.bgp is not None:  # an instance may be named "bgp"
+        if problem := await balancer.withdraw(back=request.back):
+            raise ControlError(f"the routes may still be announced: {problem}")
+        return schema.FailoverResult(not request.back)
+    if instance not in names:
+        raise UnknownName(f"unknown vrrp_instance '{instance}'; available: {' '.join(names) or 'none'}")
+    if vrrp.process is None:
+        raise NoResponse("the VRRP process is not running: see the log for the cause")
+    if request.back:
+        vrrp.undo_failover(instance)
+        return schema.FailoverResult(False)
+    if instance not in vrrp.masters:
+        raise ControlError(f"{instance} is not master on this node: run the command on the master")
+    await balancer.complete_sync()  # first: the new master must have the connections before their packets arrive
+    await vrrp.fail_over(instance, _requester(request))
+    return schema.FailoverResult(True)
+
+
+def _instance_named(name: str, configuration: Configuration) -> str:
+    """Resolve a name in any notation to an instance. A sync group fails over as a whole, so one member represents it."""
+    matching = [instance.name for instance in configuration.vrrp_instances if is_same(name, instance.name)]
+    matching += [member for group in configuration.sync_groups if is_same(name, group.name) for member in group.members]
+    if not matching or name in matching:  # an exact match wins over names that differ only in case
+        return name
+    return matching[0]
+
+
+# -- request logging ----------------------------------------------------------------------------------------------------
+
+
+def _describe(request: Request) -> str:
+    match request:
+        case schema.Server(service=service, server=server, mode=mode, weight=weight):
+            override = f"{mode} {weight}" if mode is ServerMode.WEIGHT else mode
+            return f"server {server} of {service} {override}"
+        case schema.Failover(instance=instance, back=back):
+            return f"failover {instance}{' back' if back else ''}"
+        case schema.ReloadPrevious():
+            return "reload --rollback"
+        case schema.Connections():
+            return "drop connections"
+        case schema.Access(deny=deny, allow=allow, forget=forget):
+            lists = {"deny": deny, "allow": allow, "forget": forget}
+            return f"access: {', '.join(_describe_prefixes(verb, prefixes) for verb, prefixes in lists.items() if prefixes)}"
+        case schema.Table():
+            return f"table: {_describe_table(request)}"
+        case _:
+            return schema.COMMANDS[type(request)]
+
+
+def _describe_table(request: schema.Table) -> str:
+    actions = [_describe_operation(operation) for operation in request.operations[:MAX_LISTED]]
+    if len(request.operations) > MAX_LISTED:
+        actions.append(f"{len(request.operations) - MAX_LISTED} more")
+    if request.timeouts != PlaneTimeouts():
+        actions.append("set timeouts")
+    if request.zero or request.zero_all:
+        actions.append(f"zero the counters of {request.zero or 'all'}")
+    return escape_line("; ".join(actions))
+
+
+def _describe_operation(operation: service_table.Operation) -> str:
+    match operation:
+        case service_table.AddService(service=service) | service_table.EditService(service=service):
+            verb = "add" if isinstance(operation, service_table.AddService) else "edit"
+            return f"{verb} service {service.key}, {service.scheduler}"
+        case service_table.DeleteService(key=key):
+            return f"delete service {key}"
+        case service_table.AddServer(key=key, server=server) | service_table.EditServer(key=key, server=server):
+            verb = "add" if isinstance(operation, service_table.AddServer) else "edit"
+            return f"{verb} server {server.endpoint} of {key}, {server.forwarding.value}, weight {server.weight}"
+        case service_table.DeleteServer(key=key, endpoint=endpoint):
+            return f"delete server {endpoint} of {key}"
+
+
+def _describe_prefixes(verb: str, prefixes: list[str]) -> str:
+    named = escape_line(" ".join(prefixes[:MAX_LISTED]))  # prevent log injection by a client
+    more = len(prefixes) - MAX_LISTED
+    return f"{verb} {named} and {more} others" if more > 0 else f"{verb} {named}"
+
+
+def _log_request(daemon: Daemon, action: str, state: str, reason: str) -> None:
+    daemon.log(f"request: {action}: {state}, by {reason}", Severity.NOTICE)
+    daemon.history_store.add(EventKind.REQUEST, action, state, reason)
+
+
+def _requester(request: Request) -> str:
+    return escape_line(display_user(request.by))

@@ -1,0 +1,156 @@
+"""Inspects how this host treats forwarded packets: firewall, policy routing, IPsec, forwarding.
+
+``survey_host_network`` returns a ``HostNetworkSurvey``, from which ``planes.host_compatibility`` derives the incompatibilities of
+each data plane. The survey changes nothing and evaluates no rule: it only checks whether the firewall has rules at a hook.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import socket
+from collections.abc import Sequence
+from functools import partial
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from relevo.host.network.iptables import LegacyIptables
+from relevo.host.network.netlink import NETFILTER, ROUTE, XFRM, dump_or_empty
+from relevo.wire import nftables, rtnetlink, rtnetlink_rules, traffic_control, xfrm
+from relevo.wire.nftables import Source
+
+REUSEPORT_ASSIGN_KERNEL: Final = (6, 6)
+"""The first kernel version in which ``bpf_sk_assign`` accepts SO_REUSEPORT sockets."""
+LATE_PACKET_SOCKETS_KERNEL: Final = (6, 15)
+"""The first kernel version that also delivers to unbound packet sockets after the IP stack (``ptype_head``, net/core/dev.c)."""
+_DOCKER_BRIDGE: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
+"""Names of Docker's bridges: default, swarm, and user-defined networks."""
+_IPV4, _IPV6, _ANY_INTERFACE = "0800", "86dd", "0"
+"""Ethertypes and an interface index, as /proc/net/packet writes them."""
+
+
+class HostNetworkSurvey(msgspec.Struct, frozen=True, kw_only=True):
+    """Which kinds of rules exist. Anything that this process cannot read is treated as absent."""
+
+    filters_forwarded: bool = False
+    """The firewall has rules for packets that this host forwards."""
+    translates_sources: bool = False
+    """The firewall has rules for source NAT, such as MASQUERADE, other than those for Docker's containers."""
+    tc_filter_interfaces: tuple[str, ...] = ()
+    """Interfaces that have addresses and ``tc`` ingress filters."""
+    uses_nfqueue: bool = False
+    """A user-space program issues packet verdicts (NFQUEUE)."""
+    routes_by_mark: bool = False
+    """Policy routing rules match on firewall marks."""
+    encrypts: bool = False
+    """IPsec policies demand encryption for some destinations."""
+    encrypts_by_mark: bool = False
+    """An IPsec policy applies to every packet with a certain mark, and the firewall has rules that might set the mark."""
+    forwards: bool = True
+    forwards_ipv6: bool = True
+    vrfs: tuple[str, ...] = ()
+    no_reuseport_addresses: frozenset[str] = frozenset()
+    """Local addresses at which an eBPF program cannot assign packets to SO_REUSEPORT sockets."""
+    cloned_packet_addresses: frozenset[str] = frozenset()
+    """Addresses at which an eBPF program may be unable to assign packets to any socket. A packet socket for their IP version
+    makes the stack clone each packet (``skb_share_check`` in ``ip_rcv_core``), and the clone loses the assigned socket.
+    """
+
+
+def survey_host_network() -> HostNetworkSurvey:
+    """Survey the current network namespace."""
+    addresses = list(rtnetlink.decode_addresses(dump_or_empty(ROUTE, rtnetlink.list_addresses)))
+    links = rtnetlink.decode_links(dump_or_empty(ROUTE, rtnetlink.list_links))
+    ipsec_policies = dump_or_empty(XFRM, xfrm.list_policies)
+    hooks, nat_sources = _survey_firewall()
+    may_mark = bool(hooks & {nftables.PREROUTING, nftables.FORWARD})
+    can_assign_reuseport = kernel_version() >= REUSEPORT_ASSIGN_KERNEL
+    return HostNetworkSurvey(
+        filters_forwarded=nftables.FORWARD in hooks,
+        translates_sources=not _are_docker_networks(nat_sources, addresses),
+        tc_filter_interfaces=_interfaces_with_tc_filters(addresses),
+        uses_nfqueue=bool(_read("/proc/thread-self/net/netfilter/nfnetlink_queue")),  # a line for each queue that a program reads
+        routes_by_mark=_routes_by_mark(ipv6=False) or _routes_by_mark(ipv6=True),
+        encrypts=any(xfrm.protected_networks(ipsec_policies)),
+        encrypts_by_mark=may_mark and any(xfrm.protected_networks(ipsec_policies, by_mark=True)),
+        forwards=_read("/proc/sys/net/ipv4/ip_forward").strip() != "0",
+        forwards_ipv6=_read("/proc/sys/net/ipv6/conf/all/forwarding").strip() != "0",
+        vrfs=tuple(link.name for link in links if link.kind == "vrf"),
+        no_reuseport_addresses=frozenset(own.address for own in addresses if not can_assign_reuseport),
+        cloned_packet_addresses=_cloned_packet_addresses(addresses),
+    )
+
+
+def kernel_version() -> tuple[int, ...]:
+    return tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
+
+
+def _survey_firewall() -> tuple[set[int], list[Source | None]]:
+    """Return the hooks that have rules, and the source networks that each SNAT rule matches."""
+    chains = dump_or_empty(NETFILTER, nftables.list_chains)
+    hooks = set(nftables.hooks_in_use(chains))
+    nat_sources: list[Source | None] = []
+    for chain in chains:
+        if nftables.POSTROUTING in nftables.hooks_in_use([chain]):
+            nat_sources += map(nftables.source_of, dump_or_empty(NETFILTER, partial(nftables.list_rules, chain)))
+    with contextlib.closing(LegacyIptables()) as legacy:  # nftables does not list the rules of legacy iptables
+        hooks |= legacy.hooks_in_use("filter") | legacy.hooks_in_use("mangle")
+        nat_sources += legacy.sources("nat", nftables.POSTROUTING)
+    return hooks, nat_sources
+
+
+def _are_docker_networks(sources: Sequence[Source | None], addresses: Sequence[rtnetlink.Address]) -> bool:
+    """Whether all sources lie within the networks of Docker's bridges."""
+    bridges = {index for index, name in _interface_names(addresses).items() if _DOCKER_BRIDGE.fullmatch(name)}
+    networks = [ip_network((own.address, own.prefix_length), strict=False) for own in addresses if own.index in bridges]
+
+    def is_within(source: Source) -> bool:
+        last = bytes(byte | (0xFF ^ mask) for byte, mask in zip(source.address, source.mask, strict=True))
+        return any(ip_address(source.address) in network and ip_address(last) in network for network in networks)
+
+    return all(source is not None and is_within(source) for source in sources)
+
+
+def _routes_by_mark(*, ipv6: bool) -> bool:
+    rules = dump_or_empty(ROUTE, partial(rtnetlink_rules.list_rules, ipv6=ipv6))
+    return any(map(rtnetlink_rules.matches_on_mark, rules))
+
+
+def _interfaces_with_tc_filters(addresses: Sequence[rtnetlink.Address]) -> tuple[str, ...]:
+    """Return the interfaces that have ``tc`` filters other than that of the eBPF data plane, identified by its priority."""
+    names = []
+    for index, name in sorted(_interface_names(addresses).items()):
+        filters = dump_or_empty(ROUTE, partial(traffic_control.list_filters, index=index))
+        if any(traffic_control.priority_of(reply) != traffic_control.PRIORITY for reply in filters):
+            names.append(name)
+    return tuple(names)
+
+
+def _cloned_packet_addresses(addresses: Sequence[rtnetlink.Address]) -> frozenset[str]:
+    """Return the addresses of each IP version for which a packet socket gets packets after the stack."""
+    all_are_late = kernel_version() >= LATE_PACKET_SOCKETS_KERNEL
+    ethertypes = set()
+    for line in _read("/proc/thread-self/net/packet").splitlines()[1:]:  # a heading, then a line for each packet socket
+        _socket, _references, _type, ethertype, interface, *_ = line.split()
+        if all_are_late or interface != _ANY_INTERFACE:
+            ethertypes.add(ethertype)
+    return frozenset(own.address for own in addresses if (_IPV6 if ":" in own.address else _IPV4) in ethertypes)
+
+
+def _interface_names(addresses: Sequence[rtnetlink.Address]) -> dict[int, str]:
+    names = {}
+    for index in {address.index for address in addresses}:
+        with contextlib.suppress(OSError):  # the interface has just gone
+            names[index] = socket.if_indextoname(index)
+    return names
+
+
+def _read(path: str) -> str:
+    try:
+        return Path(path).read_text(encoding="ascii")
+    except OSError:  # the kernel was built without this feature
+        return ""

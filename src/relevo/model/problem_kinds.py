@@ -1,0 +1,293 @@
+"""The catalogue of problem and incident kinds. Their values are a stable interface: none is removed or changes its meaning.
+
+A ``Kind`` identifies a lasting problem (``model.active_problem``), an ``IncidentKind`` a one-off incident. Every warning is one
+or the other: ``python -m tests.list_warning_sites`` lists all code that logs a warning, and a test fails if one is unclassified.
+
+A new kind needs a member here and a translation in ``web/locale``. All front ends and an alert rule then include it. Its
+docstring gives the typical cause and, if the kind has no ``advice``, the action to take.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+
+class Level(enum.StrEnum):
+    """Severity of a problem, or overall health of a node."""
+
+    OK = "ok"
+    WARNING = "warning"
+    CRITICAL = "critical"
+
+
+class Kind(enum.StrEnum):
+    """The type of a problem. The values are stable, so programs can match on them."""
+
+    sentence: str
+    advice: str
+
+    def __new__(cls, name: str, sentence: str, advice: str = "") -> Kind:
+        """Create a member whose value is ``name``. ``sentence`` follows the problem's subject; ``advice`` is the remedy."""
+        member = str.__new__(cls, name)
+        member._value_, member.sentence, member.advice = name, sentence, advice
+        return member
+
+    # -- daemon and its files
+    STARTING = "starting", "is starting; its health is not known yet"
+    """The daemon has just started or reloaded, and the first VRRP election or health checks are not complete. Wait a few seconds;
+    if the problem persists, run ``relevo explain`` on the subject."""
+    NOTHING_CONFIGURED = "nothing_configured", "defines no VRRP instance, virtual server or BGP route; this node is idle"
+    """The configuration file is empty, or all of its blocks were ignored. Run ``relevo check``, and verify the path of the file
+    and its includes."""
+    RELOAD_REJECTED = "reload_refused", "was rejected at the last reload; the previous configuration is still active"
+    """The configuration file could not be read or has a fatal error. Run ``relevo check``, fix the file and reload."""
+    ROLLED_BACK = (
+        "former_in_use",
+        "is not the active configuration, but the next reload or restart will load it",
+        "fix the file and reload",
+    )
+    """An operator ran ``relevo reload --rollback``, which restores the previous configuration but does not change the file."""
+    CONFIG_ERRORS = "file_faulty", "was loaded with errors; the invalid parts are ignored", "fix the file and reload"
+    """The configuration file has a non-fatal error, such as an unknown keyword or a value that is out of range."""
+    NOT_IN_EFFECT = "not_in_force", "is not in effect", "fix the cause and reload"
+    """A configured setting could not be applied, usually because of a missing file, privilege or kernel feature."""
+    PROCESS_UNRESPONSIVE = (
+        "process_silent",
+        "is not responding",
+        "check the log for the cause; if the process is hung, kill it so that the daemon restarts it",
+    )
+    """A worker process is hung or overloaded, or it cannot be restarted."""
+    PROCESS_LIMITED = (
+        "process_limited",
+        "is running with restrictions",
+        "provide the missing privilege or resource and restart the daemon",
+    )
+    """The system denied a worker process a scheduling priority, a sandbox feature or a socket, usually because of a missing
+    capability."""
+    STATE_NOT_SAVED = (
+        "state_not_kept",
+        "cannot be written; overrides and queued alerts would be lost on restart",
+        "free disk space or fix the permissions",
+    )
+    """The file system of the state directory is full or read-only, or the daemon has no write permission."""
+    STATE_NOT_READ = (
+        "state_not_read",
+        "contains files that the daemon cannot read",
+        "change their owner to the daemon's user and restart",
+    )
+    """Files in the state directory belong to another user, usually because the daemon once ran as that user."""
+    OVERRIDES_LOST = (
+        "orders_lost",
+        "contains unreadable drain/maint overrides; those servers may be receiving traffic",
+        "repeat the relevo server commands; any such command clears this warning",
+    )
+    """The file of saved server overrides is corrupt or was written by a newer release."""
+    ACCESS_LIST_ERRORS = "list_faulty", "contains invalid lines", "fix the list and reload"
+    """A line in ``allow_file`` or ``deny_file`` is not a valid address or prefix."""
+    WEB_FAILS = "web_fails", "has an error; the dashboard, API and metrics may be unavailable", "fix the error and reload"
+    """The listen address of the ``web`` block is unavailable, or a file that the block refers to cannot be read."""
+    FLAPPING = "flapping", "is flapping"
+    """A VRRP instance or real server changes state repeatedly, or a worker process crashes repeatedly. Run ``relevo events`` to
+    find the cause, such as an unstable link or a check timeout that is too short."""
+    # -- VRRP instances and peers
+    INSTANCE_FAULT = "instance_fault", "is in FAULT state"
+    """The interface of the VRRP instance is down, or a tracker without a weight has failed. Run ``relevo explain`` on the
+    instance and fix the fault that it lists."""
+    TRACKER_FAILS = "tracker_fails", "has a failed tracker"
+    """A tracked interface, script, process or BFD session is down, which can change the priority of the VRRP instance. Run
+    ``relevo explain`` on the instance and restore the tracked resource."""
+    TWO_MASTERS = (
+        "two_masters",
+        "may have two masters (split brain)",
+        "allow VRRP (IP protocol 112) between the nodes, or remove the VIP from the other host",
+    )
+    """A firewall or switch drops VRRP adverts, the VRRP settings of the nodes differ, or another host uses the VIP."""
+    ADVERTS_BLOCKED = (
+        "adverts_cut",
+        "is losing VRRP adverts; the master is elected by heartbeats only",
+        "allow VRRP (IP protocol 112) between the nodes",
+    )
+    """A firewall or switch drops VRRP adverts between the nodes, while heartbeats still arrive."""
+    HEARTBEATS_BLOCKED = (
+        "beats_cut",
+        "is running, but heartbeats are failing; failover relies on VRRP adverts only",
+        "allow UDP port 8850 between the nodes",
+    )
+    """A firewall drops heartbeats between the nodes, or the network delays them too long."""
+    NOT_FENCED = (
+        "not_fenced",
+        "is unreachable and has not been fenced; this node will not take over",
+        "fix or remove fence_script and reload",
+    )
+    """The master became unreachable, and ``fence_script`` failed or timed out."""
+    ADDRESS_CONFLICT = (
+        "address_taken",
+        "is assigned to both this node and another host (address conflict)",
+        "change the address of one of the two hosts",
+    )
+    """Another host on the link is configured with an IP address that belongs to this node."""
+    ROUTER_ID_SHARED = (
+        "router_id_shared",
+        "has the same virtual_router_id as another cluster",
+        "change the virtual_router_id of one of the clusters",
+    )
+    """Another VRRP cluster on the same link advertises different VIPs with the same ``virtual_router_id``."""
+    BFD_SHUT_DOWN = (
+        "bfd_shut_down",
+        "is administratively down and keeps its last status",
+        "enable the session on the neighbour, or remove it from the configuration",
+    )
+    """The neighbour has shut down the BFD session, so a failure of the path would not be detected."""
+    CANNOT_SEND = "cannot_send", "cannot reach its peers", "check the routes and firewall rules of this node"
+    """Sending a VRRP advert failed, usually because there is no route to a ``unicast_peer`` or a local firewall rule rejects the
+    packet."""
+    ADVERTS_FLOOD = "adverts_flood", "is receiving a flood of VRRP adverts", "find and stop the sender"
+    """A misconfigured or malicious host, or a switching loop, delivers VRRP adverts at an excessive rate."""
+    CLOCKS_DIFFER = (
+        "clocks_differ",
+        "may soon drop its peer's signed adverts because of clock skew",
+        "synchronise both clocks with NTP",
+    )
+    """The clocks of two nodes differ by more than half of the time window of ``auth_hmac``."""
+    KERNEL_REJECTED = "kernel_refuses", "was rejected by the kernel", "fix the cause; the operation is retried automatically"
+    """The kernel rejected an address, route, rule, interface setting or socket, for example because a gateway is unreachable."""
+    DIRECTORS_DIFFER = "directors_differ", "has different virtual servers from this node"
+    """A configuration change was applied on only some of the nodes. Compare the nodes with ``relevo cluster status``, then deploy
+    the same virtual servers to all of them and reload."""
+    PEER_UNREACHABLE = "director_silent", "is unreachable and may not take over if this node fails"
+    """A peer listed in ``directors`` is down, is isolated from this node, or uses a different key. Check that Relevo is running
+    on the peer and that the nodes can reach each other."""
+    BACKUP_UNREACHABLE = "backup_unreachable", "is not receiving adverts and may not take over if this node fails"
+    """Adverts to a ``unicast_peer`` cause ICMP errors, because the host is down, runs no VRRP daemon or has a firewall that
+    rejects them. Start the peer, and allow IP protocol 112 between the nodes."""
+    SYNC_FAILS = "sync_fails", "is failing; connections would be lost on failover"
+    """Connection sync cannot run, usually because its interface or key file is unavailable. Run ``relevo sync status`` and check
+    the ``lvs_sync_daemon`` settings."""
+    SYNC_INCOMPLETE = "sync_incomplete", "is incomplete; connections would be lost on failover now"
+    """This backup has not received all of the master's connections, because it has just started or sync messages are being lost.
+    If the problem persists, run ``relevo sync status`` and check the network between the nodes."""
+    # -- virtual servers and data plane
+    PLANE_FAILED = "plane_failed", "has failed; new connections are not forwarded"
+    """The data plane cannot be started or updated, usually because of a missing kernel module or capability. Run ``relevo
+    doctor`` and fix what it reports."""
+    PLANE_LIMITED = "plane_limited", "cannot apply the full configuration"
+    """The data plane does not support a configured feature, has rejected an entry, or has run out of a resource such as
+    connection table space. Run ``relevo doctor``, then change the setting or select another data plane."""
+    SERVICE_DOWN = "service_down", "is down"
+    """Too few real servers are up to meet the quorum of the virtual server, or the data plane cannot listen on its address. Run
+    ``relevo explain`` on the virtual server and fix the cause that it reports."""
+    SERVICE_ON_SORRY_SERVER = "service_on_sorry_server", "is using its sorry server"
+    """Too few real servers are up to meet the quorum of the virtual server, so clients are sent to its ``sorry_server``. Run
+    ``relevo explain`` on the virtual server and restore the failed servers."""
+    SERVERS_DOWN = "servers_down", "is degraded"
+    """Some real servers fail their health checks, but the virtual server still has quorum. Run ``relevo explain`` on the virtual
+    server and restore the failed servers."""
+    CHECK_NOT_RUN = "check_not_run", "cannot run, so its target is not monitored", "fix the cause and reload"
+    """A health check or ``vrrp_script`` cannot run on this node, for example because a script is missing or a privilege is not
+    granted."""
+    SOURCE_UNUSABLE = (
+        "source_unusable",
+        "returned no usable server list",
+        "fix the discovery source; its last valid server list stays in use until then",
+    )
+    """A ``discover`` source is unreachable, or its response is invalid or would remove too many servers at once."""
+    ALL_CLIENTS_DENIED = (
+        "everybody_denied",
+        "is blocking all clients",
+        "remove the entry with relevo access forget, or fix the deny_file",
+    )
+    """The deny list covers every IPv4 or IPv6 address, for example with the entry ``0.0.0.0/0``."""
+    UNDER_ATTACK = "under_attack", "is under a SYN flood; the SYN challenge is active"
+    """The rate of SYNs from unverified clients exceeds the ``syn_challenge`` threshold. No action is needed during an attack; if
+    the traffic is legitimate, raise the threshold."""
+    SOURCES_LIMITED = "sources_limited", "is rejecting clients that exceed their connection limits"
+    """A client exceeds ``src_conn_rate`` or ``src_conn_cur``. If the client is legitimate, raise the limit or exempt it with
+    ``relevo access allow``."""
+    CERTIFICATE_EXPIRY = "certificate_ends", "must be replaced"
+    """A TLS certificate of this node or of a checked server has expired, expires soon or is not valid yet. Renew the certificate;
+    if it is not valid yet, check the clock."""
+    # -- BGP routes
+    ROUTES_FAIL = (
+        "routes_fail",
+        "is not accepting route updates",
+        "check that the routing daemon is running and that its control socket path is correct",
+    )
+    """The routing daemon (BIRD, FRR or ExaBGP) is not running, its control socket is inaccessible, or it rejects the routes."""
+    ROUTE_NOT_ANNOUNCED = "route_unheard", "is not announced to any BGP neighbour"
+    """No BGP session exports the route, or it is withheld because it flaps or because this node's virtual servers differ from its
+    peers'. Run ``relevo explain`` on the prefix, and check the BGP sessions and export filters."""
+    # -- alerts and notifications
+    ALERTS_STUCK = "alerts_stuck", "cannot be delivered"
+    """The SMTP server or webhook is unreachable or returns a temporary error, so alerts stay queued. Fix the error, then verify
+    delivery with ``relevo alert test``."""
+    ALERTS_LOST = "alerts_lost", "were rejected and are lost", "this warning clears when an alert is accepted"
+    """The SMTP server or webhook rejected an alert permanently, for example because of an unknown recipient."""
+    NOTIFY_FAILED = (
+        "notify_failed",
+        "has a failed notify script",
+        "perform the script's actions manually; this warning clears at the next state change",
+    )
+    """A notify script could not be started, exited with a non-zero status or timed out."""
+    FIFO_FAILS = "pipe_fails", "is not delivering events to its reader", "fix the FIFO or the program that reads it"
+    """A notify FIFO cannot be opened, or the program that reads the FIFO or the log has exited or stopped reading."""
+
+
+REPORTED_AS_STATE_CHANGES: Final = frozenset(
+    (
+        Kind.STARTING,
+        Kind.INSTANCE_FAULT,
+        Kind.SERVICE_DOWN,
+        Kind.SERVICE_ON_SORRY_SERVER,
+        Kind.SERVERS_DOWN,
+        Kind.UNDER_ATTACK,
+        Kind.PEER_UNREACHABLE,
+        Kind.BACKUP_UNREACHABLE,
+    )
+)
+"""Problems that are raised and cleared by a state change. The change already produces a log line, an event and an email (with
+keepalived's wording where it exists, and subject to ``smtp_alert``), so these problems are not reported a second time.
+"""
+
+MAILS: Final = "mails"
+WEBHOOK_ALERTS: Final = "webhook alerts"
+"""Subjects of problems with the two alert channels."""
+
+SUBJECT_LABELS: Final = {
+    "state folder": "state directory",
+    "synchronisation": "connection sync",
+    "process director": "VRRP process",
+    "the second way": "heartbeat channel",
+    "the way back": "configuration rollback",
+    "the watch for rivals": "address conflict detection",
+    "the watch for peers": "unicast peer monitoring",
+    "the socket of BFD": "BFD socket",
+    "more than can be kept": "further problems of this kind",
+}
+"""The names that text output shows for some problem subjects. JSON and metric labels keep the subject, which programs match."""
+
+
+def mails_to(recipient: str) -> str:
+    """Return the subject of a problem with one email recipient."""
+    return f"{MAILS} to {recipient}"
+
+
+class IncidentKind(enum.StrEnum):
+    """The type of a one-off incident. ``why_transient`` explains why it does not leave a lasting problem."""
+
+    why_transient: str
+
+    def __new__(cls, name: str, why_transient: str) -> IncidentKind:
+        member = str.__new__(cls, name)
+        member._value_, member.why_transient = name, why_transient
+        return member
+
+    WORKER_DIED = "worker_died", "the worker is restarted; a failed restart or repeated crashes raise a problem"
+    INTERNAL_ERROR = "own_fault", "a bug in Relevo caused one message or request to fail; the next one is processed"
+    RESTORED = "set_right", "another program changed something that this node manages, and it was restored"
+    IGNORED = "left_out", "an invalid packet, line or value was ignored; the previous state still applies"
+    CONTINUED = "gone_on", "an operation was late or did not complete, and the node continued without it"
+    NOT_WRITTEN = "not_written", "one attempt to write or remove a file failed; the node does not depend on the file"
+    LOST = "lost", "log lines or alerts were dropped and cannot be recovered"
+    AT_STOP = "at_stop", "the daemon is shutting down, so no problem can stay raised"
+    ADVICE = "advice", "the configuration works but may be unintended; relevo check or relevo pair also reports it"

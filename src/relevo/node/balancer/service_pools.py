@@ -1,0 +1,347 @@
+"""Connects the health checks of all virtual servers with their pools, and applies reloads and overrides to both.
+
+A check belongs to one real server of one virtual server. Its status is passed to the pool, which returns effects::
+
+    ProbeFinished ─▶ TCP connection to [10.0.0.1]:tcp:80 failed (timeout).             Log, in keepalived's wording
+                     Removing service [10.0.0.1]:tcp:80 from VS [192.0.2.1]:tcp:80     Log
+                     ServerChanged, and QuorumChanged if too few servers are left      for scripts, emails and status
+                     ReconcileTable                                                    for the data plane
+
+This module does not touch the data plane. ``ReconcileTable`` only requests that the worker reconcile it with the pools.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from copy import copy
+from typing import ClassVar
+
+from relevo.fsm import check as checking
+from relevo.fsm.base import earliest
+from relevo.fsm.check import Result, Weight
+from relevo.fsm.events import Log
+from relevo.fsm.pool import CheckUpdate, CheckWeight, PoolMachine, State, WeightsRaised
+from relevo.fsm.pool import Effect as PoolEffect
+from relevo.fsm.reporting import ProblemLog
+from relevo.model import Configuration, Endpoint, ServerOverride, VirtualServer
+from relevo.model.checks import TrackerCheck
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason
+from relevo.model.reload_diff import CheckName, changes
+from relevo.node.balancer.connection_retention import ConnectionRetention
+from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, ServerFound, ServiceFound, StartProbe
+from relevo.node.balancer.inputs import Input, ProbeFinished, RestoredState, UseOverrides
+from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner, Checks
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.node.vrrp.inputs import Observation
+from relevo.node.vrrp.tracker_values import tracked_services
+
+# By virtual server, real server and check:
+Failing = dict[str, dict[Endpoint, dict[CheckName, Reason]]]
+Weights = dict[str, dict[Endpoint, dict[CheckName, Weight]]]
+
+
+class Services:
+    """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (ProbeFinished, Observation, UseOverrides, LocalAddresses, RestoredState)
+
+    def __init__(self, draw: Callable[[], float]) -> None:
+        self.configuration = Configuration()
+        self.pools: dict[str, PoolMachine] = {}
+        self.checks = Checks(draw)
+        self.initial_checks = InitialChecks()
+        self.retention = ConnectionRetention()
+        self.overrides: tuple[ServerOverride, ...] = ()
+        self.local_vips: frozenset[str] | None = None
+        """The VIPs that this node holds; ``None`` without VRRP, in which case it holds all of them."""
+        self._restored: RestoredState | None = None  # until the first configuration
+        self._may_have_suspended = False  # false only if no check is suspended: it saves a scan of all checks
+        self._in_slow_start: frozenset[str] = frozenset()  # the services in which a slow start may be in progress
+
+    def copy(self) -> Services:
+        """Return a copy for ``relevo plan``, which can be reconfigured without affecting this object."""
+        clone = copy(self)
+        clone.pools = {name: copy(pool) for name, pool in self.pools.items()}  # shallow: a reload replaces a pool's servers
+        clone.checks, clone.initial_checks = self.checks.copy(), copy(self.initial_checks)
+        clone.retention = ConnectionRetention()  # a plan does not read it, but ``configure`` would prune a shared one
+        return clone
+
+    def shutdown_notice(self) -> dict[str, tuple[str, ...]]:
+        """Return the ``omega`` services with their servers in the data plane, for the notifications at shutdown."""
+        return {name: pool.names_in_plane() for name, pool in self.pools.items() if pool.service.omega}
+
+    def results(self) -> dict[CheckKey, Result]:
+        """Return the results from which a replacement process builds the same table, except those that match its defaults."""
+        results = {}
+        for key, runner in self.checks.runners.items():
+            machine = runner.machine
+            if machine.is_unproven or isinstance(runner.check, TrackerCheck):
+                continue
+            # A server that ``max_unavailable`` keeps in service is treated as up: it will fail again, and be kept again.
+            if machine.up or self.pools[key.service].servers[key.server].kept_since is not None:
+                if machine.timing.alpha or runner.weight is not None:
+                    results[key] = Result(weight=runner.weight)
+            elif machine.last is not None:
+                results[key] = machine.last
+        return results
+
+    # -- inputs ------------------------------------------------------------------------------------------------
+
+    def receive(self, observed: Input, now: float) -> list[Effect]:
+        match observed:
+            case ProbeFinished():
+                return self._finish_probe(observed, now)
+            case Observation(name=name, value=number):
+                effects: list[Effect] = []
+                for runner, result in self.checks.observe((observed.kind, name), number):
+                    effects += self._apply_result(runner, runner.machine.receive(result, now), now)
+                return effects
+            case UseOverrides(orders=orders):
+                self.overrides = orders
+                return [*self._apply_overrides(now), ReconcileTable()]
+            case LocalAddresses(addresses=addresses):
+                self.local_vips = addresses
+                return self._suspend(now)
+            case RestoredState():
+                self._restored = observed
+                return []
+        raise AssertionError(observed)
+
+    def _finish_probe(self, finished: ProbeFinished, now: float) -> list[Effect]:
+        """Apply a probe's result to its check, and to the equal checks of other services."""
+        effects: list[Effect] = []
+        for runner, statuses in self.checks.finish(finished.key, finished.result, now):
+            effects += self._apply_result(runner, statuses, now)
+            if self.initial_checks.pending and self.initial_checks.finish(runner.key):
+                effects += [_ready_line(runner.key.service), ReconcileTable()]
+        return effects
+
+    def _apply_result(self, runner: CheckRunner, statuses: list[checking.Effect], now: float) -> list[Effect]:
+        """Pass a check's status changes and weight to the pool.
+
+        The weight is set before a server enters service, and cleared after it has left, so that no change of weight is logged.
+        """
+        effects: list[Effect] = []
+        result = runner.machine.last
+        if result is not None and result.passed:
+            effects += self._apply_weight(runner, result.weight, now)
+        service, endpoint, name = runner.key
+        pool = self.pools[service]
+        was_up = name not in pool.servers[endpoint].failing
+        for status in statuses:
+            match status:
+                case checking.CheckStatus(up=up, reason=reason):
+                    effects += self._status_lines(runner, up, reason)
+                    effects += self._forward_effects(pool, pool.receive(CheckUpdate(endpoint, name, up, reason), now))
+                    effects.append(ReconcileTable())
+                case checking.ProbeFailed(number=number, reason=reason):
+                    effects += self._failure_line(runner, number, reason)
+        if not runner.machine.up and pool.servers[endpoint].kept_since is None:
+            effects += self._apply_weight(runner, None, now)
+        is_new = runner.machine.not_run_result is None  # else the result is that of an earlier probe
+        if result is not None and is_new and self.retention.record_result(pool, runner.key, result, now, was_up=was_up):
+            effects.append(ReconcileTable())
+        return effects
+
+    def _apply_weight(self, runner: CheckRunner, weight: Weight | None, now: float) -> list[Effect]:
+        """Pass the weight that a check reports to the pool, if it has changed."""
+        if weight == runner.weight:
+            return []
+        runner.weight = weight
+        service, endpoint, name = runner.key
+        pool = self.pools[service]
+        return [*self._forward_effects(pool, pool.receive(CheckWeight(endpoint, name, weight), now)), ReconcileTable()]
+
+    def _apply_overrides(self, now: float) -> list[Effect]:
+        """Apply the current override of each server, or remove it."""
+        overrides = {(override.service, override.server): override for override in self.overrides}
+        effects: list[Effect] = []
+        for name, pool in self.pools.items():
+            for endpoint, health in pool.servers.items():
+                # Fast path: there may be ten thousand servers, and usually no override.
+                override = overrides.get((name, str(endpoint))) if overrides else None
+                if override != health.override:
+                    effects += self._forward_effects(pool, pool.set_override(endpoint, override, now))
+        return effects
+
+    def _suspend(self, now: float) -> list[Effect]:
+        """Suspend the checks of services with ``ha_suspend`` whose addresses are on another node (keepalived.conf(5))."""
+        services = [service for service in self.configuration.virtual_servers if service.ha_suspend]
+        if not services and not self._may_have_suspended:
+            return []
+        self._may_have_suspended = bool(services)
+        remote_vips = self.configuration.virtual_addresses() - self.local_vips if self.local_vips is not None else frozenset()
+        names = {service.name for service in services if all(key.endpoint.address in remote_vips for key in service.keys)}
+        began, ended = self.checks.suspend(names, now)
+        lines: list[Effect] = [Log(f"Suspending healthcheckers for VS {name}: its address is on another node") for name in began]
+        return lines + [Log(f"Activating healthcheckers for VS {name}") for name in ended]
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        return earliest((self.checks.deadline(), *(self.pools[name].deadline() for name in self._in_slow_start)))
+
+    def expire(self, now: float) -> list[Effect]:
+        """Start the probes that are due, and raise the weights of servers in slow start."""
+        effects: list[Effect] = [StartProbe(runner.key, runner.check) for runner in self.checks.due(now)]
+        for name in sorted(self._in_slow_start):
+            effects += self._forward_effects(self.pools[name], self.pools[name].expire(now))
+        self._in_slow_start = frozenset(name for name in self._in_slow_start if self.pools[name].deadline() is not None)
+        return effects
+
+    def _forward_effects(self, pool: PoolMachine, changes: list[PoolEffect]) -> list[Effect]:
+        """Convert a pool's effects to the node's, and track the pool if a slow start has begun in it."""
+        if pool.deadline() is not None:
+            self._in_slow_start |= {pool.service.name}
+        return [ReconcileTable() if isinstance(change, WeightsRaised) else change for change in changes]
+
+    # -- configuration -----------------------------------------------------------------------------------------
+
+    def configure(self, configuration: Configuration, now: float, *, starting: bool) -> list[Effect]:
+        previous, self.configuration = self.configuration, configuration
+        services = configuration.virtual_servers
+
+        # Checks come first, because the pools are initialised from their status.
+        statuses = self._server_status(services)
+        effects: list[Effect] = [CancelProbe(key) for key in self.checks.configure(services, statuses, now)]
+        for key, result in self._restored.results if self._restored else ():
+            self.checks.restore(key, result, now)
+        suspended = self._suspend(now)
+
+        for service in changes(previous.virtual_servers, services).removed:
+            effects += self._forward_effects(self.pools[service.name], self.pools[service.name].report_removal())
+        old_pools, self.pools = self.pools, {}
+        failing, weights = self._check_results()
+        for service in services:
+            effects += self._configure_pool(service, old_pools.get(service.name), failing, weights, now, starting=starting)
+        self._in_slow_start &= self.pools.keys()
+        self.retention.configure(self.pools)
+
+        waiting, ready = self.initial_checks.configure(services, self.checks.runners, old_pools)
+        effects += [Log(f"VS {name} accepts no connections until each of its health checks has a result") for name in waiting]
+        effects += [_ready_line(name) for name in ready if name in self.pools]
+        effects += self._apply_overrides(now)
+        if starting and configuration.global_defs.rs_init_notifies and self._restored is None:
+            effects += self._initial_servers()
+        self._restored = None
+        return [*effects, *suspended, *self._tracked_states(previous, old_pools)]
+
+    def _server_status(self, services: tuple[VirtualServer, ...]) -> dict[tuple[str, Endpoint], bool]:
+        """Return whether each known server passes its checks, by the name that its service has after the reload."""
+        by_identity = {pool.service.identity: pool for pool in self.pools.values()}
+        statuses = {}
+        for service in services:
+            # By identity first: the services of a group are named by their position, and two may change places.
+            pool = by_identity.get(service.identity) or self.pools.get(service.name)
+            if pool is not None:
+                statuses.update({(service.name, endpoint): health.passes for endpoint, health in pool.servers.items()})
+        return statuses
+
+    def _configure_pool(
+        self, service: VirtualServer, pool: PoolMachine | None, failing: Failing, weights: Weights, now: float, *, starting: bool
+    ) -> list[Effect]:
+        down, check_weights = failing.get(service.name, {}), weights.get(service.name, {})
+        if pool is not None:
+            self.pools[service.name] = pool
+            if pool.service == service:
+                return []
+            return self._forward_effects(pool, pool.reconfigure(service, down, now, check_weights))
+        reasons = [(endpoint, name, reason) for endpoint, names in down.items() for name, reason in names.items()]
+        had_quorum = self._restored is not None and service.name in self._restored.with_quorum
+        pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights, had_quorum=had_quorum)
+        if overrides := {override.server: override for override in self.overrides if override.service == service.name}:
+            for endpoint in pool.servers:
+                if str(endpoint) in overrides:  # the effects are dropped: ``report_initial_state`` includes the overrides
+                    pool.set_override(endpoint, overrides[str(endpoint)], now)
+        lines = [] if starting else [Log(f"Adding VS {service.name} on reload")]
+        return [*lines, *self._forward_effects(pool, pool.report_initial_state())]
+
+    def _check_results(self) -> tuple[Failing, Weights]:
+        """Return the reasons of the checks that are down, and the weights that checks have reported."""
+        failing: Failing = {}
+        weights: Weights = {}
+        for (service, endpoint, name), runner in self.checks.runners.items():
+            if not runner.machine.up:
+                failing.setdefault(service, {}).setdefault(endpoint, {})[name] = runner.down_reason
+            if runner.weight is not None:
+                weights.setdefault(service, {}).setdefault(endpoint, {})[name] = runner.weight
+        return failing, weights
+
+    def _tracked_states(self, previous: Configuration, old_pools: Mapping[str, PoolMachine]) -> list[Effect]:
+        """Report the state of each service that VRRP tracks, if the tracking or the service is new."""
+        tracked_before = tracked_services(previous)
+        effects: list[Effect] = []
+        for name in sorted(tracked_services(self.configuration)):
+            pool = self.pools.get(name)
+            if pool is not None and (name not in tracked_before or pool is not old_pools.get(name)):
+                effects.append(ServiceFound(name, pool.state is State.UP))
+        return effects
+
+    def _initial_servers(self) -> list[Effect]:
+        """Report the servers that are in service from the start (``rs_init_notifies``)."""
+        return [
+            ServerFound(pool.service.name, endpoint.formatted(pool.service.protocol))
+            for pool in self.pools.values()
+            for endpoint, health in pool.servers.items()
+            if health.up
+        ]
+
+    # -- log lines, in keepalived's wording --------------------------------------------------------------------
+
+    def _server_name(self, runner: CheckRunner) -> str:
+        return runner.server.endpoint.formatted(self.pools[runner.key.service].service.protocol)
+
+    def _status_lines(self, runner: CheckRunner, up: bool, reason: Reason | None) -> list[Effect]:
+        server, attempt = self._server_name(runner), runner.check.attempt
+        if up:
+            return [Log(f"{attempt} to {server} success.")]
+        lines: list[Effect] = [ProblemLog(f"{attempt} to {server} failed ({reason}).", kind=Kind.SERVERS_DOWN)]
+        if retry := runner.machine.timing.retry:
+            tries = f"{retry} {'retry' if retry == 1 else 'retries'}"
+            text = f"Check on service {server} for VS {runner.key.service} failed after {tries}."
+            lines.append(ProblemLog(text, kind=Kind.SERVERS_DOWN))
+        return lines
+
+    def _failure_line(self, runner: CheckRunner, number: int, reason: Reason | None) -> list[Effect]:
+        failed = f"{runner.check.name} on service {self._server_name(runner)} failed ({reason})"
+        if runner.check.timing.log_all_failures:
+            return [Log(f"{failed}, {number} in a row.")]
+        return [Log(f"{failed}, retrying.")] if runner.machine.up and number == 1 else []
+
+
+def _ready_line(service: str) -> Log:
+    return Log(f"VS {service} now accepts connections: each of its health checks has a result")
+
+
+# ``wait_for_checks``: such a service accepts no connections until each of its checks has a result, and this node takes over no
+# VIP until then. Suspended checks (``ha_suspend``) are not waited for, because they need the VIP.
+
+
+class InitialChecks:
+    """The checks whose first result is pending, by service. Its values are never mutated, so a shallow copy is safe."""
+
+    def __init__(self) -> None:
+        self.pending: Mapping[str, frozenset[CheckKey]] = {}
+
+    def configure(
+        self, services: Iterable[VirtualServer], runners: Mapping[CheckKey, CheckRunner], previous: Collection[str]
+    ) -> tuple[list[str], list[str]]:
+        """Wait for the checks of ``services`` that are not in ``previous``; return the services that start and stop waiting."""
+        names = {service.name for service in services if service.wait_for_checks}
+        pending: dict[str, set[CheckKey]] = {name: set() for name in names if name not in previous or name in self.pending}
+        for key, runner in runners.items() if pending else ():  # most reloads add no service, and there may be many checks
+            if key.service in pending and runner.is_pending:
+                pending[key.service].add(key)
+        before, self.pending = self.pending, {name: frozenset(keys) for name, keys in pending.items() if keys}
+        return sorted(self.pending.keys() - before), sorted(before.keys() - self.pending)
+
+    def finish(self, key: CheckKey) -> bool:
+        """Record the first result of a check; return whether it was the last one that its service was waiting for."""
+        name, waiting = key.service, self.pending.get(key.service, frozenset())
+        if key not in waiting:
+            return False
+        others = {service: keys for service, keys in self.pending.items() if service != name}
+        left = waiting - {key}
+        self.pending = {**others, name: left} if left else others
+        return not left

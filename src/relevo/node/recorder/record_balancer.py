@@ -1,0 +1,233 @@
+"""The flight recorder of the balancer, and the snapshot from which a replay continues.
+
+It records only the inputs on which a decision can depend. Ten thousand servers that keep passing their checks write nothing, and
+neither does a data plane whose table is as desired.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import get_args
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.fsm import check
+from relevo.fsm.check import CheckMachine, Result
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.pool import State
+from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model.checks import TrackerCheck
+from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
+from relevo.node.balancer.balancer import Balancer
+from relevo.node.balancer.effects import Effect
+from relevo.node.balancer.hello_exchange import StepDownReasons
+from relevo.node.balancer.inputs import DrainRoutes, HelloReceived, Input, ProbeFinished, TableReconciled, UseConfiguration
+from relevo.node.balancer.reconcile_table import reconcile
+from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
+from relevo.node.balancer.select_bgp_routes import RouteChanged, RouteState
+from relevo.node.balancer.table_drift import key_of
+from relevo.node.recorder.recorder import Recorder
+from relevo.node.recorder.ring_buffer import Memory
+from relevo.node.vrrp.effects import PeerChanged
+from relevo.node.vrrp.inputs import Observation
+
+Decision = ServerChanged | QuorumChanged | RouteChanged | PeerChanged | Operation
+
+
+class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
+    """A reconciliation has read the data plane's table. Applying ``deviation`` to the desired table gives the observed one."""
+
+    deviation: tuple[Operation, ...]
+    shared: bool
+
+
+class CheckSnapshot(msgspec.Struct, frozen=True):
+    """The state of a check in a snapshot. ``failures`` is the number of consecutive failures."""
+
+    key: CheckKey
+    state: check.State
+    failures: int = 0
+    last: Result | None = None
+
+
+class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStart"):
+    """The snapshot at the start of a segment. For a balancer that has just started, only the first three fields are used.
+
+    For a running balancer (``resumed``), the other fields bring a new one to the same state: the last input of each kind, the
+    ``checks`` that are not simply up, the services without quorum, and the state of its BGP ``routes``.
+    """
+
+    name: str
+    started_at: float
+    removed: frozenset[ServiceKey] | None = None
+    resumed: bool = False
+    configuration: Configuration = Configuration()
+    masters: frozenset[str] = frozenset()
+    local: frozenset[str] | None = None
+    orders: tuple[ServerOverride, ...] = ()
+    observed: tuple[Observation, ...] = ()
+    checks: tuple[CheckSnapshot, ...] = ()
+    without_quorum: frozenset[str] = frozenset()
+    silent: tuple[str, ...] = ()
+    drained: bool = False
+    routes: dict[str, RouteState] = {}
+    slow_starts_end_at: float = 0.0
+    """When the last running slow start ends. A replay uses the full weights from the beginning."""
+
+
+class BalancerRecorder(Recorder):
+    """Forwards calls to its ``balancer`` and records them."""
+
+    DECISIONS = frozenset(get_args(Decision))
+
+    def __init__(self, start: BalancerStart, memory: Memory, *, draw: Callable[[], float], utc: Callable[[], float]) -> None:
+        super().__init__(memory, utc)
+        self._start = start
+        self._has_run = False
+        self.balancer = Balancer(self.recorded_source(draw), start.name, start.started_at)
+        if start.removed is not None:
+            self.balancer.table.adopt(start.removed)
+        self._now = 0.0
+        self._draining = False  # while BGP routes are drained, decisions depend on the traffic counters, so they are recorded
+        self._configuration: Configuration | None = None  # at the last recorded ``TableRead``
+        self._operations: list[Operation] = []  # likewise
+
+    def receive(self, observed: Input, now: float) -> list[Effect]:
+        self._now = now
+        if isinstance(observed, UseConfiguration):
+            self._record_call((observed,), now, configures=True)
+        elif (recorded := self._reduced(observed)) is not None:
+            self._record_call((recorded,), now)
+        else:
+            return self.balancer.receive(observed, now)
+        self._has_run = True
+        return self._record_outcome(self.balancer.receive(observed, now))
+
+    def expire(self, now: float) -> list[Effect]:
+        self._now = now
+        self._record_call((), now)
+        return self._record_outcome(self.balancer.expire(now))
+
+    def operations(self, observed: Sequence[ServiceState], *, shared: bool) -> list[Operation]:
+        """Return the operations from the observed to the desired table; record them if they differ from the last ones."""
+        table, configuration = self.balancer.table, self.balancer.configuration
+        operations = table.operations(observed, shared=shared)
+        # After a reload, record even an empty list: this call marks the new services as owned.
+        if configuration is not self._configuration or operations != self._operations:
+            self._configuration, self._operations = configuration, operations
+            deviation = _deviation(table.desired(), operations, observed) if operations else ()
+            self._record_call((TableRead(tuple(deviation), shared),), self._now)
+            self._record_outcome(operations)
+        return operations
+
+    # -- filtering the inputs ----------------------------------------------------------------------------------
+
+    def _reduced(self, observed: Input) -> Input | None:
+        """Return the part of an input on which decisions depend; ``None`` if there is none."""
+        match observed:
+            case ProbeFinished():
+                return None if self._changes_nothing(observed) else observed
+            case TableReconciled():
+                return self._reduced_reconciliation(observed)
+            case HelloReceived(said=msgspec.Struct() as hello):  # without its counters, it is the same every second
+                return replace(observed, said=replace(hello, number=0, connections=0, departures=()))
+            case StepDownReasons():  # it is only forwarded to the peers
+                return None
+            case DrainRoutes(back=back):
+                self._draining = not back
+        return observed
+
+    def _changes_nothing(self, finished: ProbeFinished) -> bool:
+        """Whether a probe's result repeats the last one, for its check and all followers."""
+        runner = self.balancer.services.checks.runners.get(finished.key)
+        if runner is None or not runner.running:
+            return True  # the probe was cancelled
+        return all(_repeats(affected.machine, finished.result) for affected in (runner, *(runner.followers or ())))
+
+    def _reduced_reconciliation(self, reconciled: TableReconciled) -> TableReconciled:
+        """Return a reconciliation without counters, and without the servers unless the nodes compare their tables."""
+        configuration = self.balancer.configuration
+        compares_tables = configuration.bgp is not None and bool(configuration.directors.addresses)
+        observed = []
+        for state in reconciled.observed:
+            servers = state.servers if compares_tables else state.servers[:1]  # ``cannot_listen`` needs to see one
+            observed.append(
+                ServiceState(
+                    service=state.service,
+                    servers=tuple(replace(server, active=0, inactive=0, persistent=0, traffic=Traffic()) for server in servers),
+                    traffic=state.traffic if self._draining else Traffic(),
+                    listening=state.listening,
+                )
+            )
+        return replace(reconciled, observed=tuple(observed), operations=())
+
+    # -- the state ---------------------------------------------------------------------------------------------
+
+    def snapshot_state(self, now: float) -> BalancerStart:
+        return replace(snapshot(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
+
+
+def _repeats(machine: CheckMachine, result: Result) -> bool:
+    """Whether a result leaves the state of a check unchanged. During retries every result is significant."""
+    if machine.not_run_result is not None:
+        return machine.not_run_result == result
+    last = machine.last
+    if last is None or machine.state not in (check.State.UP, check.State.DOWN):
+        return False
+    return last == result or (last.passed and result.passed and last.weight == result.weight)
+
+
+def _deviation(desired: Iterable[Desired], operations: Iterable[Operation], observed: Iterable[ServiceState]) -> list[Operation]:
+    """Return the operations from the desired back to the observed table, for the services that ``operations`` touch."""
+    keys = {key_of(operation) for operation in operations}
+    states = (state for state in observed if state.service.key in keys)
+    present = [Desired(state.service, tuple(server.server for server in state.servers)) for state in states]
+    return reconcile(present, as_observed(entry for entry in desired if entry.service.key in keys))
+
+
+def as_observed(desired: Iterable[Desired]) -> list[ServiceState]:
+    """Return a desired table as a data plane would report it."""
+    return [
+        ServiceState(service=entry.service, servers=tuple(ServerState(server=server) for server in entry.servers))
+        for entry in desired
+    ]
+
+
+def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
+    services = balancer.services
+    return BalancerStart(
+        name=start.name,
+        started_at=start.started_at,
+        removed=frozenset(key for pool in balancer.pools.values() for key in pool.service.keys),
+        resumed=True,
+        configuration=balancer.configuration,
+        masters=balancer.table.masters,
+        local=services.local_vips,
+        orders=services.overrides,
+        observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.tracker_values.items()),
+        checks=tuple(_check_snapshot(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
+        without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
+        silent=tuple(balancer.cluster.peer_table.silent),
+        routes=dict(balancer.routes.states),
+        slow_starts_end_at=_slow_starts_end_at(balancer),
+    )
+
+
+def _slow_starts_end_at(balancer: Balancer) -> float:
+    servers = (health for pool in balancer.pools.values() for health in pool.servers.values())
+    return max(
+        (health.since + health.server.slow_start_s for health in servers if health.next_step_at() is not None), default=0.0
+    )
+
+
+def _is_simply_up(runner: CheckRunner) -> bool:
+    """Whether a fresh check would be in the same state: up without a weight, or following a tracker."""
+    if isinstance(runner.check, TrackerCheck):
+        return True
+    last = runner.machine.last
+    return runner.machine.state is check.State.UP and (last is None or last.weight is None)
+
+
+def _check_snapshot(runner: CheckRunner) -> CheckSnapshot:
+    return CheckSnapshot(runner.key, runner.machine.state, runner.machine.failures, runner.machine.last)

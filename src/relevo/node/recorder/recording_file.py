@@ -1,0 +1,163 @@
+"""Writes and reads the file of ``relevo record``: one JSON value per line, so that users can review it before sharing it.
+
+    {"note":"recording","format":1,"release":"0.2.0","node":"lb1","since":"2026-10-04T21:07:12Z","until":"2026-10-05T07:00:00Z"}
+    {"note":"segment","process":"director","number":1}
+    {"note":"input","number":1,"kind":"DirectorStart","fields":{"configuration":{…},"world":{…}}}
+    {"note":"called","at":120.5,"inputs":[1]}
+    …
+    {"note":"end","notes":5121,"sha256":"…"}
+
+The file is untrusted input. Nothing in it is executed, every input is checked against its type, and the digest in the last
+line shows whether the file is complete and unmodified.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+import msgspec
+
+from relevo.errors import RecordingError
+from relevo.node.recorder import ring_buffer
+from relevo.node.recorder.decode_calls import InvalidRecord, Segment, calls
+from relevo.node.recorder.record_vrrp import VrrpStart
+from relevo.node.recorder.records import Called, Decided, Gap, Input, InputInterner, Record, Value, unpack
+from relevo.node.recorder.redaction import Redactor
+from relevo.node.vrrp.inputs import Configure, PacketReceived
+
+FORMAT: Final = 1
+"""The version of the file format. A new field of an input needs a default, so that older recordings remain readable."""
+MAX_SIZE: Final = 64 << 20
+"""Maximum file size in bytes. A recorder's memory has room for a fifth of that."""
+
+
+class Recording(Record, frozen=True, tag="recording"):
+    """The first line: the file format, the node and the recorded period."""
+
+    format: int
+    release: str
+    node: str
+    since: str
+    until: str
+
+
+class SegmentStart(Record, frozen=True, tag="segment"):
+    process: str
+    number: int
+
+
+class End(Record, frozen=True, tag="end"):
+    """The last line: the number of preceding lines, and their digest."""
+
+    notes: int
+    sha256: str
+
+
+_decode: Final = msgspec.json.Decoder(Recording | SegmentStart | Value | Input | Called | Decided | Gap | End).decode
+
+
+# -- writing ------------------------------------------------------------------------------------------------------------
+
+
+def encode_recording(memories: Mapping[str, ring_buffer.Memory], release: str, node: str, now: float) -> bytes:
+    """Return the contents of these processes' recorders as a file, without secrets. ``now`` is in Unix seconds."""
+    redactor, since, lines = Redactor(), now, list[bytes]()
+    for process, memory in memories.items():
+        for record in _records(process, memory, redactor):
+            if isinstance(record, Decided) and record.clock:
+                since = min(since, record.clock)
+            lines.append(_line(redactor.redact(msgspec.to_builtins(record, builtin_types=(bytes,)))))
+    text = _line(Recording(FORMAT, release, node, _date(since), _date(now))) + b"".join(lines)
+    return text + _line(End(len(lines) + 1, hashlib.sha256(text).hexdigest()))
+
+
+def _records(process: str, memory: ring_buffer.Memory, redactor: Redactor) -> Iterator[Record]:
+    for segment in ring_buffer.segments(memory):
+        yield SegmentStart(process, segment.number)
+        inputs: list[Record] = []  # an input is written once, before the first call that names it by its number
+        interner = InputInterner(inputs.append)
+        for call in calls(unpack(segment.records)):
+            numbers = tuple(interner.intern(_without_secrets(observed, redactor)) for observed in call.inputs)
+            yield from inputs
+            inputs.clear()
+            yield Called(call.at, numbers) if call.gap is None else call.gap
+            for part in (call, *call.during_gap):
+                if part.clock or part.decisions or part.taken:
+                    yield Decided(part.clock, list(part.decisions), list(part.taken))
+
+
+def _without_secrets(observed: Any, redactor: Redactor) -> Any:
+    """Return an input with placeholders in its packet. A configuration is redacted later, by ``Redactor.redact``."""
+    if isinstance(observed, VrrpStart | Configure):
+        redactor.add_secrets(observed.configuration)
+    return redactor.redact_packet(observed) if isinstance(observed, PacketReceived) else observed
+
+
+def _line(value: Any) -> bytes:
+    return msgspec.json.encode(value) + b"\n"
+
+
+def _date(clock: float) -> str:
+    return datetime.fromtimestamp(clock, UTC).isoformat(timespec="seconds")
+
+
+# -- reading ------------------------------------------------------------------------------------------------------------
+
+
+def header(content: bytes) -> Recording:
+    """Return the first line of a recording. Raise ``RecordingError`` if it is invalid or has an unsupported format."""
+    if not content:
+        raise RecordingError("the file is empty", hint="create a recording with relevo record")
+    head = _decode_record(content.partition(b"\n")[0])
+    if not isinstance(head, Recording):
+        raise RecordingError("the file is not a Relevo recording", hint="create a recording with relevo record")
+    if head.format != FORMAT:
+        raise RecordingError("unsupported recording format", hint=f"replay it with Relevo {head.release}")
+    return head
+
+
+def read(content: bytes) -> list[Segment]:
+    """Return the calls of a recording. Raise ``RecordingError`` if the file is invalid or damaged."""
+    header(content)  # first, because another format may have a different last line
+    *lines, last = content.splitlines(keepends=True)
+    end = _decode_record(last)
+    if not isinstance(end, End):
+        raise RecordingError("the file is truncated", hint="copy the file again")
+    if (end.notes, end.sha256) != (len(lines), hashlib.sha256(b"".join(lines)).hexdigest()):
+        raise RecordingError("checksum mismatch: the file was modified", hint="use the complete, unedited original file")
+    return list(_segments(lines[1:]))
+
+
+def _decode_record(line: bytes) -> Record | None:
+    try:
+        record: Record = _decode(line)
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+        return None
+    return record
+
+
+def _segments(lines: Iterable[bytes]) -> Iterator[Segment]:
+    start: SegmentStart | None = None
+    records: list[Record] = []
+    for number, line in enumerate(lines, 2):  # line 1 of the file is its header
+        record = _decode_record(line)
+        if isinstance(record, SegmentStart):
+            if start is not None:
+                yield _segment(start, records)
+            start, records = record, []
+        elif record is None or start is None:
+            raise RecordingError(f"line {number} is not a valid record", hint="use the unedited original file")
+        else:
+            records.append(record)
+    if start is not None:
+        yield _segment(start, records)
+
+
+def _segment(start: SegmentStart, records: Iterable[Record]) -> Segment:
+    try:
+        return Segment(start.process, start.number, calls(records))
+    except InvalidRecord as error:
+        raise RecordingError(f"cannot decode segment {start.number} of process '{start.process}': {error}") from error

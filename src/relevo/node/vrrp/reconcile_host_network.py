@@ -1,0 +1,259 @@
+"""Reconciles this host's links, addresses, routes and rules with the master routers and the static configuration.
+
+``reconcile_virtual_links``, ``reconcile_addresses`` and ``reconcile_routes`` each compute their operations. This module returns
+them as effects, and updates ``context.network`` as if each had succeeded, because the next decision cannot wait for the kernel. A
+failure reverts the update::
+
+    AddAddress             ─▶ kernel    the address is added to ``context.network``
+    AddressOperationFailed ◀─           it is removed again; the operation is retried after a pause or a network change
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import ClassVar
+
+from msgspec.structs import replace
+
+from relevo.fsm.base import earliest
+from relevo.fsm.reporting import Incident, RaiseProblem
+from relevo.fsm.vrrp import State
+from relevo.model import LinkDelay
+from relevo.model.link import Link
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.node.vrrp import inputs, reconcile_routes
+from relevo.node.vrrp import reconcile_virtual_links as links
+from relevo.node.vrrp.effects import AddAddress, AddRoute, Effect, LocalAddresses, RemoveAddress, RemoveRoute, SetLinkDown
+from relevo.node.vrrp.garp import GarpScheduler
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, own_addresses
+from relevo.node.vrrp.netlink_retry import FAILURE_LIFETIME_S
+from relevo.node.vrrp.reconcile_addresses import expected_after, resolve, static_network, virtual_addresses
+from relevo.node.vrrp.reconcile_routes import RouteReconciler
+from relevo.node.vrrp.reconcile_virtual_links import wanted_links
+from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext, addresses_of
+from relevo.node.vrrp.virtual_routers import VirtualRouters
+
+
+class NetworkReconciler:
+    """The component that changes the network. The engine calls ``reconcile_links``, then ``reconcile_network``."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (
+        inputs.NetworkObserved,
+        inputs.AddressOperationFailed,
+        inputs.LinkFailed,
+        inputs.RouteFailed,
+    )
+
+    def __init__(self, context: VrrpContext, virtual_routers: VirtualRouters, announcements: GarpScheduler) -> None:
+        self.link_delays = LinkDelays()
+        self._context = context
+        self._routers = virtual_routers
+        self._announcements = announcements
+        self._routes = RouteReconciler()
+        self._local: LocalAddresses | None = None  # the first state is reported even if it is empty
+
+    # -- inputs ------------------------------------------------------------------------------------------------
+
+    def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
+        match observed:
+            case inputs.NetworkObserved(world=network):
+                self._apply_network_state(self.link_delays.debounce(self._context.network, network, now), now)
+                return []
+            case inputs.LinkFailed():
+                return self._link_failed(observed, now)
+            case inputs.RouteFailed():
+                return self._route_failed(observed, now)
+            case inputs.AddressOperationFailed():
+                return self._address_failed(observed, now)
+        raise AssertionError(observed)
+
+    def _apply_network_state(self, network: NetworkState, now: float) -> None:
+        """Apply a new network state, and retry the failed operations, which may succeed now."""
+        context = self._context
+        previous, context.network = context.network, network
+        context.addresses.observe(network)
+        context.links.observe()
+        self._routes.failures.retry()
+        virtual = context.vips()
+        # VIPs change with each takeover, and are irrelevant to a socket that could not be opened.
+        if previous.links != network.links or own_addresses(previous, virtual) != own_addresses(network, virtual):
+            for router in context.routers.values():
+                router.retry_now(now)
+                self._routers.arm(router)
+        for router in context.routers.values():
+            router.address_failures.observe(network)
+            self._announcements.link_changed(router, previous, network, now)
+
+    def _link_failed(self, failure: inputs.LinkFailed, now: float) -> list[Effect]:
+        context = self._context
+        link = context.network.links.get(failure.name)
+        if failure.raising and link is not None:  # a failure to create or remove a link shows in the next ``NetworkObserved``
+            context.network = links.expected_after(context.network, SetLinkDown(failure.name, link.index))
+        context.links.record_failure(failure, now)
+        return self._report_failure(f"interface {failure.name}", failure.reason, now)
+
+    def _route_failed(self, failure: inputs.RouteFailed, now: float) -> list[Effect]:
+        entry = failure.entry
+        undo = RemoveRoute(entry) if failure.adding else AddRoute(entry)
+        self._context.network = reconcile_routes.expected_after(self._context.network, undo)
+        self._routes.failures.add(entry, failure.reason, now)
+        return self._report_failure(f"{type(entry).__name__.lower()} {entry}", failure.reason, now)
+
+    def _address_failed(self, failure: inputs.AddressOperationFailed, now: float) -> list[Effect]:
+        address = failure.address
+        undo = RemoveAddress(address) if failure.adding else AddAddress(address)
+        self._context.network = expected_after(self._context.network, undo)
+        self._context.addresses.record_failure(failure, now)
+        if failure.adding:
+            self._notify_routers(address, failure.reason, now)
+        return self._report_failure(f"address {address.address}", failure.reason, now)
+
+    def _report_failure(self, subject: str, reason: str, now: float) -> list[Effect]:
+        problem = RaiseProblem(Kind.KERNEL_REJECTED, subject, reason, expires_after_s=FAILURE_LIFETIME_S)
+        return self._context.raise_throttled(problem, now)
+
+    def _notify_routers(self, refused: InterfaceAddress, reason: str, now: float) -> None:
+        """Pass the failure to the routers that requested the address."""
+        for router in self._context.routers.values():
+            tracked = [address for address in virtual_addresses(router.instance) if address.tracked]
+            resolved = (resolve(address, router.instance, self._context.network) for address in tracked)
+            has_requested = self._routers.has_addresses(router) or router.address_failures.in_trial
+            if has_requested and any(address is not None and address.key == refused.key for address in resolved):
+                router.address_failures.record_failure(refused, reason, router.instance, now)
+                self._routers.arm(router)
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        retries = (self._context.addresses.failures, self._context.links.failures, self._routes.failures)
+        return earliest((*(refused.retry_at for refused in retries), self.link_delays.deadline))
+
+    def expire(self, now: float) -> list[Effect]:
+        """Retry the refused operations that are due, and apply the changes of links whose delay is over."""
+        for refused in (self._context.addresses.failures, self._context.links.failures, self._routes.failures):
+            self._context.needs_reconcile |= refused.expire(now)
+        if self.link_delays.deadline is not None and self.link_delays.deadline <= now:
+            self._apply_network_state(self.link_delays.expire(self._context.network, now), now)
+            self._context.needs_reconcile = True
+        return []
+
+    # -- reconciliation ----------------------------------------------------------------------------------------
+
+    def reconcile_links(self) -> list[Effect]:
+        """Create and remove the links of instances, and set them up before the first advert and down after the last one."""
+        context = self._context
+        routers = list(context.routers.values())
+        if context.stopping:
+            routers = [router for router in routers if router.machine.state is not State.INIT]
+        # A link is also up during its router's ``sending_trial``: the trial advert is sent through that link.
+        wanted = wanted_links(
+            (router.instance, router.sending_trial or self._routers.has_addresses(router)) for router in routers
+        )
+        effects: list[Effect] = []
+        for operation in context.links.operations(context.network, wanted):
+            context.network = links.expected_after(context.network, operation)
+            effects.append(operation)
+        return effects
+
+    def reconcile_network(self, now: float, *, finished: bool) -> list[Effect]:
+        """Add and remove addresses, routes and rules; announce the addresses that a master gets without a takeover."""
+        context = self._context
+        active = [router for router in context.routers.values() if self._routers.has_addresses(router)]
+        static = static_network(context.configuration)
+        # The addresses of ``holders`` must be present now. Those of the other ``instances`` must be absent.
+        instances = [static, *(router.instance for router in context.routers.values())]
+        holders = [router.instance for router in active]
+        if not finished:  # static addresses and routes are removed last, when every router has stopped
+            holders.insert(0, static)
+        effects: list[Effect] = []
+        for operation in context.addresses.operations(context.network, holders, instances):
+            context.network = expected_after(context.network, operation)
+            effects.append(operation)
+            if isinstance(operation, AddAddress):
+                effects += self._announce_added(operation.address, active, now)
+            elif operation.address.key not in context.addresses.placed:
+                text = f"Removing address {operation.address.address}: this node did not add it, and it belongs to the master"
+                effects.append(Incident(text, kind=IncidentKind.RESTORED))
+            context.addresses.assume_done(operation)
+        for change in self._routes.operations(context.network, holders, instances):
+            context.network = reconcile_routes.expected_after(context.network, change)
+            effects.append(change)
+        context.addresses.lost.clear()
+        return [*effects, *self._local_addresses(active)]
+
+    def _announce_added(self, address: InterfaceAddress, active: list[Router], now: float) -> list[Effect]:
+        """Queue the announcements of an added address, and report an incident if the address had gone missing."""
+        routers = self._announcements.announce_added(address, active, now)
+        if address.key not in self._context.addresses.lost:
+            return []
+        may_expire = self._context.configuration.directors.yields_without_proof
+        cause = "expired or was removed by another program" if may_expire else "was removed by another program"
+        text = f"Address {address.address} {cause}; adding it again"
+        return [Incident(f"({router.instance.name}) {text}", kind=IncidentKind.RESTORED) for router in routers]
+
+    def _local_addresses(self, active: list[Router]) -> list[Effect]:
+        """Report the VIPs on this node if they have changed: the checks and the data plane depend on them."""
+        local = LocalAddresses(addresses_of(active), frozenset(self._context.addresses.placed))
+        if local == self._local:
+            return []
+        self._local = local
+        return [local]
+
+
+# Link debouncing (keepalived.conf(5), "interface_up_down_delays").
+#
+#     eth0 2         the cable        in   out  in   out ·············
+#                    seconds          0    10   11   20   22
+#                    seen as          up   up   up   up   down
+#
+# A link that recovers within its delay is treated as never having been down, so no instance enters FAULT. This applies to a lost
+# carrier. An interface that is set down also loses its IPv6 addresses, which takes effect immediately.
+
+
+class LinkDelays:
+    """The links whose last change has not taken effect yet. ``deadline`` is when the next one does."""
+
+    def __init__(self) -> None:
+        self._delays: dict[str, LinkDelay] = {}
+        self._pending: dict[str, tuple[float, Link]] = {}  # when the change takes effect, and the link's new state
+
+    def configure(self, delays: Iterable[LinkDelay]) -> None:
+        """Use these delays for future changes."""
+        self._delays = {delay.interface: delay for delay in delays}
+
+    @property
+    def deadline(self) -> float | None:
+        return min((at for at, _ in self._pending.values()), default=None)
+
+    def debounce(self, previous: NetworkState, network: NetworkState, now: float) -> NetworkState:
+        """Return the observed network state, with links as they were in ``previous`` while their change is delayed."""
+        if not self._delays:
+            self._pending.clear()
+            return network
+        names = {link.index: name for name, link in network.links.items()}
+        pending, self._pending = self._pending, {}
+        links = dict(network.links)
+        for name, link in network.links.items():
+            # A macvlan or ipvlan has the delays of the interface that it is on.
+            delay = self._delays.get(name) or self._delays.get(names.get(link.base, ""))
+            before = previous.links.get(name)
+            if delay is None or before is None or before.up is link.up:
+                continue
+            if before.index != link.index:
+                continue  # it was recreated: everything on the previous interface is gone
+            if link.kind and before.raised is not link.raised:
+                continue  # this node has set it up or down
+            delay_s = delay.up_s if link.up else delay.down_s
+            at = pending[name][0] if name in pending else now + delay_s  # a repeated observation does not restart the delay
+            if at > now:
+                self._pending[name] = (at, link)
+                links[name] = before
+        return replace(network, links=links)
+
+    def expire(self, network: NetworkState, now: float) -> NetworkState:
+        """Return the network state with the changes that are now due."""
+        due = {name: link for name, (at, link) in self._pending.items() if at <= now}
+        for name in due:
+            del self._pending[name]
+        return replace(network, links={name: due.get(name, link) for name, link in network.links.items()}) if due else network

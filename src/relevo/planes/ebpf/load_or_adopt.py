@@ -1,0 +1,254 @@
+"""Creates an instance, or adopts the one that a previous daemon left.
+
+An instance's directory in the BPF file system contains:
+
+    maps/               services, connections and all other state; they persist, so that connections survive a restart
+    programs-4f1c…/     the programs, named by the fingerprint of their build
+    links/              the links that attach them to interfaces (``attach.py``) and to netfilter (``netfilter.py``)
+
+After an upgrade, the daemon finds the maps and programs of another release there. It converts the maps if possible, loads its own
+programs, and swaps them into the existing links, so that no interface is ever without a program.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import hashlib
+import os
+import secrets
+import time
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from relevo.errors import PlaneError
+from relevo.planes.ebpf import fullnat_port_range, netfilter, syscall
+from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
+from relevo.planes.ebpf.libbpf import Object, require_programs
+from relevo.planes.ebpf.loaded_instance import LINKS, Instance
+from relevo.planes.ebpf.map_sizes import Sizes
+from relevo.planes.ebpf.object_paths import PROGRAMS, REQUIRED, object_file
+from relevo.planes.ebpf.pins import ROOT, ensure_bpf_fs, remove_pins
+from relevo.planes.ebpf.syscall import Map
+
+HZ_VALUES: Final = (100, 250, 300, 1000)
+"""The possible values of CONFIG_HZ."""
+CLOCK_PAUSE_S: Final = 0.12
+"""Delay between two readings of the kernel's clock: 30 ticks mean 250 Hz, and 36 mean 300 Hz."""
+REPLIES_PER_SECOND: Final = 1000
+"""Limit per CPU. Linux has the same limit for its ICMP messages (icmp_msgs_per_sec)."""
+
+
+def open_instance(path: Path, sizes: Sizes) -> Instance:
+    """Adopt the instance at ``path``, or create it. Raise ``PlaneError`` or ``OSError`` on failure."""
+    build = f"programs-{fingerprint()}"
+    ensure_bpf_fs(path.parent.parent)
+    path.mkdir(parents=True, exist_ok=True, mode=0o700)  # access to a map allows redirecting connections
+    maps = _pinned_maps(path / "maps")
+    adopted = bool(maps)
+    # Loading takes over a second, so pinned programs of the same build are reused, unless a conversion has removed maps.
+    programs = _pinned_programs(path / build) if adopted and not has_missing_maps(maps) else {}
+    if not programs:
+        if adopted:  # new per-service maps must have the same size as the adopted ones
+            sizes = msgspec.structs.replace(sizes, services=maps["services"].max_entries)
+        _load(path / "maps", path / build, sizes, {name: pinned.descriptor for name, pinned in maps.items()})
+        for pinned in maps.values():
+            pinned.close()
+        maps, programs = _opened_maps(path / "maps"), _pinned_programs(path / build)
+        netfilter.replace_program(path / LINKS, programs.get(netfilter.PROGRAM))  # before TC, which sends packets to it
+    instance = Instance(path, maps, programs, adopted)
+    if not adopted:
+        _initialise(instance)
+    instance.settings.version = LAYOUT_VERSION  # set last, because it marks the instance as adoptable
+    _update_links(path / LINKS, programs)
+    for directory in path.glob("programs-*"):
+        if directory.name != build:
+            remove_pins(directory)
+    return instance
+
+
+def try_load() -> float:
+    """Load every program without attaching it; return the seconds it took. ``PlaneError`` with the end of the verifier's log."""
+    path = ROOT / "relevo" / f"trial-{os.getpid()}"
+    started = time.monotonic()
+    try:
+        open_instance(path, Sizes(connections=64, services=1, servers=2, server_lists=2, snat_addresses=1)).close()
+    finally:
+        remove_pins(path)
+    return time.monotonic() - started
+
+
+def fingerprint() -> str:
+    """Return a hash of the compiled objects, which identifies their build; ``PlaneError`` if one is missing."""
+    require_programs()
+    return hashlib.sha256(b"".join(object_file(name).read_bytes() for name in PROGRAMS)).hexdigest()[:16]
+
+
+# -- pinned objects ----------------------------------------------------------------------------------------------------
+
+
+def _pinned_maps(directory: Path) -> dict[str, Map]:
+    """Open the pinned maps if they have this layout or can be converted to it; remove them if not."""
+    try:
+        if convert(directory, _layout_version(directory)):
+            return _opened_maps(directory)
+    except OSError:
+        pass  # the maps are missing, incomplete or not Relevo's
+    remove_pins(directory)
+    return {}
+
+
+def _opened_maps(directory: Path) -> dict[str, Map]:
+    return {file.name: Map.open(str(file)) for file in directory.iterdir()}
+
+
+def _layout_version(directory: Path) -> int:
+    """Return the layout version of the pinned maps, or 0 if the layout is unknown."""
+    with contextlib.closing(Map.open(str(directory / "settings"))) as settings:
+        if settings.value_size != ctypes.sizeof(Settings):
+            return 0
+        return int(Settings.from_buffer_copy(settings.lookup(bytes(4)) or bytes(settings.value_size)).version)
+
+
+def _pinned_programs(directory: Path) -> dict[str, int]:
+    try:
+        return {file.name: syscall.get(str(file)) for file in directory.iterdir()}
+    except OSError:
+        return {}
+
+
+# -- loading -----------------------------------------------------------------------------------------------------------
+
+
+def _load(maps: Path, programs: Path, sizes: Sizes, known: Mapping[str, int]) -> None:
+    """Load all objects with shared maps: those in ``known``, and new ones. Pin the new maps and the programs."""
+    descriptors = dict(known)
+    remove_pins(programs)  # a previous daemon may have been killed while loading
+    maps.mkdir(exist_ok=True)
+    programs.mkdir()
+    try:
+        for name in PROGRAMS:
+            try:
+                _load_object(name, maps, programs, sizes, descriptors)
+            except OSError as error:
+                raise syscall.as_plane_error(f"cannot set up {maps.parent}", error) from error
+            except PlaneError:
+                if name in REQUIRED:
+                    raise
+    finally:
+        for name in descriptors.keys() - known.keys():
+            os.close(descriptors[name])
+
+
+def _load_object(name: str, maps: Path, programs: Path, sizes: Sizes, descriptors: dict[str, int]) -> None:
+    """Load an object that reuses the maps in ``descriptors``, and add its new maps to ``descriptors``."""
+    with contextlib.closing(Object(object_file(name))) as opened:
+        opened.set_sizes(sizes.entries())
+        opened.reuse(descriptors)
+        if name == "filters":
+            opened.set_type("relevo_filters", syscall.NETFILTER_PROGRAM, syscall.NETFILTER_ATTACH)
+        opened.load()
+        for map_name, descriptor in opened.map_descriptors().items():
+            if map_name in descriptors or "." in map_name:  # each program has its own .rodata
+                os.close(descriptor)
+                continue
+            descriptors[map_name] = descriptor
+            syscall.pin(descriptor, str(maps / map_name))
+        for program, descriptor in opened.program_descriptors().items():
+            try:
+                syscall.pin(descriptor, str(programs / program))
+            finally:
+                os.close(descriptor)
+
+
+def _initialise(instance: Instance) -> None:
+    settings = instance.settings
+    settings.hz = measure_hz(instance)
+    settings.tick_shift = (settings.hz // 3).bit_length() - 1  # the largest power of two that is at most a third of a second
+    settings.key[0], settings.key[1] = secrets.randbits(64), secrets.randbits(64)
+    settings.bucket_mask = instance.maps["buckets"].max_entries - 1
+    settings.replies_per_second = REPLIES_PER_SECOND
+    ports = fullnat_port_range.choose(
+        *fullnat_port_range.DEFAULT_RANGE
+    )  # a default; the host's range is read once FULLNAT needs ports
+    settings.local_port_first, settings.local_port_count = ports.start, len(ports)
+
+
+def measure_hz(instance: Instance) -> int:
+    """Measure the kernel's jiffies per second (CONFIG_HZ) against the monotonic clock; sysconf(3) always returns 100."""
+    jiffies, started = instance.jiffies(), time.monotonic()
+    time.sleep(CLOCK_PAUSE_S)
+    rate = (instance.jiffies() - jiffies & 0xFFFFFFFF) / (time.monotonic() - started)
+    return min(HZ_VALUES, key=lambda hz: abs(hz - rate))
+
+
+def _update_links(links: Path, programs: Mapping[str, int]) -> None:
+    for file in links.glob("*"):
+        program = programs.get(f"relevo_{file.name.split('-')[0]}")
+        if program is None:
+            continue  # a netfilter link cannot be updated; netfilter.py attaches the new program first
+        with contextlib.suppress(OSError), syscall.opened(file) as link:  # its interface may have been removed
+            syscall.link_update(link, program)
+
+
+# Conversion of the pinned maps of earlier releases, so that connections survive an upgrade.
+#
+# The maps that hold services and connections have the same values in every layout of ``RENAMED``, some under other names. The
+# other maps are recreated, because they hold only counters or state that is useful for a few minutes at most.
+#
+# When you change the layout, add the previous version to ``RENAMED``, provided that the values of the maps in ``KEPT`` are
+# unchanged. If one of those changes, you must also convert its contents, or the upgrade ends all connections.
+
+
+KEPT: Final = frozenset(
+    (
+        "buckets",
+        "exits",
+        "guards",
+        "listings",
+        "server_lists",
+        "servers",
+        "service_index",
+        "services",
+        "settings",
+        "snat_addresses",
+        "traffic",
+        "translations",
+    )
+)
+"""Maps whose values are the same in every layout of ``RENAMED``."""
+RENAMED: Final[dict[int, dict[str, str]]] = {
+    4: {"rosters": "server_lists", "locals": "snat_addresses"},
+    6: {},
+    7: {},
+    8: {},
+    9: {},
+    10: {},
+    11: {},
+}
+"""Old names of the kept maps, by the layout version that used them."""
+
+
+def has_missing_maps(pinned: Collection[str]) -> bool:
+    """Whether the layout has just been converted, so that the other maps must still be created by loading the programs."""
+    return KEPT.issuperset(pinned)
+
+
+def convert(directory: Path, version: int) -> bool:
+    """Keep the pinned maps in ``directory`` that this layout can use; return whether their version is supported.
+
+    This is idempotent. It runs again if the daemon is killed before it has loaded its programs, because the maps keep their old
+    version until then.
+    """
+    if version not in RENAMED:
+        return version == LAYOUT_VERSION
+    for previous, name in RENAMED[version].items():
+        if (directory / previous).exists():
+            (directory / previous).rename(directory / name)
+    for file in directory.iterdir():
+        if file.name not in KEPT:
+            file.unlink()
+    return True

@@ -1,0 +1,371 @@
+"""The table of the user-space data planes: services, servers, persistence, thresholds, counters.
+
+It picks the server of a connection and counts open connections; it forwards no data. Time is an argument. ``memory`` is
+this table alone, and ``proxy`` is this table with sockets::
+
+    assignment = table.open(service, address_number("198.51.100.7"), 40_000, now)   # or a RejectReason
+    table.half_close(assignment)                                                    # one side has finished
+    table.close(assignment)
+
+IPVS is the reference: the conformance suite compares the two for the same operations and connections.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
+
+import msgspec
+
+from relevo.model import Endpoint, Protocol, ServiceKey
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    Connection,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    EditService,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServerEntry,
+    ServerState,
+    ServiceEntry,
+    ServiceState,
+    Trace,
+    TraceDecision,
+    Traffic,
+)
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Refused, RejectReason
+from relevo.planes.persistence import Template, Templates, network_of, to_connection
+from relevo.planes.user_space_server import Server, address_number
+from relevo.schedulers import SCHEDULERS, Scheduler
+from relevo.schedulers.base import Candidate, fold
+
+
+class Assignment(msgspec.Struct):
+    """The assignment of a connection to a server. Pass it to ``close`` when the connection ends."""
+
+    service: Service
+    server: Server
+    template: Template | None
+    inactive: bool = False
+    answered: bool = False
+
+
+class Service(msgspec.Struct):
+    """A service and its servers, newest first."""
+
+    entry: ServiceEntry
+    scheduler: Scheduler
+    servers: list[Server] = []
+    templates: Templates = msgspec.field(default_factory=Templates)
+    refused: Counter[str] = msgspec.field(default_factory=Counter)
+    total: int = 0
+    """Total connections. Servers count every attempt, so their sum may be higher."""
+    removed_bytes_in: int = 0
+    """Bytes to and from removed servers, so that the totals of a service never decrease."""
+    removed_bytes_out: int = 0
+    listening: str = ""
+    by_endpoint: dict[Endpoint, Server] = {}
+    """The same servers by address and port: an operation must not search a list of thousands."""
+    retained: dict[Endpoint, Server] = {}
+    """Removed servers that still have their connections."""
+
+    def find(self, endpoint: Endpoint) -> Server | None:
+        return self.by_endpoint.get(endpoint)
+
+
+Removed = Callable[[Server], None]
+
+
+class ServiceTable:
+    """Services by key. ``removed`` is called for every server whose connections must be reset."""
+
+    def __init__(self, removed: Removed = lambda server: None) -> None:
+        self.services: dict[ServiceKey, Service] = {}
+        self._on_removed = removed
+        self._retained: RetainedServers = frozenset()
+
+    # -- operations --------------------------------------------------------------------------------------------
+
+    def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+        """Apply operations in order; return the rejected ones, which change nothing, with their reasons."""
+        retained_before = self._retained
+        if retained is not None:
+            self._retained = retained
+        refused = []
+        for operation in operations:
+            if reason := self._apply(operation):
+                refused.append(Refused(operation, reason))
+        for key, endpoint in retained_before - self._retained:  # last, so that a returning server has already been added again
+            service = self.services.get(key)
+            if service is not None and endpoint in service.retained:
+                self._end_connections(service, service.retained.pop(endpoint))
+        return refused
+
+    def _apply(self, operation: Operation) -> Refusal | None:
+        match operation:
+            case AddService(service=entry):
+                return self._add_service(entry)
+            case EditService(service=entry):
+                return self._edit_service(entry)
+            case DeleteService(key=key):
+                return self._delete_service(key)
+            case AddServer(key=key, server=server):
+                return self._add_server(key, server)
+            case EditServer(key=key, server=server):
+                return self._edit_server(key, server)
+            case DeleteServer(key=key, endpoint=endpoint):
+                return self._delete_server(key, endpoint)
+
+    def _add_service(self, entry: ServiceEntry) -> Refusal | None:
+        if entry.key in self.services:
+            return Refusal(Kind.SERVICE_EXISTS)
+        if entry.key.protocol is Protocol.SCTP:
+            return Refusal(Kind.NO_SCTP)
+        if entry.key.mark:
+            return Refusal(Kind.NO_MARKS)
+        if entry.key.endpoint.port == 0:
+            return Refusal(Kind.NO_ANY_PORT)
+        self.services[entry.key] = Service(entry, _scheduler(entry))
+        return None
+
+    def _edit_service(self, entry: ServiceEntry) -> Refusal | None:
+        service = self.services.get(entry.key)
+        if service is None:
+            return Refusal(Kind.NO_SERVICE)
+        previous, service.entry = service.entry, entry
+        # A new scheduler restarts its round, so keep the scheduler if only other settings have changed.
+        if (entry.scheduler, entry.scheduler_flags) != (previous.scheduler, previous.scheduler_flags):
+            service.scheduler = _scheduler(entry)
+            service.scheduler.changed(service.servers)
+        # Networks of different sizes can have the same key, so an old template would match unrelated clients.
+        if entry.persistence_granularity != previous.persistence_granularity or not entry.persistence_timeout_s:
+            service.templates.clear()
+        return None
+
+    def _delete_service(self, key: ServiceKey) -> Refusal | None:
+        service = self.services.pop(key, None)
+        if service is None:
+            return Refusal(Kind.NO_SERVICE)
+        for server in (*service.servers, *service.retained.values()):
+            self._on_removed(server)
+        return None
+
+    def _add_server(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
+        service = self.services.get(key)
+        if service is None:
+            return Refusal(Kind.UNDEFINED_SERVICE)
+        if entry.endpoint in service.by_endpoint:
+            return Refusal(Kind.DESTINATION_EXISTS)
+        retained = service.retained.pop(entry.endpoint, None)
+        server = service.by_endpoint[entry.endpoint] = retained or Server(entry)
+        server.entry, server.weight = entry, entry.weight
+        server.update_overload()
+        service.servers.insert(0, server)  # at the head, as in __ip_vs_update_dest(): schedulers break ties by order
+        service.scheduler.changed(service.servers)
+        return None
+
+    def _edit_server(self, key: ServiceKey, entry: ServerEntry) -> Refusal | None:
+        service = self.services.get(key)
+        server = service.find(entry.endpoint) if service else None
+        if service is None or server is None:
+            return Refusal(Kind.NO_DESTINATION)
+        server.entry, server.weight = entry, entry.weight
+        server.update_overload()
+        service.scheduler.changed(service.servers)
+        return None
+
+    def _delete_server(self, key: ServiceKey, endpoint: Endpoint) -> Refusal | None:
+        service = self.services.get(key)
+        server = service.find(endpoint) if service else None
+        if service is None or server is None:
+            return Refusal(Kind.NO_DESTINATION)
+        service.scheduler.changed(service.servers, removed=server)  # before the removal: round robin continues from its position
+        service.servers.remove(server)
+        del service.by_endpoint[endpoint]
+        service.templates.remove_server(server)
+        if (key, endpoint) in self._retained:
+            service.retained[endpoint] = server
+        else:
+            self._end_connections(service, server)
+        return None
+
+    def _end_connections(self, service: Service, server: Server) -> None:
+        self._on_removed(server)  # first, so that its connections add their last bytes
+        service.removed_bytes_in += server.bytes_in
+        service.removed_bytes_out += server.bytes_out
+
+    # -- connections -------------------------------------------------------------------------------------------
+
+    def open(
+        self, service: Service, client: int, port: int, now: float, *, active: bool = True, tried: tuple[Server, ...] = ()
+    ) -> Assignment | RejectReason:
+        """Pick a server for a new connection and count the connection there.
+
+        ``active`` is False for UDP, whose entries IPVS never counts as active. ``tried`` are servers that refused this
+        connection: they are skipped, persistence or not.
+        """
+        template, network = None, 0
+        persistent = service.entry.persistence_timeout_s
+        if persistent:
+            network = network_of(client, service.entry)
+            template = service.templates.usable(network, now, tried)
+        if template is not None:
+            server: Candidate | None = template.server
+        elif tried:
+            server = _pick_another(service, fold(client), port, tried)
+        else:
+            server = service.scheduler.pick(service.servers, fold(client), port)
+        if not isinstance(server, Server):
+            if not tried:  # otherwise the caller counts the real reason: the servers exist but refuse connections
+                service.refused[RejectReason.NO_DESTINATION] += 1
+            return RejectReason.NO_DESTINATION
+        if persistent:
+            template = template or service.templates.add(network, server)
+            if template is not None:
+                template.expires_at = now + persistent
+                template.controlled += 1
+        if not tried:  # a redispatched client is still one connection
+            service.total += 1
+        server.total += 1
+        if active:
+            server.active += 1
+        else:
+            server.inactive += 1
+        if server.entry.upper_threshold:
+            server.update_overload()
+        return Assignment(service, server, template, not active)
+
+    def trace(self, flow: Flow, connections: Iterable[Connection], now: float) -> Trace:
+        """Return where ``open`` would assign a connection, unless it is one of ``connections``. Nothing changes."""
+        key = ServiceKey(flow.protocol, flow.virtual)
+        service = self.services.get(key)
+        if (entry := find_connection(flow, connections)) is not None:
+            return Trace(
+                by=TraceDecision.CONNECTION, service=key if service else None, server=entry.server, expires_s=entry.expires_s
+            )
+        if service is None:
+            return Trace(by=TraceDecision.NO_SERVICE)
+        client = address_number(flow.client.address)
+        template = service.templates.get(network_of(client, service.entry))
+        if template is not None and template.server.weight and template.is_live(now):
+            expires_s = max(0.0, template.expires_at - now)
+            return Trace(by=TraceDecision.TEMPLATE, service=key, server=template.server.entry.endpoint, expires_s=expires_s)
+        # A pick rebinds the scheduler's attributes and never mutates them, so a shallow copy protects the original.
+        picked = copy(service.scheduler).pick(service.servers, fold(client), flow.client.port)
+        if picked is None:
+            return Trace(by=TraceDecision.NO_SERVER, service=key)
+        assert isinstance(picked, Server)
+        return Trace(by=TraceDecision.SCHEDULER, service=key, server=picked.entry.endpoint)
+
+    @staticmethod
+    def half_close(assignment: Assignment) -> None:
+        """Count the connection as inactive: one side has finished (FIN_WAIT in IPVS)."""
+        if not assignment.inactive:
+            assignment.inactive = True
+            assignment.server.active -= 1
+            assignment.server.inactive += 1
+
+    @staticmethod
+    def set_answered(assignment: Assignment, *, answered: bool) -> None:
+        """Mark a UDP session as answered, which excludes it from the thresholds, or as unanswered again."""
+        server = assignment.server
+        server.answered += answered - assignment.answered
+        assignment.answered = answered
+        if server.entry.upper_threshold:
+            server.update_overload()
+
+    @staticmethod
+    def close(assignment: Assignment) -> None:
+        """Remove the connection from the counters of its server and its template."""
+        server = assignment.server
+        if assignment.inactive:
+            server.inactive -= 1
+        else:
+            server.active -= 1
+        if assignment.answered:
+            server.answered -= 1
+        if assignment.template is not None:
+            assignment.template.controlled -= 1
+        if server.entry.upper_threshold:
+            server.update_overload()
+
+    def expire(self, now: float) -> None:
+        for service in self.services.values():
+            service.templates.expire(now)
+
+    # -- observation -------------------------------------------------------------------------------------------
+
+    def observe(self) -> list[ServiceState]:
+        """Return every service, its servers in the order in which they were added."""
+        return [_service_state(service) for service in self.services.values()]
+
+    def templates(self, now: float) -> list[Connection]:
+        """Return the persistence templates as connections from port 0."""
+        return [
+            to_connection(service.entry, network, template, now)
+            for service in self.services.values()
+            for network, template in service.templates.items()
+        ]
+
+    def drop_templates(self, matches: Callable[[Connection], bool], now: float) -> int:
+        """Remove the templates that match, unless they control an open connection; return how many."""
+        dropped = 0
+        for service in self.services.values():
+            for network, template in list(service.templates.items()):
+                if not template.controlled and matches(to_connection(service.entry, network, template, now)):
+                    service.templates.remove(network)
+                    dropped += 1
+        return dropped
+
+
+def find_connection(flow: Flow, connections: Iterable[Connection]) -> Connection | None:
+    """Return the connection that a packet belongs to, among ``connections``."""
+    ends = (flow.protocol, flow.client, flow.virtual)
+    for connection in connections:
+        if (connection.protocol, connection.client, connection.virtual) == ends and not connection.template:
+            return connection
+    return None
+
+
+def _pick_another(service: Service, client: int, port: int, tried: tuple[Server, ...]) -> Candidate | None:
+    """Pick a server that was not tried, by temporarily marking the tried ones as overloaded, which all schedulers skip."""
+    overloaded = [server.overloaded for server in tried]
+    for server in tried:
+        server.overloaded = True
+    picked = service.scheduler.pick(service.servers, client, port)
+    for server, before in zip(tried, overloaded, strict=True):
+        server.overloaded = before
+    return picked
+
+
+def _scheduler(entry: ServiceEntry) -> Scheduler:
+    """Return a new scheduler. An unsupported one is replaced by wlc, as ``unsupported_features`` has reported."""
+    return SCHEDULERS.get(entry.scheduler, SCHEDULERS["wlc"])(entry.scheduler_flags)
+
+
+def _service_state(service: Service) -> ServiceState:
+    servers = tuple(
+        ServerState(
+            server=server.entry,
+            active=server.active,
+            inactive=server.inactive,
+            persistent=server.templates,
+            overloaded=server.overloaded,
+            traffic=Traffic(connections=server.total, bytes_in=server.bytes_in, bytes_out=server.bytes_out),
+        )
+        for server in reversed(service.servers)
+    )
+    counted = (*service.servers, *service.retained.values())
+    traffic = Traffic(
+        connections=service.total,
+        bytes_in=service.removed_bytes_in + sum(server.bytes_in for server in counted),
+        bytes_out=service.removed_bytes_out + sum(server.bytes_out for server in counted),
+    )
+    refused = dict(service.refused)
+    return ServiceState(service=service.entry, servers=servers, traffic=traffic, refused=refused, listening=service.listening)

@@ -1,0 +1,316 @@
+"""Notify scripts: run in order per subject, with a timeout, with unchanged arguments, and never through a shell."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from relevo.alerts import notify_scripts
+from relevo.alerts.notify_scripts import Notifier
+from relevo.host.processes import run_command
+from relevo.model import GlobalDefs, Script
+from tests.unit.fake_reporter import FakeReporter
+
+SCRIPT_USER = {"script_user": "root"} if os.geteuid() == 0 else {}
+"""Scripts run as the user that runs the tests."""
+
+
+def script(directory: Path, name: str, body: str) -> Script:
+    path = directory / name
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
+    return Script((str(path),))
+
+
+def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **globals_: object) -> tuple[Notifier, list[str]]:
+    """Run scripts to completion; return the notifier and its log lines."""
+    lines = FakeReporter()
+
+    async def work() -> Notifier:
+        notifier = Notifier(lines)
+        notifier.configure(GlobalDefs(**{**SCRIPT_USER, **globals_}))  # type: ignore[arg-type]
+        for one, arguments in jobs:
+            notifier.run("VI_1", one, *arguments)
+        await notifier.flush(limit_s)
+        return notifier
+
+    return asyncio.run(work()), [line.removeprefix("VI_1 has a failed notify script: ") for line in lines]
+
+
+def alive(pid: int) -> bool:
+    """Whether a process exists and is not a zombie."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
+    except OSError:
+        return False
+
+
+def wait_until(check: Callable[[], bool], limit_s: float = 5.0) -> bool:
+    ends = time.monotonic() + limit_s
+    while not check() and time.monotonic() < ends:
+        time.sleep(0.01)
+    return check()
+
+
+def test_scripts_of_one_subject_run_sequentially_in_event_order(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    slow = script(tmp_path, "slow", f"sleep 0.15; echo slow $1 >> {log}")
+    fast = script(tmp_path, "fast", f"echo fast $1 >> {log}")
+    notifier, lines = run((slow, ("1",)), (fast, ("2",)), (slow, ("3",)), (fast, ("4",)))
+    assert log.read_text().split("\n") == ["slow 1", "fast 2", "slow 3", "fast 4", ""]
+    assert (notifier.failed, lines) == (0, [])
+
+
+def test_scripts_of_different_subjects_run_concurrently(tmp_path: Path) -> None:
+    """Each script waits until all of them are running."""
+    meet = script(
+        tmp_path,
+        "meet",
+        f"touch {tmp_path}/$1; until [ -e {tmp_path}/a -a -e {tmp_path}/b -a -e {tmp_path}/c ]; do sleep 0.01; done",
+    )
+
+    async def work() -> int:
+        notifier = Notifier(FakeReporter())
+        notifier.configure(GlobalDefs(**SCRIPT_USER, script_timeout_s=10))  # type: ignore[arg-type]
+        for name in "abc":
+            notifier.run(name, meet, name)
+        await notifier.flush(10.0)
+        return notifier.failed
+
+    assert asyncio.run(work()) == 0
+
+
+def test_missing_script_is_ignored() -> None:
+    notifier, lines = run((None, ("a",)))
+    assert (notifier.failed, lines) == (0, [])
+
+
+def test_arguments_are_appended_unchanged(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    own = script(tmp_path, "own", f"printf '%s\\n' \"$@\" > {out}")
+    hostile = ("$(touch pwned)", "; touch pwned", "`touch pwned`", "a b", "", "*", "'\"\\", "| cat", "é\n2", "--help", "&&")
+    run((Script((*own.argv, "first", "with space")), hostile))
+    assert out.read_text() == "".join(f"{a}\n" for a in ("first", "with space", *hostile))
+    assert not list(tmp_path.glob("**/pwned"))
+    assert not Path("pwned").exists()
+
+
+def test_shell_characters_in_path_are_not_interpreted(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    run((script(tmp_path, "odd; name $(x) &", f"echo ran > {out}"), ()))
+    assert out.read_text() == "ran\n"
+
+
+def test_script_has_empty_stdin_and_output_is_discarded(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    noisy = script(tmp_path, "noisy", f"cat > {out}; yes | head -c 300000; yes | head -c 300000 >&2; echo done >> {out}")
+    notifier, _ = run((noisy, ()))
+    assert out.read_text() == "done\n"
+    assert notifier.failed == 0
+
+
+def test_log_gives_reason_for_script_failure(tmp_path: Path) -> None:
+    failing = script(tmp_path, "failing", "exit 3")
+    dying = script(tmp_path, "dying", "kill -KILL $$")
+    not_executable = script(tmp_path, "plain", "exit 0")
+    Path(not_executable.argv[0]).chmod(0o644)
+    no_program = script(tmp_path, "no-program", "")
+    Path(no_program.argv[0]).write_bytes(b"no program\0")
+    missing = Script((str(tmp_path / "missing"),))
+    null = Script((str(tmp_path / "fail\0ing"),))
+    good = script(tmp_path, "good", "exit 0")
+    notifier, lines = run(*((s, ()) for s in (failing, dying, not_executable, no_program, missing, null, good)))
+    assert lines == [
+        f"script {tmp_path}/failing: exited with status 3",
+        f"script {tmp_path}/dying: killed by signal 9",
+        f"script {tmp_path}/plain: not run: Permission denied",
+        f"script {tmp_path}/no-program: not run: Exec format error",
+        f"script {tmp_path}/missing: not run: No such file or directory",
+        f"script {tmp_path}/fail\0ing: not run: embedded null byte",
+    ]
+    assert notifier.failed == 6
+
+
+def test_timed_out_script_is_killed_with_children_and_next_one_runs(tmp_path: Path) -> None:
+    pids, out = tmp_path / "pids", tmp_path / "out"
+    hanging = script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait")
+    after = script(tmp_path, "after", f"echo ran > {out}")
+    notifier, lines = run((hanging, ()), (after, ()), script_timeout_s=0.2)
+    assert lines == [f"script {tmp_path}/hanging: timed out after 0.2 s and was killed"]
+    assert notifier.failed == 1
+    assert out.read_text() == "ran\n"
+    assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
+
+
+def test_script_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
+    pid = tmp_path / "pid"
+    stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
+    _, lines = run((stubborn, ()), script_timeout_s=0.2)
+    assert lines == [f"script {tmp_path}/stubborn: timed out after 0.2 s and was killed"]
+    assert not alive(int(pid.read_text()))
+
+
+def test_child_that_ignores_sigterm_is_killed_after_script_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
+    pid = tmp_path / "pid"
+    child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
+    parent = script(tmp_path, "parent", f"{child.argv[0]} & wait")
+    run((parent, ()), script_timeout_s=0.3)
+    number = int(pid.read_text())
+    try:
+        assert wait_until(lambda: not alive(number), 1.0)
+    finally:
+        if alive(number):
+            os.kill(number, signal.SIGKILL)
+
+
+def test_background_process_of_script_keeps_running(tmp_path: Path) -> None:
+    pid = tmp_path / "pid"
+    starter = script(tmp_path, "starter", f"sleep 30 & echo $! > {pid}")
+    notifier, _ = run((starter, ()))
+    assert notifier.failed == 0
+    assert alive(int(pid.read_text()))
+    os.kill(int(pid.read_text()), signal.SIGKILL)
+
+
+def test_flush_returns_within_its_timeout(tmp_path: Path) -> None:
+    hanging = script(tmp_path, "hanging", "exec sleep 2")
+    started = time.monotonic()
+    run((hanging, ()), limit_s=0.1)
+    assert time.monotonic() - started < 1.5
+
+
+def test_flush_timeout_terminates_script(tmp_path: Path) -> None:
+    pid = tmp_path / "pid"
+    hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
+    after = script(tmp_path, "after", "exit 0")
+    notifier, lines = run((hanging, ()), (after, ()), limit_s=0.3)
+    number = int(pid.read_text())
+    assert notifier.failed == 2
+    assert lines == [
+        f"script {tmp_path}/hanging: terminated: still running when the daemon stopped",
+        f"script {tmp_path}/after: not run: the daemon is stopping",
+    ]
+    try:
+        assert wait_until(lambda: not alive(number), 1.0)
+    finally:
+        if alive(number):
+            os.kill(number, signal.SIGKILL)
+
+
+def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(notify_scripts, "MAX_QUEUED", 3)
+    one = script(tmp_path, "one", "exit 0")
+    notifier, lines = run(*((one, ()) for _ in range(5)))
+    assert notifier.failed == 2
+    assert lines == [f"script {tmp_path}/one: not run: the queue is full (3 scripts)"] * 2
+
+
+def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    one = script(tmp_path, "one", f"echo $1 >> {out}")
+
+    async def work() -> None:
+        notifier = Notifier(FakeReporter())
+        notifier.configure(GlobalDefs(**SCRIPT_USER))
+        for number in range(3):
+            notifier.run("VI_1", one, str(number))
+            await notifier.flush(5.0)
+
+    asyncio.run(work())
+    assert out.read_text() == "0\n1\n2\n"
+
+
+# -- users and script security---------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def as_root() -> None:
+    if os.geteuid() != 0:
+        pytest.skip("running scripts as another user requires root")
+
+
+@pytest.mark.usefixtures("as_root")
+def test_script_runs_as_its_user_or_the_script_user(tmp_path: Path) -> None:
+    nobody = Script(("/bin/sh", "-c", 'test "$(id -un)" = nobody'), user="nobody")
+    inherited = Script(("/bin/sh", "-c", 'test "$(id -un):$(id -G)" = "nobody:$(id -g nobody)"'))
+    notifier, lines = run((nobody, ()), (inherited, ()), script_user="nobody")
+    assert (notifier.failed, lines) == (0, [])
+
+
+@pytest.mark.usefixtures("as_root")
+def test_script_with_unknown_user_is_not_run() -> None:
+    notifier, lines = run((Script(("/bin/true",), user="no-such-user"), ()))
+    assert notifier.failed == 1
+    assert lines[0].startswith("script /bin/true: not run: no such user or group:")
+
+
+@pytest.mark.usefixtures("as_root")
+def test_world_writable_script_is_rejected_only_with_script_security(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    open_ = script(tmp_path, "open", f"echo ran >> {out}")
+    Path(open_.argv[0]).chmod(0o777)
+    notifier, lines = run((open_, ()), enable_script_security=True)
+    assert not out.exists()
+    assert lines == [f"script {tmp_path}/open: not run: {tmp_path}/open is writable by users other than root"]
+    notifier, lines = run((open_, ()))
+    assert out.read_text() == "ran\n"
+    assert notifier.failed == 0
+
+
+def shell(text: str) -> Script:
+    return Script(("/bin/sh", "-c", text))
+
+
+def test_failure_includes_escaped_stderr_tail() -> None:
+    _, lines = run((shell(r"yes | head -c 999998 >&2; printf 'token\033[2J expired\n\n' >/dev/stderr; exit 1"), ()))
+    assert lines == [r"script /bin/sh: exited with status 1: token\x1b[2J expired"]
+
+
+def test_background_process_can_write_to_stderr_after_daemon_exits(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "go")
+    os.mkfifo(tmp_path / "done")
+    run((shell(f"(read x <{tmp_path}/go; head -c 200000 /dev/zero >&2; echo $? >{tmp_path}/done) &"), ()))
+    (tmp_path / "go").write_text("\n")
+    assert (tmp_path / "done").read_text() == "0\n"
+
+
+def test_failure_is_a_problem_until_next_state_or_script_removal() -> None:
+    reports, failing = FakeReporter(), shell("exit 1")
+
+    async def work() -> None:
+        notifier = Notifier(reports)
+        notifier.configure(GlobalDefs(**SCRIPT_USER))
+        for subject in ("VI_1", "VI_2", "VI_3"):
+            notifier.run(subject, failing)
+            notifier.run(subject, shell("exit 0"))  # notify, after notify_master
+        notifier.begin_state("VI_3")  # while its scripts are still queued
+        await notifier.flush(5.0)
+        assert sorted(line.split()[0] for line in reports.problems) == ["VI_1", "VI_2"]
+        notifier.begin_state("VI_1")
+        notifier.prune_failures({failing})
+        assert [line.split()[0] for line in reports.problems] == ["VI_2"]
+        notifier.prune_failures(set())
+        assert reports.problems == []
+
+    asyncio.run(work())
+
+
+def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> None:
+    reports = FakeReporter()
+
+    async def work() -> None:
+        notifier = Notifier(reports, exists=lambda subject: False)
+        notifier.configure(GlobalDefs(**SCRIPT_USER))
+        notifier.run("VI_1", shell("exit 1"))
+        await notifier.flush(5.0)
+
+    asyncio.run(work())
+    assert (reports, reports.problems) == (["script /bin/sh: exited with status 1"], [])

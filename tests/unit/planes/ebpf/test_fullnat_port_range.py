@@ -1,0 +1,41 @@
+"""FULLNAT's source ports are outside the kernel's ephemeral range, or are reserved while the daemon runs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from relevo.planes.ebpf import fullnat_port_range
+
+
+@pytest.mark.parametrize(
+    ("ephemeral_range", "reserved", "ports", "reserved_while_running"),
+    [
+        ("32768 60999", "", (1024, 32_767), ""),
+        ("1024 57343", "", (57_344, 65_535), ""),
+        ("1024 57344", "", (49_152, 65_535), "49152-65535"),
+        ("1024 65535", "8080", (49_152, 65_535), "8080,49152-65535"),
+        ("1024 65535", "8080,49152-65535", (49_152, 65_535), "8080,49152-65535"),
+    ],
+)
+def test_fullnat_ports_do_not_overlap_ephemeral_ports(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    ephemeral_range: str,
+    reserved: str,
+    ports: tuple[int, int],
+    reserved_while_running: str,
+) -> None:
+    for name, text in (("RANGE", ephemeral_range), ("RESERVED", reserved)):
+        monkeypatch.setattr(fullnat_port_range, name, tmp_path / name)
+        (tmp_path / name).write_text(f"{text}\n")
+    fullnat_ports = fullnat_port_range.LocalPorts()
+    claimed, event = fullnat_ports.claim()
+    assert ((claimed[0], claimed[-1]), fullnat_port_range.RESERVED.read_text(), bool(event)) == (
+        ports,
+        f"{reserved_while_running}\n",
+        bool(reserved_while_running),
+    )
+    fullnat_ports.restore()
+    assert fullnat_port_range.RESERVED.read_text() == f"{reserved}\n"
