@@ -24,11 +24,11 @@ def relevo(cluster: Cluster, on: int, *words: str) -> str:
     return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60).stdout
 
 
-def pair(article: StartExample, directory: Path, *, hellos: bool) -> Cluster:
+def pair(start_example: StartExample, directory: Path, *, hellos: bool) -> Cluster:
     head = "global_defs {\n    directors 192.168.6.250 192.168.6.251" if hellos else "global_defs {"
     for file in map(Path, FILES):
         (directory / file.name).write_text(file.read_text().replace("global_defs {", head, 1))
-    cluster = article(tuple(str(directory / Path(file).name) for file in FILES), speed_up=5.0)
+    cluster = start_example(tuple(str(directory / Path(file).name) for file in FILES), speed_up=5.0)
     master, backup = cluster.topology.directors
 
     def has_detected_master() -> bool:

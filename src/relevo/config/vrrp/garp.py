@@ -50,7 +50,7 @@ from relevo.model import GarpPolicy
 def _pause(cursor: Cursor) -> float:
     value = cursor.seconds(0, MAX_TIME_S, "an interval")
     if value == 0:  # keepalived's packaged configuration has such a line
-        message = "keepalived rejects an interval of 0, but also sends without a pause as a result"
+        message = "an interval of 0 means no pause, which is the default; keepalived reports it as an error"
         cursor.report(Severity.NOTE, message, "remove the line")
     return value
 

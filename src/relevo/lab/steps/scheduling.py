@@ -101,7 +101,7 @@ class BalanceSteps(Steps):
         bound_s = remaining_s + timeout_s + registry.capabilities(plane).template_lag_s + SLACK_S
         self.context.wait("the persistence templates have expired", partial(self._have_expired, service), bound_s)
         idle_s = time.monotonic() - idle_since
-        return f"templates expired within {idle_s:.0f} s of the last request (timeout {timeout_s} s)"
+        return f"persistence entries expired within {idle_s:.0f} s of the last request (timeout {timeout_s} s)"
 
     def _have_expired(self, service: VirtualServer) -> bool:
         """Whether the master has at most as many templates as there are clients with an open connection.

@@ -70,7 +70,7 @@ class SlotAllocator:
             self._unused_count -= 1
             return next(self._unused)
         if not self._freed:
-            raise IndexError("no slot is free")
+            raise IndexError("cannot allocate a slot: the eBPF array is full")
         return self._freed.popitem(last=False)[0]
 
     def release(self, number: int) -> None:

@@ -195,7 +195,7 @@ def test_unusual_mail_settings_are_reported_and_used(body, reported, field, valu
         ("vrrp_garp_master_repeat 1000", "warning: a number of messages must be at most 100: using 100", "repeat", 100),
         (
             "vrrp_garp_interval 0",
-            "note: keepalived rejects an interval of 0, but also sends without a pause as a result",
+            "note: an interval of 0 means no pause, which is the default; keepalived reports it as an error",
             "interval_s",
             0.0,
         ),
