@@ -59,7 +59,7 @@ $SERVICE=virtual_server 10.1.${{NET}}.${{HOST}} 80 {{ \\
 
 
 FORMS: Final = {"written out": configuration, "from macros": configuration_with_macros}
-SIZES: Final = ((1_000, "4", 5), (10_000, "2.5", 1), (100_000, "2.5", 0.5))
+SIZES: Final = ((1_000, "6", 5), (10_000, "2.5", 1), (100_000, "2.5", 0.5))
 """Servers, target as a multiple of keepalived's time, and a multiplier for the rounds: a run of 20 ms varies by a fifth."""
 
 

@@ -24,7 +24,7 @@ spec:
       volumeMounts:
         - { name: configuration, mountPath: /etc/keepalived }
         - { name: state, mountPath: /var/lib/relevo }
-        # The ebpf data plane keeps its connections here across container restarts. Without this mount, Relevo uses proxy.
+        # The ebpf data plane keeps its connections here across container restarts. Without it, Relevo uses ipvs or proxy.
         - { name: bpf, mountPath: /sys/fs/bpf }
   volumes:
     - name: configuration
