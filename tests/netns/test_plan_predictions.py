@@ -26,11 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.full]
 WATCHED_S = 6.0
 """Longer than both the master down interval and the time that a health check takes to fail."""
 HELD = 4
-NO_IMPACT, DISRUPTIVE, UNKNOWN_IMPACT = (
-    "none of which clients notice",
-    ": clients notice it",
-    "not known whether clients notice it",
-)
+NO_IMPACT, DISRUPTIVE, UNKNOWN_IMPACT = "No client impact", "Clients would be affected", "Client impact unknown"
 
 SECOND = "real_server 192.168.6.5 80 { weight 1\n HTTP_GET { url { path / } } }"
 FILE = f"""
@@ -210,18 +206,22 @@ def test_no_disruptive_change_is_predicted_to_be_harmless(pair: Pair) -> None:
         pair.file.write_text(original.replace(change.old, change.new))
         plan = pair.relevo("plan")
         impact = pair.reload_under_traffic()
-        last = plan.splitlines()[-1]
+        summary = plan.splitlines()[0]
         clients = (
             f"{impact.lost} of {HELD} held lost | {impact.failed} of {impact.opened} new failed | {' → '.join(impact.masters)}"
         )
-        sys.stdout.write(f"| {change.name} | {last} | {clients} |\n")
-        assert not (NO_IMPACT in last and impact.disruptive), f"{change.name}: {impact}\n{plan}"
+        sys.stdout.write(f"| {change.name} | {summary} | {clients} |\n")
+        assert not (NO_IMPACT in summary and impact.disruptive), f"{change.name}: {impact}\n{plan}"
         # The plan is more certain if the master has preempted its peer and so has the peer's priority, and for lb_kind on the
         # ebpf data plane.
-        is_more_certain = change.name.startswith(("priority", "lb_kind")) and change.disruptive and DISRUPTIVE in last
-        if not (change.summary in last or is_more_certain) or change.detail not in plan or impact.disruptive != change.disruptive:
+        is_more_certain = change.name.startswith(("priority", "lb_kind")) and change.disruptive and DISRUPTIVE in summary
+        if (
+            not (change.summary in summary or is_more_certain)
+            or change.detail not in plan
+            or impact.disruptive != change.disruptive
+        ):
             wrong.append(f"{change.name}: {impact}\n{plan}")
-        if "0 changes" not in last:
+        if "0 changes" not in summary:
             pair.relevo("reload", "--rollback")
-            assert pair.relevo("plan", "--rollback").splitlines()[-1].startswith("0 changes")
+            assert pair.relevo("plan", "--rollback").startswith("0 changes")
     assert not wrong, "\n".join(wrong)
