@@ -128,7 +128,7 @@ def simulate(monkeypatch: pytest.MonkeyPatch, proc: Path) -> SimulatedIpvs:
     """Connect every ``Kernel`` to a simulated one. The directory ``proc`` holds its /proc files."""
     simulated = SimulatedIpvs()
     monkeypatch.setattr(kernel, "GenericNetlink", lambda family, version: simulated)
-    for reader in ("planes.ipvs.plane", "planes.ipvs.sync", "compat.ipvsadm.tables"):
+    for reader in ("planes.ipvs.plane", "planes.ipvs.sync", "compat.ipvsadm.table_backends"):
         monkeypatch.setattr(f"relevo.{reader}.PROC", proc)
     monkeypatch.setattr("relevo.planes.ipvs.plane.SYSCTLS", proc)
     return simulated
