@@ -21,7 +21,7 @@ from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import netlink
 from relevo.lab.topology import Host
 from relevo.model import Endpoint
-from relevo.model.reload_plan import StepAction
+from relevo.model.reload_plan import Step, StepAction
 from tests.netns.conftest import build, run_all, wait_until
 from tests.netns.load import Load
 from tests.scale import sized
@@ -168,7 +168,7 @@ def is_settled(cluster: Cluster, director: Host) -> bool:
     return all(each.state == "MASTER" and all(t.value is not None for t in each.trackers) for each in instances)
 
 
-def names(steps: list[schema.Step], do: StepAction) -> set[str]:
+def names(steps: list[Step], do: StepAction) -> set[str]:
     return {step.name for step in steps if step.do is do}
 
 

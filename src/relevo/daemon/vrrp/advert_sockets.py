@@ -73,7 +73,7 @@ class AdvertSockets:
         """Install a kernel filter that limits a router's socket to the given senders."""
         shared = self._by_router.get(effect.router)
         if shared is not None and (reason := shared.socket.limit(effect.senders)):
-            text = f"({effect.router}) cannot install the sender filter on the advert socket: {reason}"
+            text = f"({effect.router}) cannot install the filter that limits a flood of VRRP adverts: {reason}"
             self._report(ProblemLog(text, kind=Kind.ADVERTS_FLOOD))
 
     def send(self, effect: SendPacket) -> SendFailed | None:
