@@ -1,4 +1,4 @@
-"""Shared by the benchmarks: medians with spread, ratios, a table, a file of results; and what processes take."""
+"""Helpers shared by the benchmarks: medians and ranges, ratios, result tables and files, and process resource usage."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ class Series:
 
 @dataclass
 class Comparison:
-    """Relevo's values and a peer's, measured in one run, alternating. ``bar`` is the ratio that is expected."""
+    """The values of Relevo and of another program, measured alternately in one run. ``target`` is the expected ratio."""
 
     name: str
     unit: str
     peer: str
-    bar: str
+    target: str
     ours: Series = field(default_factory=Series)
     theirs: Series = field(default_factory=Series)
 
@@ -52,21 +52,21 @@ class Comparison:
             self.ours.text(self.unit),
             f"{self.peer}: {self.theirs.text(self.unit)}",
             f"{self.ratio:.3f}",
-            self.bar,
+            self.target,
             str(len(self.ours.values)),
         ]
 
 
-def in_turn(names: Iterable[str], number: int) -> list[str]:
-    """Return who is measured when in a round: every second one goes backwards, so that nobody always comes after the same one."""
+def round_order(names: Iterable[str], number: int) -> list[str]:
+    """Return the measurement order for a round. Every second round is reversed, so that the order favours no program."""
     return [*names][:: 1 if number % 2 == 0 else -1]
 
 
 # -- processes --------------------------------------------------------------------------------------------------------
 
 
-def processor_time(argv: Sequence[str]) -> tuple[float, int]:
-    """Run a command; return the seconds of processor time that it takes, and its exit status. Other work hardly changes them."""
+def command_cpu_time(argv: Sequence[str]) -> tuple[float, int]:
+    """Run a command and return its CPU time in seconds and its exit status. Other load has little effect on CPU time."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     status = subprocess.run(argv, capture_output=True, check=False).returncode
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -74,19 +74,19 @@ def processor_time(argv: Sequence[str]) -> tuple[float, int]:
 
 
 def cpu_s(pid: int) -> float:
-    """Return the processor time that a process has taken so far, in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()  # its name may have blanks
+    """Return the CPU time that a process has used so far, in seconds."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()  # the process name may contain spaces
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime of proc(5)
 
 
-def pids_of(parent: int) -> list[int]:
+def process_tree(parent: int) -> list[int]:
     """Return a process and all of its descendants."""
     children = map(int, Path(f"/proc/{parent}/task/{parent}/children").read_text().split())
-    return [parent, *(pid for child in children for pid in pids_of(child))]
+    return [parent, *(pid for child in children for pid in process_tree(child))]
 
 
 def pss(pid: int) -> int:
-    """Return the proportional set size in bytes: of a page that several processes share, each has its part."""
+    """Return the proportional set size in bytes, which divides each shared page among the processes that map it."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
         if line.startswith("Pss:"):
             return int(line.split()[1]) * 1024
@@ -96,7 +96,7 @@ def pss(pid: int) -> int:
 # -- results ----------------------------------------------------------------------------------------------------------
 
 
-def show(title: str, rows: list[list[str]], header: list[str]) -> None:
+def print_table(title: str, rows: list[list[str]], header: list[str]) -> None:
     """Print a table on standard output."""
     widths = [max(len(row[column]) for row in [header, *rows]) for column in range(len(header))]
     print(f"\n{title}")
@@ -104,10 +104,10 @@ def show(title: str, rows: list[list[str]], header: list[str]) -> None:
         print("  " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
-HEADER = ["what", "Relevo: median [min..max]", "peer", "ratio", "bar", "n"]
+HEADER = ["metric", "Relevo: median [min..max]", "compared with", "ratio", "target", "n"]
 
 
-def save(name: str, comparisons: list[Comparison], **more: object) -> None:
+def save(name: str, comparisons: list[Comparison], **extra: object) -> None:
     """Write the raw values to ``results/NAME.json``."""
     RESULTS.mkdir(exist_ok=True)
     data = {
@@ -118,6 +118,6 @@ def save(name: str, comparisons: list[Comparison], **more: object) -> None:
             {"name": c.name, "unit": c.unit, "peer": c.peer, "ratio": c.ratio, "ours": c.ours.values, "theirs": c.theirs.values}
             for c in comparisons
         ],
-        **more,
+        **extra,
     }
     (RESULTS / f"{name}.json").write_text(json.dumps(data, indent=1) + "\n")

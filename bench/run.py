@@ -1,4 +1,4 @@
-"""``make bench`` runs every benchmark, or one: ``make bench BENCH="--only proxy --quick"``. Ratios go to standard output."""
+"""Run the benchmarks and print their results. ``make bench`` runs all; ``make bench BENCH="--only proxy --quick"`` runs one."""
 
 from __future__ import annotations
 
@@ -7,53 +7,53 @@ import os
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1]))  # it is run by its path, and some benchmarks use the rigs of tests
+sys.path.insert(0, str(Path(__file__).parents[1]))  # this file runs as a script, and some benchmarks import from tests/
 
 from bench import (
-    busy,
+    advert_flood,
     capacity,
     checks,
     connections,
-    cost,
-    directors,
+    cpu_contention,
+    daemon_kill,
     discovery,
+    ecmp,
     failover,
-    flood,
     flood_traffic,
     footprint,
     forwarding,
     instances,
+    mass_server_failure,
     proxy,
-    rack,
-    splits,
-    survival,
+    split_brain,
     synchronisation,
     web,
+    xdp_packet_cost,
 )
 from bench import compile as compile_bench
 
-BENCHES = {
+BENCHMARKS = {
     "compile": lambda quick: compile_bench.main(3 if quick else 7),
     "forwarding": lambda quick: forwarding.main(3 if quick else 7),
     "connections": lambda quick: connections.main(3 if quick else 7),
-    "cost": lambda quick: cost.main(),
-    "survival": lambda quick: survival.main(),
+    "cost": lambda quick: xdp_packet_cost.main(),
+    "survival": lambda quick: daemon_kill.main(),
     "proxy": lambda quick: proxy.main(3 if quick else 7),
     "failover": lambda quick: failover.main(3 if quick else 5, (0.1, 0.01) if quick else failover.INTERVALS),
     "failover-ipv6": lambda quick: failover.main(3 if quick else 5, (0.1, 0.01) if quick else failover.INTERVALS, ipv6=True),
     "failover-loaded": lambda quick: failover.main(3 if quick else 5, (0.01,), loaded=True),
-    "splits": lambda quick: splits.main(*((60.0, 5) if quick else (600.0, 30))),
-    "busy": lambda quick: busy.main(60.0 if quick else busy.SECONDS),
+    "splits": lambda quick: split_brain.main(*((60.0, 5) if quick else (600.0, 30))),
+    "busy": lambda quick: cpu_contention.main(60.0 if quick else cpu_contention.SECONDS),
     "queries": lambda quick: capacity.queries(20 if quick else 60),
     "held": lambda quick: capacity.held(),
-    "flood": lambda quick: flood.main(),
+    "flood": lambda quick: advert_flood.main(),
     "flood-traffic": lambda quick: flood_traffic.main(),
     "synchronisation": lambda quick: synchronisation.main(*((100, 10_000) if quick else (1000, 100_000))),
     "checks": lambda quick: checks.main(1 if quick else 3),
-    "rack": lambda quick: rack.main(),
+    "rack": lambda quick: mass_server_failure.main(),
     "instances": lambda quick: instances.main(1 if quick else 3),
     "discovery": lambda quick: discovery.main(),
-    "directors": lambda quick: directors.main(1_000_000 if quick else directors.FLOWS),
+    "directors": lambda quick: ecmp.main(1_000_000 if quick else ecmp.FLOWS),
     "web": lambda quick: web.main(3 if quick else 7),
     "footprint": lambda quick: footprint.main(5 if quick else 11),
 }
@@ -61,15 +61,15 @@ BENCHES = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=BENCHES, action="append", help="run only this one; may be repeated")
-    parser.add_argument("--quick", action="store_true", help="fewer rounds")
-    chosen = parser.parse_args()
+    parser.add_argument("--only", choices=BENCHMARKS, action="append", help="run only this benchmark; may be repeated")
+    parser.add_argument("--quick", action="store_true", help="run fewer rounds")
+    options = parser.parse_args()
     if os.geteuid() != 0:
-        print("bench: the network namespaces need root; without it only 'compile' runs", file=sys.stderr)
-    for name, run in BENCHES.items():
-        if (not chosen.only or name in chosen.only) and (os.geteuid() == 0 or name == "compile"):
+        print("bench: creating network namespaces requires root; only 'compile' will run", file=sys.stderr)
+    for name, run in BENCHMARKS.items():
+        if (not options.only or name in options.only) and (os.geteuid() == 0 or name == "compile"):
             print(f"{name} …", file=sys.stderr)
-            run(chosen.quick)
+            run(options.quick)
 
 
 if __name__ == "__main__":

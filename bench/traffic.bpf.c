@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* A generator of small UDP packets and a sink, in XDP, so that the balancer takes nearly all of the time. */
+/* An XDP generator and sink for small UDP packets. Both are cheap, so the load balancer accounts for nearly all CPU time. */
 #define RELEVO_XDP
 #include "checksum.h"
 
@@ -20,14 +20,14 @@ struct {
 	TYPE(value, struct plan);
 } plans SEC(".maps");
 
-INLINE struct plan *the_plan(void)
+INLINE struct plan *get_plan(void)
 {
 	__u32 key = 0;
 
 	return bpf_map_lookup_elem(&plans, &key);
 }
 
-/* The kernel recycles live frames, and the last use has changed their content. */
+/* Restores the frame's content, because the kernel recycles live frames that an earlier run has modified. */
 INLINE int restore(struct xdp_md *frame, struct plan *plan)
 {
 	__u64 *to = (void *)(long)frame->data, *from = (void *)plan->frame;
@@ -41,16 +41,16 @@ INLINE int restore(struct xdp_md *frame, struct plan *plan)
 	return 1;
 }
 
-#define PORTS 32768 /* of each source address */
+#define PORTS 32768 /* per source address */
 
-/* Run on live frames: gives each the next flow's source address and port, and sends it. The UDP checksum is 0 (none). */
+/* Runs on live frames: sets the next flow's source address and port, and sends the frame. The UDP checksum is 0 (none). */
 SEC("xdp")
 int traffic_send(struct xdp_md *frame)
 {
 	void *begin = (void *)(long)frame->data, *end = (void *)(long)frame->data_end;
 	struct iphdr *ip = begin + sizeof(struct ethhdr);
 	__be16 *port = (void *)(ip + 1);
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 	__be32 source;
 
 	if (!plan || !restore(frame, plan) || (void *)(port + 1) > end)
@@ -63,14 +63,14 @@ int traffic_send(struct xdp_md *frame)
 	return bpf_redirect(plan->interface, 0);
 }
 
-/* At the server: counts and drops. */
+/* Runs on the real server: counts and drops packets. */
 SEC("xdp")
 int traffic_receive(struct xdp_md *frame)
 {
 	void *begin = (void *)(long)frame->data, *end = (void *)(long)frame->data_end;
 	struct ethhdr *ethernet = begin;
 	struct iphdr *ip = (void *)(ethernet + 1);
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 
 	if (!plan || (void *)(ip + 1) > end || ethernet->h_proto != be16(ETH_P_IP) || ip->protocol != IPPROTO_UDP)
 		return XDP_PASS;
@@ -78,11 +78,11 @@ int traffic_receive(struct xdp_md *frame)
 	return XDP_DROP;
 }
 
-/* The same at TC, for paths that arrive as socket buffers: drops them before the stack. */
+/* The TC version of the sink, for traffic that arrives as socket buffers. It drops packets before the stack. */
 SEC("tc")
 int traffic_receive_tc(struct __sk_buff *skb)
 {
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 
 	if (!plan || skb->protocol != be16(ETH_P_IP) || skb->len < 42)
 		return TC_ACT_UNSPEC;
@@ -90,11 +90,11 @@ int traffic_receive_tc(struct __sk_buff *skb)
 	return TC_ACT_SHOT;
 }
 
-/* Lets frames through: a veth takes frames from XDP only where its other end has a program. */
+/* Passes all frames. A veth accepts frames from XDP only if its peer has an XDP program. */
 SEC("xdp")
 int traffic_pass(struct xdp_md *frame)
 {
 	return XDP_PASS;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -1,74 +1,81 @@
-"""The page of limits, from the constants that the program uses: a new limit is a constant with its reason, and a row here."""
+"""Generates the page of limits from the program's constants. A new limit needs a constant with its reason, and a row here."""
 
 from typing import Final
 
-from relevo.alerts import notify
+from relevo.alerts import notify_scripts
 from relevo.config.services import groups
-from relevo.config.text import diagnostics, macros, preprocess, source, tree
+from relevo.config.text import diagnostics
+from relevo.config.text import macros
+from relevo.config.text import preprocess
+from relevo.config.text import tokenizer
+from relevo.config.text import parse_tree
 from relevo.config.text.includes import MAX_INCLUDE_DEPTH, MAX_INCLUDED
 from relevo.daemon.control import event_files
-from relevo.daemon.files import compiler, reading
+from relevo.daemon.config import compiler_process
+from relevo.daemon.config import load_protocol
 from relevo.discovery import file as files
-from relevo.discovery import streams
-from relevo.host.files import configuration_file, includes, prefix_lists
+from relevo.discovery import json_stream
+from relevo.host.files import configuration_file
+from relevo.host.files import read_includes
+from relevo.host.files import prefix_lists
 from relevo.host.processes import run_command
-from relevo.machines import mail_queue
-from relevo.node import ledger
-from relevo.node.discovery import found_servers
-from relevo.observe import history
+from relevo.fsm import mail_queue
+from relevo.node import problem_registry
+from relevo.node.discovery import validate_servers
+from relevo.observe import event_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
-from relevo.web import serving
+from relevo.web import server
 
 Row = tuple[str, float, str, str]
-"""What is limited, how much there may be, the unit, and what happens beyond it."""
+"""The limited quantity, its maximum, the unit, and the behaviour above the limit."""
 
-REFUSED: Final = "the file is refused"
-LEFT_OUT: Final = "the include is left out, with a finding"
+REFUSED: Final = "the file is rejected"
+LEFT_OUT: Final = "the include is skipped, with a diagnostic"
 
 SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
     "Configuration files": (
-        ("a file", configuration_file.MAX_CONFIGURATION, "bytes", REFUSED),
-        ("a line", source.MAX_LINE_LENGTH, "characters", "the line is left out, with a finding"),
+        ("size of a file", configuration_file.MAX_CONFIGURATION, "bytes", REFUSED),
+        ("length of a line", tokenizer.MAX_LINE_LENGTH, "characters", "the line is skipped, with a diagnostic"),
         ("lines in all files", preprocess.MAX_LINES, "", REFUSED),
-        ("statements in all files", tree.MAX_STATEMENTS, "", REFUSED),
-        ("blocks in one another", tree.MAX_BLOCK_DEPTH, "", "an error"),
-        ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is left out, with a finding"),
-        ("findings of one severity that are listed", diagnostics.MAX_FINDINGS, "", "the others are counted"),
-        ("memory of the process that reads them", compiler.MAX_MEMORY, "bytes", "a daemon goes on with what it has"),
-        ("time of a reading", reading.READ_S, "s", "the same"),
+        ("statements in all files", parse_tree.MAX_STATEMENTS, "", REFUSED),
+        ("nesting depth of blocks", parse_tree.MAX_BLOCK_DEPTH, "", "an error is reported"),
+        ("members of a `virtual_server_group` or `local_address_group`", groups.MAX_MEMBERS, "", "the group is skipped, with a diagnostic"),
+        ("listed diagnostics per severity", diagnostics.MAX_DIAGNOSTICS, "", "the others are only counted"),
+        ("memory of the compiler process", compiler_process.MAX_MEMORY, "bytes", "the daemon keeps its current configuration"),
+        ("time to load a configuration", load_protocol.LOAD_TIMEOUT_S, "s", "the daemon keeps its current configuration"),
     ),
     "Includes": (
-        ("included files", MAX_INCLUDED, "", "further includes are left out, with a finding"),
-        ("files within one another", MAX_INCLUDE_DEPTH, "", LEFT_OUT),
-        ("files that one include names", includes.MAX_ALTERNATIVES, "", LEFT_OUT),
-        ("names in the folders that its pattern leads to", includes.MAX_LOOKED_AT, "", LEFT_OUT),
-        ("characters in its files", configuration_file.MAX_CONFIGURATION, "", LEFT_OUT),
+        ("included files", MAX_INCLUDED, "", "further includes are skipped, with a diagnostic"),
+        ("nesting depth of includes", MAX_INCLUDE_DEPTH, "", LEFT_OUT),
+        ("files that one include matches", read_includes.MAX_ALTERNATIVES, "", LEFT_OUT),
+        ("directory entries that one include pattern scans", read_includes.MAX_SCANNED_ENTRIES, "", LEFT_OUT),
+        ("characters in the files of one include", configuration_file.MAX_CONFIGURATION, "", LEFT_OUT),
     ),
     "Definitions and repetitions": (
-        ("lines that they make", macros.MAX_LINES, "", REFUSED),
-        ("definitions replaced in a line", macros.MAX_REPLACED, "", REFUSED),
-        ("definitions and repetitions in one another", macros.MAX_DEPTH, "", REFUSED),
+        ("lines generated by definitions and loops", macros.MAX_LINES, "", REFUSED),
+        ("substitutions in one line", macros.MAX_REPLACED, "", REFUSED),
+        ("nesting depth of definitions and loops", macros.MAX_DEPTH, "", REFUSED),
     ),
     "Services": (
-        ("servers that `discover` finds for a service", found_servers.MAX_FOUND, "", "the answer of the source is not used"),
-        ("a file of `discover`", files.MAX_SIZE, "bytes", "the same"),
-        ("a line of a stream of `discover`", streams.MAX_LINE, "bytes", "the same"),
-        ("servers of a service on the `ebpf` plane", layout.MAX_SERVERS, "", "the others are refused, with a line in the log"),
-        ("addresses and prefixes that are denied or always allowed", layout.MAX_LISTINGS, "", "the others are left out, with a line in the log"),
-        ("a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the former one counts"),
-        ("clients of a service that keep their server on the `proxy` plane", persistence.MAX_TEMPLATES, "", "others get any server"),
+        ("discovered servers per service", validate_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
+        ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
+        ("length of a line in a `discover` stream", json_stream.MAX_LINE, "bytes", "the source's response is rejected"),
+        ("servers per service on the `ebpf` data plane", layout.MAX_SERVERS, "", "further servers are rejected and logged"),
+        ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "further prefixes are ignored and logged"),
+        ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the previous list stays in use"),
+        ("persistent clients per service on the `proxy` data plane", persistence.MAX_TEMPLATES, "", "further clients have no persistence"),
     ),
     "Alerts, events and clients": (
-        ("mails that wait, and as many webhooks", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
-        ("problems of one kind that a process holds", ledger.MAX_HELD, "", "one more stands for the others"),
-        ("notify scripts that wait", notify.MAX_WAITING, "", "further ones are dropped, counted and logged"),
-        ("notify scripts at the same time", notify.MAX_RUNNING, "", "the others wait"),
-        ("output of a command", run_command.MAX_OUTPUT, "bytes", "it counts as failed"),
-        ("events of servers that are kept", history.MAX_SERVER_EVENTS, "", "the oldest is forgotten"),
-        ("other events that are kept", history.MAX_OTHER_EVENTS, "", "the oldest is forgotten"),
-        ("each file of events in the state folder", event_files.MAX_FILE, "bytes", "it takes the place of the one before"),
-        ("clients of the dashboard, API and metrics", serving.MAX_CLIENTS, "", "others get status 503"),
+        ("queued emails, and queued webhook alerts", mail_queue.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
+        ("active problems per kind and process", problem_registry.MAX_SUBJECTS, "", "one summary problem represents the others"),
+        ("queued notify scripts", notify_scripts.MAX_QUEUED, "", "further ones are dropped, counted and logged"),
+        ("concurrent notify scripts", notify_scripts.MAX_RUNNING, "", "the others wait"),
+        ("output of a command", run_command.MAX_OUTPUT_BYTES, "bytes", "the command is treated as failed"),
+        ("retained server events", event_history.MAX_SERVER_EVENTS, "", "the oldest is discarded"),
+        ("other retained events", event_history.MAX_OTHER_EVENTS, "", "the oldest is discarded"),
+        ("size of an event file in the state directory", event_files.MAX_FILE, "bytes", "the file is rotated"),
+        ("clients of the dashboard, API and metrics", server.MAX_CLIENTS, "", "further clients receive status 503"),
     ),
 }
 
@@ -85,10 +92,10 @@ def _amount(number: float, unit: str) -> str:
 def page() -> str:
     """Return the tables."""
     out = [
-        "# Limits\n\nEach is far above what the files and hosts of users need, and keeps a mistake from taking the machine's time "
-        "or memory. Below them, reading and checking a file takes time in proportion to its length.\n"
+        "# Limits\n\nThese limits are far above normal use. They prevent a mistake from exhausting the host's CPU time or memory. "
+        "Below them, the time to load and check a file is proportional to its length.\n"
     ]
     for title, rows in SECTIONS.items():
-        out.append(f"\n## {title}\n\n| | at most | beyond it |\n|---|---|---|\n")
+        out.append(f"\n## {title}\n\n| Quantity | Maximum | Above the limit |\n|---|---|---|\n")
         out.extend(f"| {what} | {_amount(number, unit)} | {beyond} |\n" for what, number, unit, beyond in rows)
     return "".join(out)

@@ -1,6 +1,6 @@
-"""What programs of others rely on, a line for each: commands and their flags, JSON, routes, metrics and keywords.
+"""Lists the public interface, one item per line: commands and flags, JSON keys, routes, metrics and keywords.
 
-``python -m tests.interface > tests/interface.txt`` adds what is new. No release may lose a line that a former one has.
+``python -m tests.interface > tests/interface.txt`` adds new items. No release may remove a line that an earlier one had.
 """
 
 from __future__ import annotations
@@ -10,34 +10,38 @@ from collections.abc import Iterator
 from copy import deepcopy
 from functools import reduce
 from operator import getitem
-from typing import Any
+from typing import Any, get_args
 
 import click
 import msgspec
 
+from relevo.alerts.alert_texts import condition_alert
 from relevo.api import schema
 from relevo.cli.commands import relevo
 from relevo.compat.ipvsadm.options import OPTIONS
 from relevo.compat.keepalived.options import OPTIONS as KEEPALIVED_OPTIONS
 from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
-from relevo.config.language.reference import blocks
+from relevo.config.language.keyword_reference import blocks
 from relevo.model import Configuration
-from relevo.observe.configuration import without_secrets
-from relevo.observe.former_names import with_former_names
-from relevo.sim.survey import Survey
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import REPORTED_AS_STATE_CHANGES, Kind, Level
+from relevo.node.recorder import decode_calls
+from relevo.observe.legacy_json_keys import with_legacy_keys
+from relevo.observe.redacted_config import without_secrets
+from relevo.sim.worst_case import WorstCaseReport
+from relevo.web.api_routes import BASE, OPERATIONS
 from relevo.web.metrics import exposition
 from relevo.web.openapi import document
-from relevo.web.operations import BASE, OPERATIONS
-from tests.unit.web.asking import snapshot
+from tests.unit.web.fake_client import snapshot
 
 
 def commands(command: click.Command, words: str) -> Iterator[str]:
-    """Yield a command, its flags and arguments, and those below it."""
+    """Yield a command, its flags and arguments, and its subcommands."""
     yield words
     context = click.Context(command)
     for parameter in command.get_params(context):
-        if {*parameter.opts} <= {"-h", "--help"}:  # every command has them, by the names that the first call gave them
+        if {*parameter.opts} <= {"-h", "--help"}:  # on every command; names depend on the first invocation
             continue
         if isinstance(parameter, click.Option):
             yield from (
@@ -53,7 +57,7 @@ def commands(command: click.Command, words: str) -> Iterator[str]:
 
 
 def leaves(shape: dict[str, Any], known: dict[str, Any], path: str, seen: tuple[str, ...] = ()) -> Iterator[str]:
-    """Yield every key of a JSON schema with its type, and the words that a string may be."""
+    """Yield every key of a JSON schema with its type, and the values of each enum."""
     if "$ref" in shape:
         name = shape["$ref"].rpartition("/")[2]
         if name not in seen:
@@ -80,15 +84,28 @@ def json_of(kind: Any, path: str) -> Iterator[str]:
     yield from leaves(shape, known, path)
 
 
-def former_names() -> Iterator[str]:
-    """Yield the names that ``relevo config`` adds to the model."""
+def legacy_keys() -> Iterator[str]:
+    """Yield the legacy keys that ``relevo config`` adds to the model."""
     text = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nHTTP_GET {\nurl {\npath /\n}\n}\n}\n}\n"
     text += "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\ntrack_interface {\neth1\n}\n}"
     before = without_secrets(compile_text(text, "-").configuration)
-    after = with_former_names(deepcopy(before))
+    after = with_legacy_keys(deepcopy(before))
     for path in (("global_defs",), ("vrrp_instances", 0), ("virtual_servers", 0, "real_servers", 0, "checks", 0)):
-        former, latter = reduce(getitem, path, before), reduce(getitem, path, after)
-        yield from (f"config.{'.'.join(map(str, path))}.{name}" for name in latter.keys() - former.keys())
+        previous, latter = reduce(getitem, path, before), reduce(getitem, path, after)
+        yield from (f"config.{'.'.join(map(str, path))}.{name}" for name in latter.keys() - previous.keys())
+
+
+def recording_format() -> Iterator[str]:
+    """Yield the tag and the fields of every input and decision that a recording can contain."""
+    for kind in (*decode_calls.INPUTS.values(), *get_args(decode_calls.Decision)):
+        tag = kind.__struct_config__.tag
+        yield f"recording {tag}"
+        for field in msgspec.structs.fields(kind):
+            path = f"recording {tag}.{field.encode_name}"
+            yield path
+            # The lines of `config` cover a configuration. `entry` is a route or a rule, which have no tags.
+            if field.name not in ("configuration", "entry"):
+                yield from json_of(field.type, path)
 
 
 def lines() -> list[str]:
@@ -97,23 +114,26 @@ def lines() -> list[str]:
     found |= {f"relevo-keepalived --{name}" for name in KEEPALIVED_OPTIONS}
     found |= {f"relevo-keepalived --signum={name}" for name in SIGNALS}
     found |= {f"relevo-ipvsadm --{name}" for name in OPTIONS}
-    found |= {*json_of(Configuration, "config"), *former_names(), *json_of(Survey, "simulate")}
-    for request, answer in schema.ANSWERS.items():
-        found |= set(json_of(request, f"ask {request.__name__.lower()}")) | set(
-            json_of(answer, f"answer {request.__name__.lower()}")
-        )
+    found |= {*json_of(Configuration, "config"), *legacy_keys(), *json_of(WorstCaseReport, "simulate")}
+    for request, answer in schema.RESPONSE_TYPES.items():
+        command = schema.COMMANDS[request]
+        found |= {*json_of(request, f"ask {command}"), *json_of(answer, f"answer {command}")}
+    found |= set(recording_format())
+    found |= {f"openapi schema {name}" for name in document()["components"]["schemas"]}
     for path, methods in document()["paths"].items():
         for method, described in methods.items():
             found.add(f"{method.upper()} {path}")
             found |= {f"{method.upper()} {path} {each['name']}" for each in described.get("parameters", ())}
     for operation in OPERATIONS:
         route = f"{operation.method} {BASE}{operation.path}"
-        found |= {f"{route} {name}" for name in operation.takes.__struct_fields__}
-        if operation.gives not in schema.ANSWERS.values():
-            found |= set(json_of(operation.gives, f"answer {route}"))
+        found |= {f"{route} {name}" for name in operation.arguments_type.__struct_fields__}
+        if operation.response_type not in schema.RESPONSE_TYPES.values():
+            found |= set(json_of(operation.response_type, f"answer {route}"))
     for line in exposition(snapshot(), keepalived=True).decode().splitlines():
         found.add(f"metric {line.split()[2]}" if line.startswith("# TYPE") else f"metric {_labels(line)}")
-    found |= {f"keyword {block.name}: {keyword.key}" for block in blocks() for keyword in block.keywords}
+    found |= {f"keyword {block.name}: {name}" for block in blocks() for each in block.keywords for name in (each.name, each.key)}
+    for kind in set(Kind) - REPORTED_AS_STATE_CHANGES:
+        found.add(f"email {kind}: {condition_alert(Condition.of(Level.WARNING, kind, 'SUBJECT'), raised=True).subject}")
     return sorted(found - {"metric #"})
 
 

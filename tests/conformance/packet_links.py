@@ -1,4 +1,4 @@
-"""Clients of a packet plane: real connections from one namespace to another, through the plane's namespace."""
+"""Clients of a packet-forwarding data plane: real connections between two namespaces, through the director's namespace."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from typing import ClassVar
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Lack, Link
-from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, protocol_kind
-from tests.unit.planes.proxy.rig import read_line
+from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature
+from tests.ebpf.rig import PORT, VIRTUAL, Network, Servers, socket_type
+from tests.unit.planes.proxy.harness import read_line
 
 
 class PacketLink:
-    """A client's real connection, or how it failed."""
+    """A real client connection, or the way in which it failed."""
 
     def __init__(self, adapter: PacketAdapter, key: ServiceKey, client: str) -> None:
         self._adapter, self._key = adapter, key
-        self.socket = adapter.network.socket("client", protocol_kind(key.protocol))
+        self.socket = adapter.network.socket("client", socket_type(key.protocol))
         self.socket.bind((client, next(adapter.client_ports)))
         self.local = Endpoint(*self.socket.getsockname())
         try:
             self.socket.connect((key.endpoint.address, key.endpoint.port))
-            self.server = self._ask_name()
+            self.server = self._read_name()
         except ConnectionRefusedError:
             self.server = REFUSED
         except ConnectionResetError:
             self.server = RESET
 
-    def _ask_name(self) -> str:
+    def _read_name(self) -> str:
         line = self._exchange() if self._key.protocol is UDP else read_line(self.socket)
         return line.split()[0].decode()
 
@@ -51,28 +51,28 @@ class PacketLink:
             return True
         return False
 
-    def finish(self) -> None:
+    def half_close(self) -> None:
         self.socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
-        """Close it, and make the plane forget it, which otherwise happens two minutes later."""
+        """Close the connection and remove its entry from the data plane, where it would otherwise stay for two minutes."""
         self.socket.close()
         self._adapter.servers.release()
-        self._adapter.forget(self.local)
+        self._adapter.remove_connections(self.local)
 
 
 class PacketAdapter:
-    """Real time, real packets; a plane adds how operations are applied and how connections are forgotten."""
+    """Adapter with real time and real packets. A subclass implements applying operations and removing connections."""
 
-    carries_bytes = True
+    transfers_data = True
     counts_headers = True
-    turned_away = REFUSED
-    any_port_refusal = "a service of every port needs persistence"
-    lacks: ClassVar[dict[Lack, str]] = {}
+    no_server_result = REFUSED
+    any_port_error = "wildcard-port services require persistence"
+    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
     _ports: ClassVar[Iterator[int]] = count(1001)
-    """Each port is used once: the kernel keeps a deleted server, which would return with its counters."""
+    """Each port is used once, because the kernel keeps a deleted server and would restore it with its counters."""
     client_ports: ClassVar[Iterator[int]] = cycle(range(10_000, 32_000))
-    """Ports are reused late: a server that still has a connection from one would answer that instead of the new one."""
+    """Ports are reused as late as possible: a server may still have an old connection from a port and reply on that one."""
 
     def __init__(self, network: Network, servers: Servers) -> None:
         self.network, self.servers = network, servers
@@ -87,8 +87,8 @@ class PacketAdapter:
     def client(self, network: int, host: int) -> str:
         return f"10.7.{network}.{host}"
 
-    def forget(self, client: Endpoint) -> None:
-        """Make the plane forget a client's connections; returns when it has."""
+    def remove_connections(self, client: Endpoint) -> None:
+        """Remove a client's connections from the data plane, and wait until they are gone."""
         raise NotImplementedError
 
     def connect(self, key: ServiceKey, client: str) -> Link:
@@ -100,14 +100,14 @@ class PacketAdapter:
         assert isinstance(link, PacketLink)
         sender = threading.Thread(target=link.socket.sendall, args=(bytes(size),))
         sender.start()
-        left = size
-        while left:
-            left -= len(link.socket.recv(1 << 16))
+        remaining = size
+        while remaining:
+            remaining -= len(link.socket.recv(1 << 16))
         sender.join()
         return size
 
     def elapse(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         """Do nothing: the counters are exact."""

@@ -1,4 +1,4 @@
-"""The eBPF plane, with real packets between namespaces, keeps the rules of every plane."""
+"""The conformance suite on the eBPF data plane, with real packets between namespaces."""
 
 from __future__ import annotations
 
@@ -14,30 +14,39 @@ from typing import Any, TypeVar
 import pytest
 
 from relevo.model import Endpoint, Forwarding, Sysctl
-from relevo.model.table import Connection, ConnectionFilter, DeleteService, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.ebpf import forwarding
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    DeleteService,
+    Flow,
+    Operation,
+    RetainedServers,
+    ServiceState,
+    Trace,
+)
+from relevo.planes.ebpf import loopback_sysctls as forwarding
 from relevo.planes.ebpf.pins import ROOT, remove_pins
 from relevo.planes.ebpf.plane import EbpfPlane
-from relevo.planes.port import Refused
-from tests.conformance.hosts import Host, HostSuite
+from relevo.planes.interface import Refused
+from tests.conformance.host_setups import Host, HostSuite
 from tests.conformance.packet_links import PacketAdapter
-from tests.conformance.selftest import DATA, SelftestSuite, Stage
+from tests.conformance.selftest import DATA, SelftestSuite, Topology
 from tests.conformance.suite import PlaneSuite
 from tests.ebpf.rig import SMALL, Network, Plane, Servers, running
-from tests.unit.planes.proxy.rig import wait_until
+from tests.unit.planes.proxy.harness import wait_until
 
 Result = TypeVar("Result")
 
 
 class EbpfAdapter(PacketAdapter):
-    """The plane of ``tests.ebpf.rig``."""
+    """Adapter for the data plane of ``tests.ebpf.rig``."""
 
     def __init__(self, network: Network, plane: Plane, servers: Servers) -> None:
         super().__init__(network, servers)
         self.plane = plane
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return self.plane.apply(*operations, spared=spared)
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self.plane.apply(*operations, retained=retained)
 
     def observe(self) -> list[ServiceState]:
         return self.plane.observe()
@@ -51,22 +60,22 @@ class EbpfAdapter(PacketAdapter):
     def set_sysctls(self, *wanted: Sysctl) -> None:
         self.plane.set_sysctls(wanted)
 
-    def forget(self, client: Endpoint) -> None:
+    def remove_connections(self, client: Endpoint) -> None:
         self.plane.drop(ConnectionFilter(client=client.address, client_port=client.port))
 
 
 @pytest.fixture(scope="module")
 def network(ebpf: None) -> Iterator[Network]:
-    made = Network()
-    yield made
-    made.close()
+    created = Network()
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
 def servers(network: Network) -> Iterator[Servers]:
-    made = Servers(network)
-    yield made
-    made.close()
+    created = Servers(network)
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +85,7 @@ def loaded(network: Network) -> Iterator[Plane]:
 
 
 class TestEbpfPlane(PlaneSuite):
-    """The suite on the kernel's own packets."""
+    """The suite with packets that the kernel's network stack generates."""
 
     @pytest.fixture
     def plane(self, network: Network, loaded: Plane, servers: Servers) -> Iterator[EbpfAdapter]:
@@ -91,11 +100,11 @@ class TestEbpfPlane(PlaneSuite):
 
 
 class Director:
-    """A plane in the director of a stage."""
+    """A data plane in the director namespace of a test network."""
 
-    def __init__(self, stage: Stage, path: Path | None = None) -> None:
-        """A given ``path`` has programs that are loaded already."""
-        self._stage = stage
+    def __init__(self, topology: Topology, path: Path | None = None) -> None:
+        """If ``path`` is given, reuse the programs that are already loaded there."""
+        self._stage = topology
         if path is None:
             path = ROOT / "relevo" / f"selftest-{os.getpid()}"
             remove_pins(path)
@@ -109,14 +118,14 @@ class Director:
     def apply(self, *operations: Operation) -> list[Refused]:
         return self.run(lambda: self.plane.apply(operations))
 
-    def lo_forwards(self) -> list[str]:
-        """The switches of ``lo``, IPv4's first."""
+    def lo_forwarding(self) -> list[str]:
+        """Return the IPv4 and the IPv6 forwarding sysctl of ``lo``."""
         with self._stage.inside("director"):
             return [Path(f"/proc/sys/net/ipv{family}/conf/lo/forwarding").read_text().strip() for family in (4, 6)]
 
     def events(self) -> list[str]:
-        """What has been told since the last call, if something is lost by it."""
-        return [notice.text for notice in self.plane.events() if notice.about]
+        """Return the texts of the problem events since the last call."""
+        return [notice.text for notice in self.plane.events() if notice.subject]
 
 
 @pytest.fixture(scope="module")
@@ -129,16 +138,16 @@ def loaded_programs() -> Iterator[Path]:
 
 @pytest.mark.usefixtures("ebpf")
 class TestEbpfHosts(HostSuite):
-    """Hosts as people have them."""
+    """The common host setups."""
 
     plane = "ebpf"
 
     @pytest.fixture
-    def host(self, stage: Stage, loaded_programs: Path) -> Iterator[Host]:
-        director = Director(stage, loaded_programs)
-        made = Host(stage, director.apply, packets=True, follow=lambda: director.run(director.plane.observe))
-        yield made
-        made.close()
+    def host(self, topology: Topology, loaded_programs: Path) -> Iterator[Host]:
+        director = Director(topology, loaded_programs)
+        created = Host(topology, director.apply, forwards_packets=True, refresh=lambda: director.run(director.plane.observe))
+        yield created
+        created.close()
         director.apply(*(DeleteService(state.service.key) for state in director.run(director.plane.observe)))
         director.run(lambda: director.plane.drop(ConnectionFilter()))
         director.run(director.plane.close)
@@ -146,60 +155,60 @@ class TestEbpfHosts(HostSuite):
 
 @pytest.mark.usefixtures("ebpf")
 class TestEbpfSelftest(SelftestSuite):
-    """The kernel's scenarios; this plane needs no forwarding for any of them."""
+    """The kernel's selftest scenarios. This data plane needs IP forwarding for none of them."""
 
     @pytest.fixture
-    def director(self, stage: Stage) -> Iterator[Director]:
-        made = Director(stage)
-        yield made
-        made.run(made.plane.remove)
+    def director(self, topology: Topology) -> Iterator[Director]:
+        created = Director(topology)
+        yield created
+        created.run(created.plane.remove)
 
     @pytest.fixture
     def apply(self, director: Director) -> Callable[..., list[Refused]]:
         return director.apply
 
     @pytest.mark.parametrize("forwarding", [0, 1])
-    def test_lo_forwards_for_the_families_in_use_and_as_before_afterwards(
-        self, stage: Stage, director: Director, forwarding: int
+    def test_lo_forwarding_is_enabled_for_families_in_use_and_restored(
+        self, topology: Topology, director: Director, forwarding: int
     ) -> None:
         before = [str(forwarding)] * 2
-        stage.forward(forwarding)
+        topology.set_forwarding(forwarding)
         self.serve(director.apply, 4, Forwarding.NAT)
-        assert director.lo_forwards() == ["1", before[1]]
+        assert director.lo_forwarding() == ["1", before[1]]
         self.serve(director.apply, 6, Forwarding.NAT)
-        assert director.lo_forwards() == ["1", "1"]
+        assert director.lo_forwarding() == ["1", "1"]
         director.run(director.plane.remove)
-        assert director.lo_forwards() == before
+        assert director.lo_forwarding() == before
 
-    def test_forwarding_that_is_switched_off_later_is_noticed(self, stage: Stage, director: Director) -> None:
-        stage.forward(1)
-        stage.share_the_virtual_address()
+    def test_forwarding_turned_off_later_is_detected(self, topology: Topology, director: Director) -> None:
+        topology.set_forwarding(1)
+        topology.add_vip_to_server()
         self.serve(director.apply, 4, Forwarding.DR)
-        stage.forward(0)
+        topology.set_forwarding(0)
         director.run(director.plane.observe)  # as the daemon does every few seconds
-        assert stage.send(4) == DATA
+        assert topology.send(4) == DATA
 
-    def test_a_route_that_a_router_advertised_is_not_given_up_for_it(self, stage: Stage, director: Director) -> None:
-        """The kernel deletes such routes when anything at all begins to forward IPv6."""
-        stage.forward(0)
-        with stage.inside("director"):
-            advertise("veth10", "fd00:a::9")
+    def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(self, topology: Topology, director: Director) -> None:
+        """The kernel deletes routes from router advertisements when any interface starts to forward IPv6."""
+        topology.set_forwarding(0)
+        with topology.inside("director"):
+            add_ra_route("veth10", "fd00:a::9")
         self.serve(director.apply, 6, Forwarding.NAT)
         (notice,) = director.events()
-        assert "would delete the routes that routers advertise on veth10" in notice
-        assert director.lo_forwards() == ["0", "0"]
+        assert "would delete the routes learned from router advertisements on veth10" in notice
+        assert director.lo_forwarding() == ["0", "0"]
         director.run(director.plane.observe)
-        assert director.events() == [notice], "it is told as long as it lasts"
-        stage.switch("director", "ipv6/conf/veth10/accept_ra", 2)
+        assert director.events() == [notice], "the problem must be reported for as long as it lasts"
+        topology.sysctl("director", "ipv6/conf/veth10/accept_ra", 2)
         director.run(director.plane.observe)
-        assert director.lo_forwards() == ["0", "1"]
-        with stage.inside("director"):
+        assert director.lo_forwarding() == ["0", "1"]
+        with topology.inside("director"):
             assert "veth10" in [line.split()[-1] for line in Path("/proc/thread-self/net/ipv6_route").read_text().splitlines()]
-            assert forwarding.advertised_route() == ""
+            assert forwarding.interface_with_ra_route() == ""
 
 
-def advertise(interface: str, gateway: str) -> None:
-    """Enter a default route as if a router had advertised it: netlink cannot say so, the older ioctl can."""
+def add_ra_route(interface: str, gateway: str) -> None:
+    """Add a default route as if from a router advertisement. Netlink cannot set that flag, but the older ioctl can."""
     add_route, up, by_gateway = 0x890B, 0x1, 0x2
     flags = up | by_gateway | forwarding.RTF_DEFAULT | forwarding.RTF_ADDRCONF
     request = struct.pack(

@@ -1,4 +1,4 @@
-"""The conformance suite on the proxy plane, as a process with real sockets."""
+"""The conformance suite on the proxy data plane, which runs as a process with real sockets."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey, Sysctl
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection, Flow, Operation, ServiceState, Spared, Trace
-from relevo.planes.port import Refused
-from tests.conformance.hosts import Host, HostSuite
-from tests.conformance.selftest import Stage
-from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Lack, Link, PlaneSuite
-from tests.unit.planes.proxy.rig import (
+from relevo.model.service_table import Connection, Flow, Operation, RetainedServers, ServiceState, Trace
+from relevo.planes.interface import Refused
+from tests.conformance.host_setups import Host, HostSuite
+from tests.conformance.selftest import Topology
+from tests.conformance.suite import REFUSED, RESET, TCP, UDP, Link, OptionalFeature, PlaneSuite
+from tests.unit.planes.proxy.harness import (
     RELAYS,
     VIRTUAL,
     Backend,
     DatagramBackend,
-    Process,
+    ProxyProcess,
     free_port,
     proxy_process,
     read_line,
@@ -33,7 +33,7 @@ NAMES = "ABCD"
 
 
 class Servers:
-    """A, B, C and D, for connections and datagrams. A server sends its name, echoes, and outlives a client's half-close."""
+    """The TCP and UDP servers A, B, C and D. Each sends its name, echoes data, and stays open after a client's half-close."""
 
     def __init__(self) -> None:
         self.tcp = {name: Backend(self._handler(name), f"127.0.41.{i}") for i, name in enumerate(NAMES, 1)}
@@ -52,7 +52,7 @@ class Servers:
         return handle
 
     def release(self) -> None:
-        """Close the connections whose clients have ended."""
+        """Close the connections that their clients have closed."""
         with self._lock:
             held, self.held = self.held, []
         for sock in held:
@@ -65,7 +65,7 @@ class Servers:
 
 
 class SocketLink:
-    """A client's real connection, or how it failed."""
+    """A real client connection, or the way in which it failed."""
 
     def __init__(self, adapter: ProxyAdapter, key: ServiceKey, client: str) -> None:
         self._adapter, self._key = adapter, key
@@ -83,11 +83,11 @@ class SocketLink:
             self.server = RESET
             return
         try:
-            self.server = self._ask_name()
+            self.server = self._read_name()
         except ConnectionResetError:
             self.server = RESET
 
-    def _ask_name(self) -> str:
+    def _read_name(self) -> str:
         if self._key.protocol is UDP:
             return self._exchange().split(b"\n")[0].decode()
         return read_line(self.socket).decode().rstrip("\n")
@@ -106,7 +106,7 @@ class SocketLink:
             return True
         return False
 
-    def finish(self) -> None:
+    def half_close(self) -> None:
         self.socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
@@ -116,19 +116,19 @@ class SocketLink:
             self._adapter.servers.release()
             return self.local not in {c.client for c in self._adapter.connections()}
 
-        wait_until(gone, "the plane has counted the connection out")
+        wait_until(gone, "the data plane has removed the connection")
 
 
 class ProxyAdapter:
-    """Real time, real sockets."""
+    """Adapter with real time and real sockets."""
 
-    carries_bytes = True
+    transfers_data = True
     counts_headers = False
-    turned_away = RESET
-    any_port_refusal = "a service of every port needs plane ipvs or ebpf"
-    lacks: ClassVar[dict[Lack, str]] = {}
+    no_server_result = RESET
+    any_port_error = "wildcard-port services require the ipvs or ebpf data plane"
+    unsupported: ClassVar[dict[OptionalFeature, str]] = {}
 
-    def __init__(self, process: Process, servers: Servers) -> None:
+    def __init__(self, process: ProxyProcess, servers: Servers) -> None:
         self.process, self.servers = process, servers
         self.links: list[SocketLink] = []
 
@@ -142,8 +142,8 @@ class ProxyAdapter:
     def client(self, network: int, host: int) -> str:
         return f"127.7.{network}.{host}"
 
-    def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        return self.process.apply(*operations, spared=spared)
+    def apply(self, *operations: Operation, retained: RetainedServers | None = None) -> list[Refused]:
+        return self.process.apply(*operations, retained=retained)
 
     def observe(self) -> list[ServiceState]:
         return self.process.observe()
@@ -155,7 +155,7 @@ class ProxyAdapter:
         return self.process.trace(flow)
 
     def set_sysctls(self, *wanted: Sysctl) -> None:
-        """There are none: the plane drains its servers in any case."""
+        """Do nothing: this data plane has no sysctls and always drains its servers."""
 
     def connect(self, key: ServiceKey, client: str) -> Link:
         link = SocketLink(self, key, client)
@@ -166,28 +166,28 @@ class ProxyAdapter:
         assert isinstance(link, SocketLink)
         sender = threading.Thread(target=link.socket.sendall, args=(bytes(size),))
         sender.start()
-        left = size
-        while left:
-            left -= len(link.socket.recv(1 << 16))
+        remaining = size
+        while remaining:
+            remaining -= len(link.socket.recv(1 << 16))
         sender.join()
         return size + len(f"{link.server}\n")
 
     def elapse(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    def settle(self) -> None:
+    def wait_for_counters(self) -> None:
         """Do nothing: the counters are exact."""
 
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[Servers]:
-    made = Servers()
-    yield made
-    made.close()
+    created = Servers()
+    yield created
+    created.close()
 
 
 class TestProxyPlane(PlaneSuite):
-    """The suite on the proxy's process, with either relay."""
+    """The suite on the proxy process, with each relay implementation."""
 
     @pytest.fixture(params=RELAYS)
     def plane(self, request: pytest.FixtureRequest, servers: Servers) -> Iterator[ProxyAdapter]:
@@ -196,19 +196,19 @@ class TestProxyPlane(PlaneSuite):
             yield adapter
             for link in adapter.links:
                 link.socket.close()
-            assert process.running(), "the plane's process has died"
+            assert process.running(), "the proxy process has exited"
         servers.release()
 
 
 @pytest.mark.full
 class TestProxyHosts(HostSuite):
-    """Hosts as people have them, with the proxy's process in the director."""
+    """The common host setups, with the proxy process on the director."""
 
     plane = "proxy"
 
     @pytest.fixture
-    def host(self, stage: Stage) -> Iterator[Host]:
-        with stage.inside("director"), proxy_process() as process:
-            made = Host(stage, process.apply, packets=False)
-            yield made
-            made.close()
+    def host(self, topology: Topology) -> Iterator[Host]:
+        with topology.inside("director"), proxy_process() as process:
+            created = Host(topology, process.apply, forwards_packets=False)
+            yield created
+            created.close()

@@ -1,4 +1,4 @@
-"""Planes that tests share: loading one takes more than a second."""
+"""Data planes that the tests share, because loading one takes more than a second."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ from collections.abc import Iterator
 
 import pytest
 
-from relevo.model.table import ConnectionFilter, DeleteService
+from relevo.model.service_table import ConnectionFilter, DeleteService
 from tests.ebpf.packets import Director
 from tests.ebpf.rig import Network, Plane, running
 
 
 @pytest.fixture(scope="package")
 def loaded_director(ebpf: None) -> Iterator[Director]:
-    made = Director()
-    yield made
-    made.close()
+    created = Director()
+    yield created
+    created.close()
 
 
 @pytest.fixture
 def director(loaded_director: Director) -> Iterator[Director]:
     """The director with an empty table."""
-    with loaded_director.at_work():
+    with loaded_director.activate():
         yield loaded_director
 
 
 @pytest.fixture(scope="module")
 def network(ebpf: None) -> Iterator[Network]:
-    made = Network()
-    yield made
-    made.close()
+    created = Network()
+    yield created
+    created.close()
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ def loaded(network: Network) -> Iterator[Plane]:
 
 @pytest.fixture
 def plane(loaded: Plane) -> Iterator[Plane]:
-    """A plane for real traffic, with an empty table."""
+    """A data plane for real traffic, with an empty table."""
     yield loaded
     loaded.apply(*(DeleteService(state.service.key) for state in loaded.observe()))
     loaded.drop(ConnectionFilter())

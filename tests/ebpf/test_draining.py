@@ -1,4 +1,4 @@
-"""A server of weight 0 gets nothing new: not from persistent clients, and not by UDP flows that never end."""
+"""A server with weight 0 receives no new traffic, not even from persistent clients or from long-lived UDP flows."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from scapy.layers.inet import UDP
 
 from relevo.model import Forwarding, Protocol, ServiceKey
-from relevo.model.table import EditServer
+from relevo.model.service_table import EditServer
 from relevo.planes.ebpf.layout import SettingFlag
 from tests.ebpf.packets import (
     CLIENT,
@@ -26,24 +26,24 @@ from tests.ebpf.packets import (
     syn,
 )
 
-ANSWER_LIFE_S = 10
+REPLY_TIMEOUT_S = 10
 
 
 @pytest.fixture
 def service(director: Director) -> Iterator[ServiceKey]:
-    """Two servers, the newest of which gets the first flow."""
+    """A service with two servers. The one added last receives the first flow."""
     director.settings.flags |= SettingFlag.EXPIRE_QUIESCENT
     yield director.serve(4, Protocol.UDP, server(SERVER[4]), server(SECOND[4]), scheduler="rr")
 
 
 def receiver(director: Director) -> str:
-    """Who gets the client's next datagram."""
+    """Send a datagram from the client and return the address of the server that receives it."""
     verdict, frame = director.run(datagram())
     assert verdict == REDIRECT
     return ".".join(map(str, frame[ETHERNET + 16 : ETHERNET + 20]))
 
 
-def answer(director: Director, address: str) -> None:
+def reply(director: Director, address: str) -> None:
     packet = from_server(ip(address, CLIENT[4]) / UDP(sport=SERVER_PORT, dport=CLIENT_PORT) / b"answer")
     assert director.run(packet, director.inside)[0] == REDIRECT
 
@@ -52,48 +52,48 @@ def drain(director: Director, key: ServiceKey, address: str) -> None:
     director.apply(EditServer(key, server(address, weight=0)))
 
 
-def test_a_flow_without_answers_leaves_at_once(director: Director, service: ServiceKey) -> None:
-    former = receiver(director)
-    assert receiver(director) == former
-    drain(director, service, former)
-    assert receiver(director) != former
+def test_unanswered_udp_flow_moves_immediately(director: Director, service: ServiceKey) -> None:
+    previous = receiver(director)
+    assert receiver(director) == previous
+    drain(director, service, previous)
+    assert receiver(director) != previous
 
 
-def test_a_flow_stays_while_its_server_answers(director: Director, service: ServiceKey) -> None:
-    former = receiver(director)
-    answer(director, former)
-    drain(director, service, former)
+def test_udp_flow_stays_while_its_server_replies(director: Director, service: ServiceKey) -> None:
+    previous = receiver(director)
+    reply(director, previous)
+    drain(director, service, previous)
     for _ in range(3):
-        director.let_pass(ANSWER_LIFE_S - 1, idle=True)
-        assert receiver(director) == former
-        answer(director, former)
-    director.let_pass(ANSWER_LIFE_S - 1, idle=True)
-    assert receiver(director) == former
-    director.let_pass(2, idle=True)
-    assert receiver(director) != former
+        director.advance_time(REPLY_TIMEOUT_S - 1, idle=True)
+        assert receiver(director) == previous
+        reply(director, previous)
+    director.advance_time(REPLY_TIMEOUT_S - 1, idle=True)
+    assert receiver(director) == previous
+    director.advance_time(2, idle=True)
+    assert receiver(director) != previous
 
 
-def test_as_ipvs_has_it_a_flow_stays_for_ever(director: Director, service: ServiceKey) -> None:
+def test_udp_flow_stays_without_expire_quiescent_as_in_ipvs(director: Director, service: ServiceKey) -> None:
     director.settings.flags &= ~SettingFlag.EXPIRE_QUIESCENT
-    former = receiver(director)
-    drain(director, service, former)
-    director.let_pass(ANSWER_LIFE_S * 2, idle=True)
-    assert receiver(director) == former
+    previous = receiver(director)
+    drain(director, service, previous)
+    director.advance_time(REPLY_TIMEOUT_S * 2, idle=True)
+    assert receiver(director) == previous
 
 
-def test_by_dr_nobody_sees_answers_and_the_flow_leaves(director: Director) -> None:
+def test_dr_udp_flow_moves_because_replies_are_not_visible(director: Director) -> None:
     director.settings.flags |= SettingFlag.EXPIRE_QUIESCENT
     servers = [server(address, forwarding=Forwarding.DR) for address in (SERVER[4], SECOND[4])]
     key = director.serve(4, Protocol.UDP, *servers, scheduler="rr")
     receiver(director)
-    (former,) = (number for number in (SERVER[4], SECOND[4]) if director.server(key, number).inactive)
-    director.apply(EditServer(key, server(former, weight=0, forwarding=Forwarding.DR)))
+    (previous,) = (number for number in (SERVER[4], SECOND[4]) if director.server(key, number).inactive)
+    director.apply(EditServer(key, server(previous, weight=0, forwarding=Forwarding.DR)))
     receiver(director)
-    assert director.server(key, former).inactive == 0
+    assert director.server(key, previous).inactive == 0
 
 
 @pytest.mark.parametrize(("flags", "moves"), [(("S", "A", "FA"), True), (("S", "A"), False), (("S",), False)], ids=str)
-def test_by_dr_a_port_that_is_used_again_leaves_a_drained_server(director: Director, flags: tuple[str, ...], moves: bool) -> None:
+def test_dr_reused_port_moves_off_a_drained_server(director: Director, flags: tuple[str, ...], moves: bool) -> None:
     servers = [server(address, forwarding=Forwarding.DR) for address in (SERVER[4], SECOND[4])]
     key = director.serve(4, Protocol.TCP, *servers, scheduler="rr")
     for flag in flags:

@@ -1,5 +1,5 @@
-"""The plane with real traffic between namespaces: every forwarding method, both families, and what a client of the servers'
-own network meets.
+"""The eBPF data plane with real traffic between namespaces: every forwarding method, IPv4 and IPv6, and clients on the real
+servers' network.
 """
 
 from __future__ import annotations
@@ -20,42 +20,42 @@ import pytest
 from relevo.errors import PlaneError
 from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
-from relevo.planes.ebpf import filters
+from relevo.model.service_table import AddServer, AddService, EditServer, ServerEntry, ServiceEntry
+from relevo.planes.ebpf import netfilter
 from relevo.planes.ebpf.plane import EbpfPlane
 from relevo.wire.traffic_control import INGRESS
 from tests.ebpf.packets import Director
-from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marker, protocol_kind, running
+from tests.ebpf.rig import PORT, VIRTUAL, VIRTUAL_6, Network, Plane, Servers, marking_program, running, socket_type
 
 pytestmark = pytest.mark.usefixtures("ebpf")
 
 
 @pytest.fixture(scope="module")
 def servers(network: Network) -> Iterator[Servers]:
-    made = Servers(network)
-    made.serve("A", Endpoint("fd00:2::11", PORT))
-    made.serve("B", Endpoint("fd00:2::12", PORT))
-    yield made
-    made.close()
+    created = Servers(network)
+    created.serve("A", Endpoint("fd00:2::11", PORT))
+    created.serve("B", Endpoint("fd00:2::12", PORT))
+    yield created
+    created.close()
 
 
 def serve(plane: Plane, key: ServiceKey, *servers: ServerEntry) -> None:
     assert plane.apply(AddService(ServiceEntry(key=key, scheduler="rr")), *(AddServer(key, server) for server in servers)) == []
 
 
-def ask(network: Network, space: str, key: ServiceKey, size: int = 0) -> str:
-    """Connect, exchange ``size`` bytes, and return what the server said: its name and the address it saw."""
+def request(network: Network, namespace: str, key: ServiceKey, size: int = 0) -> str:
+    """Connect, exchange ``size`` bytes, and return the server's greeting: its name and the client address that it saw."""
     family = socket.AF_INET6 if ":" in key.endpoint.address else socket.AF_INET
-    with network.socket(space, protocol_kind(key.protocol), family) as sock:
+    with network.socket(namespace, socket_type(key.protocol), family) as sock:
         sock.connect((key.endpoint.address, key.endpoint.port))
         if key.protocol is Protocol.UDP:
             sock.send(b"x" * size)
             return sock.recv(65_535).partition(b"\n")[0].decode()
         reader = sock.makefile("rb")
-        said = reader.readline().decode().strip()
+        greeting = reader.readline().decode().strip()
         sock.sendall(b"x" * size)
         assert reader.read(size) == b"x" * size
-        return said
+        return greeting
 
 
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
@@ -65,7 +65,7 @@ def ask(network: Network, space: str, key: ServiceKey, size: int = 0) -> str:
     ids=["v4", "v6"],
 )
 @pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
-def test_translated_connections_carry_bytes_and_show_the_client_or_the_director(
+def test_nat_shows_the_client_address_and_fullnat_the_director_address(
     network: Network,
     plane: Plane,
     servers: Servers,
@@ -79,21 +79,21 @@ def test_translated_connections_carry_bytes_and_show_the_client_or_the_director(
     serve(plane, key, ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding))
     seen = client if forwarding is Forwarding.NAT else server.rsplit(".", 1)[0] + ".1" if "." in server else "fd00:2::1"
     for size in (1, 1000, 200_000 if protocol is Protocol.TCP else 1200):
-        assert ask(network, "client", key, size) == f"A {seen}"
+        assert request(network, "client", key, size) == f"A {seen}"
 
 
-def test_direct_routing_reaches_a_server_that_has_the_virtual_address_itself(network: Network, plane: Plane) -> None:
+def test_direct_routing_reaches_a_server_that_has_the_vip(network: Network, plane: Plane) -> None:
     with network.inside("servers"), netlink() as ip:
         for name, value in (("arp_ignore", "1"), ("arp_announce", "2")):
             Path(f"/proc/sys/net/ipv4/conf/all/{name}").write_text(value)
         ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
-        ip.route("add", dst="10.1.0.2/32", gateway="10.3.0.1")  # answers go straight to the client
+        ip.route("add", dst="10.1.0.2/32", gateway="10.3.0.1")  # replies go directly to the client
     own = Servers(network, addresses={"D": VIRTUAL})
     try:
         for protocol in (Protocol.TCP, Protocol.UDP):
             key = ServiceKey(protocol, Endpoint(VIRTUAL, PORT))
             serve(plane, key, ServerEntry(endpoint=Endpoint("10.2.0.14", PORT), forwarding=Forwarding.DR))
-            assert ask(network, "client", key, 1000) == "D 10.1.0.2"
+            assert request(network, "client", key, 1000) == "D 10.1.0.2"
     finally:
         own.close()
         with network.inside("servers"), netlink() as ip:
@@ -111,7 +111,7 @@ def test_a_client_on_the_servers_own_network_is_served_by_fullnat_and_not_by_nat
     entry = ServerEntry(endpoint=Endpoint("10.2.0.11", PORT), forwarding=Forwarding.FULLNAT)
     try:
         serve(plane, key, entry)
-        assert ask(network, "neighbour", key, 1000) == "A 10.2.0.1"
+        assert request(network, "neighbour", key, 1000) == "A 10.2.0.1"
         assert plane.apply(EditServer(key, ServerEntry(endpoint=entry.endpoint, forwarding=Forwarding.NAT))) == []
         with network.socket("neighbour") as sock:
             sock.settimeout(1.0)
@@ -122,7 +122,7 @@ def test_a_client_on_the_servers_own_network_is_served_by_fullnat_and_not_by_nat
             ip.addr("del", index=index_of(ip, "inside"), address="10.2.0.240", prefixlen=32)
 
 
-def test_check_says_that_nat_fails_for_clients_of_the_servers_network(network: Network, tmp_path: Path) -> None:
+def test_check_warns_that_nat_fails_for_clients_on_the_server_network(network: Network, tmp_path: Path) -> None:
     file = tmp_path / "relevo.conf"
     text = "virtual_server 10.2.0.240 80 {{\n protocol TCP\n lb_kind {kind}\n real_server 10.2.0.11 80 {{\n }}\n}}\n"
     found = {}
@@ -137,11 +137,11 @@ def test_check_says_that_nat_fails_for_clients_of_the_servers_network(network: N
                 check=False,
             )
         found[kind] = [f["message"] for f in json.loads(done.stdout)]
-    assert any("on the virtual server's own network 10.2.0.0/24" in message for message in found["NAT"])
-    assert not any("own network" in message for message in found["FULLNAT"])
+    assert any("on the same subnet as the VIP (10.2.0.0/24)" in message for message in found["NAT"])
+    assert not any("same subnet" in message for message in found["FULLNAT"])
 
 
-def test_a_closed_plane_forwards_on_and_is_adopted_with_connections_and_counters(network: Network, servers: Servers) -> None:
+def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_counters(network: Network, servers: Servers) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, 92))
     with running(network, "survivor") as first:
         serve(
@@ -170,16 +170,16 @@ def test_a_closed_plane_forwards_on_and_is_adopted_with_connections_and_counters
 
 
 def test_pins_of_another_layout_are_replaced(network: Network) -> None:
-    with running(network, "layout") as former:
-        instance, _ = former.plane.open()
+    with running(network, "layout") as previous:
+        instance, _ = previous.plane.open()
         instance.settings.version = 999
-        former._run(former.plane.close)
+        previous._run(previous.plane.close)
         fresh = Plane(network, "layout")
         assert fresh.observe() == []
         assert not fresh.plane.open()[0].adopted
 
 
-def test_without_privilege_the_reason_is_named() -> None:
+def test_unavailable_reason_names_the_missing_capability() -> None:
     code = (
         "from relevo.host import libc; libc.keep_capabilities(frozenset());"
         "from relevo.planes.ebpf import unavailable_reason; print(unavailable_reason())"
@@ -190,25 +190,25 @@ def test_without_privilege_the_reason_is_named() -> None:
     assert "CAP_BPF" in done.stdout
 
 
-def test_pins_that_cannot_be_given_away_are_a_failure_of_the_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After another error the balancer would end, and not try again."""
+def test_failed_chown_of_pins_raises_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Any other exception would end the balancer process instead of causing a retry."""
     plane = EbpfPlane(tmp_path / "missing" / "plane")
     monkeypatch.setattr(plane, "open", lambda: None)
-    with pytest.raises(PlaneError, match="pins of the ebpf plane"):
+    with pytest.raises(PlaneError, match="cannot change the owner of the pinned eBPF objects"):
         plane.prepare((1, 1))
 
 
-def test_a_mark_that_a_filter_set_finds_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where no program is behind the firewall, the TC program runs after other filters, whatever was attached before."""
-    monkeypatch.setattr(filters, "PROGRAM", "none")
-    program = marker(5)
+def test_mark_set_by_a_tc_filter_selects_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the netfilter program, the TC program runs after other filters, regardless of what was attached before."""
+    monkeypatch.setattr(netfilter, "PROGRAM", "none")
+    program = marking_program(5)
     try:
         with running(network, "marks") as plane:
             with network.inside("director"), netlink() as ip:
                 outside = index_of(ip, "outside")
             before = attached(plane)
-            anyone = ServiceKey.of_mark(5)
-            serve(plane, anyone, ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
+            by_mark = ServiceKey.of_mark(5)
+            serve(plane, by_mark, ServerEntry(endpoint=Endpoint("10.2.0.11", PORT)))
             plane.observe()
             assert attached(plane) == {"tc"}
             with network.inside("director"), netlink() as ip:
@@ -224,7 +224,7 @@ def test_a_mark_that_a_filter_set_finds_its_service(network: Network, servers: S
                     direct_action=True,
                 )
             address = ServiceKey(Protocol.TCP, Endpoint("10.5.5.5", 99))
-            assert ask(network, "client", address, 1000) == "A 10.1.0.2"
+            assert request(network, "client", address, 1000) == "A 10.1.0.2"
             assert before == ({"tcx"} if has_tcx() else {"tc"})
     finally:
         os.close(program)
@@ -233,17 +233,17 @@ def test_a_mark_that_a_filter_set_finds_its_service(network: Network, servers: S
 
 
 @pytest.mark.parametrize(("virtual", "own"), [(VIRTUAL, "10.2.0.1"), (VIRTUAL_6, "fd00:2::1")], ids=["v4", "v6"])
-def test_a_server_on_this_node_may_have_an_address_and_port_of_its_own(
+def test_local_server_can_have_its_own_address_and_port(
     network: Network, plane: Plane, servers: Servers, virtual: str, own: str
 ) -> None:
-    """As IPVS serves a local server by NAT; here the socket that listens there gets the client's first segment."""
+    """IPVS serves a local server by NAT. This data plane assigns the client's first segment to the listening socket."""
     family = socket.AF_INET6 if ":" in own else socket.AF_INET
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 95))
     with network.socket("director", family=family) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((own, 9000))
         listener.listen()
-        plane.observe()  # without TCX, a plane of another test may have taken the filter's place
+        plane.observe()  # without TCX, another test's data plane may have replaced the filter
         serve(plane, key, ServerEntry(endpoint=Endpoint(own, 9000)))
         with network.socket("client", family=family) as client:
             client.connect((virtual, 95))
@@ -255,13 +255,13 @@ def test_a_server_on_this_node_may_have_an_address_and_port_of_its_own(
                 accepted.sendall(b"x" * 100_000)
                 with client.makefile("rb") as reader:
                     assert len(reader.read(100_000)) == 100_000
-                (shown,) = plane.connections()
-                assert (shown.state, shown.server) == ("ESTABLISHED", Endpoint(own, 9000))
+                (connection,) = plane.connections()
+                assert (connection.state, connection.server) == ("ESTABLISHED", Endpoint(own, 9000))
                 (state,) = plane.observe()
                 assert (state.servers[0].active, state.servers[0].traffic.connections) == (1, 1)
                 assert state.servers[0].traffic.bytes_in > 100
-    serve_again = plane.connections()
-    assert [each.state for each in serve_again] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"])
+    after_close = plane.connections()
+    assert [each.state for each in after_close] in (["FIN_WAIT"], ["TIME_WAIT"], ["CLOSE"])
 
 
 def attached(plane: Plane) -> set[str]:
@@ -273,13 +273,13 @@ def has_tcx() -> bool:
     return tuple(int(part) for part in platform.release().split(".")[:2]) >= (6, 6)
 
 
-def test_who_gives_up_lets_nobody_in_before_his_thread_has_ended(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
-    begun, go = threading.Event(), threading.Event()
-    monkeypatch.setattr(director.table, "observe", lambda: begun.set() or go.wait(10))
+def test_cancelled_call_holds_the_lock_until_its_thread_ends(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+    started, go = threading.Event(), threading.Event()
+    monkeypatch.setattr(director.table, "observe", lambda: started.set() or go.wait(10))
 
-    async def dialogue() -> None:
+    async def scenario() -> None:
         first = asyncio.create_task(director.plane.observe())
-        await asyncio.to_thread(begun.wait, 10)
+        await asyncio.to_thread(started.wait, 10)
         first.cancel()
         second = asyncio.create_task(director.plane.apply(()))
         await asyncio.wait({second}, timeout=0.2)
@@ -288,4 +288,4 @@ def test_who_gives_up_lets_nobody_in_before_his_thread_has_ended(director: Direc
         assert await second == []
         assert first.cancelled()
 
-    asyncio.run(dialogue())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""Relevo and real keepalived on one LAN: each takes over from the other and yields to it."""
+"""Relevo and keepalived on one LAN: each program takes over from the other and is preempted by it."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import pytest
 
 from tests.conftest import program
 from tests.interop.pair import AH, HMAC, PASS, Pair
-from tests.size import cell
+from tests.scale import cell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-REFUSALS = re.compile(r"invalid|mismatch|incorrect|bad |ignor|drop|wrong|unexpected|malformed|expected|unknown|error", re.I)
-"""Words in keepalived's log lines about a refused advert."""
+REJECTIONS = re.compile(r"invalid|mismatch|incorrect|bad |ignor|drop|wrong|unexpected|malformed|expected|unknown|error", re.I)
+"""Words that appear in keepalived's log lines about a rejected advert."""
 HARMLESS = re.compile(
     r"Assigned address|SECURITY VIOLATION|Command line|script|Unable to (access|open)|Warning - .*not running"
     r"|dropping priv|Error \d+ \(.*\) sending",  # keepalived sends while its link is down
@@ -42,9 +42,9 @@ KINDS = {
 
 def version_of(keepalived: str) -> tuple[int, ...]:
     """Return the version of an installed keepalived."""
-    told = subprocess.run([keepalived, "--version"], capture_output=True, text=True, check=False)
-    found = re.search(r"Keepalived v(\d+)\.(\d+)", told.stderr + told.stdout)
-    assert found, told
+    process = subprocess.run([keepalived, "--version"], capture_output=True, text=True, check=False)
+    found = re.search(r"Keepalived v(\d+)\.(\d+)", process.stderr + process.stdout)
+    assert found, process
     return (int(found[1]), int(found[2]))
 
 
@@ -68,25 +68,25 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair.close()
 
 
-def test_each_takes_over_from_the_other_and_yields_to_it(pair: Pair) -> None:
+def test_takeover_and_preemption_work_between_relevo_and_keepalived(pair: Pair) -> None:
     high, low = pair.nodes
     pair.start(low)
     pair.wait_for_master(low)
     pair.start(high)
-    pair.wait_for_master(high, 12, low)  # the lower one became backup
+    pair.wait_for_master(high, 12, low)  # the lower-priority node became backup
     refused = {**pair.refused(high), **pair.refused(low)}
     pair.crash(high)
-    pair.wait_for_master(low)  # took over by the timer
+    pair.wait_for_master(low)  # takeover after the master down timer
     pair.revive(high)
     pair.wait_for_master(high, 12, low)
     pair.stop(high)
-    took = pair.wait_for_master(low, 3)  # took over by priority 0: sooner than the timer
-    assert took < 1.5, f"priority 0 was not understood: {took:.2f} s"
+    elapsed = pair.wait_for_master(low, 3)  # takeover on priority 0, before the timer expires
+    assert elapsed < 1.5, f"the priority 0 advert had no effect: {elapsed:.2f} s"
     refused |= pair.refused(low)
     assert refused == {}, pair.logs()
     for node in pair.nodes:
         if node.program == "keepalived":
             lines = pair.cluster.log_text(node.host).splitlines()
             assert lines, "keepalived logged nothing"
-            refusals = [line for line in lines if REFUSALS.search(line) and not HARMLESS.search(line)]
-            assert refusals == [], pair.logs()
+            rejections = [line for line in lines if REJECTIONS.search(line) and not HARMLESS.search(line)]
+            assert rejections == [], pair.logs()

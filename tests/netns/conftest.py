@@ -1,4 +1,4 @@
-"""Fixtures: the article's cluster, running on each stage."""
+"""Fixtures that run the two-node NAT example on each lab backend."""
 
 from __future__ import annotations
 
@@ -9,31 +9,31 @@ from pathlib import Path
 
 import pytest
 
-from relevo.daemon.files.configuration import compile_file
+from relevo.daemon.config.compile_file import compile_file
 from relevo.lab.cluster import Cluster
 from relevo.lab.topology import Host
-from relevo.planes import catalogue
-from tests.netns.standing import FILES, Standing, build
+from relevo.planes import registry
+from tests.netns.shared_clusters import FILES, SharedCluster, build
 
-__all__ = ["FILES", "Article", "build"]
+__all__ = ["FILES", "StartExample", "build"]
 
-Article = Callable[..., Cluster]
-Clusters = dict[tuple[str, str], Standing]
+StartExample = Callable[..., Cluster]
+Clusters = dict[tuple[str, str], SharedCluster]
 
 
-def wait_until(condition: Callable[[], bool], limit_s: float, what: str) -> float:
-    """Wait for a condition of the outside world; return the seconds it took."""
-    begun = asked = time.monotonic()
+def wait_until(condition: Callable[[], bool], limit_s: float, description: str) -> float:
+    """Poll until a condition is true; return the elapsed seconds."""
+    started = poll_started = time.monotonic()
     while not condition():
-        answered = time.monotonic()
-        assert answered - begun < limit_s, f"not within {limit_s} s: {what}"
-        time.sleep(min(0.2, max(0.01, 4 * (answered - asked))))  # what is dear to ask is asked less often
-        asked = time.monotonic()
-    return time.monotonic() - begun
+        poll_ended = time.monotonic()
+        assert poll_ended - started < limit_s, f"not within {limit_s} s: {description}"
+        time.sleep(min(0.2, max(0.01, 4 * (poll_ended - poll_started))))  # poll expensive conditions less often
+        poll_started = time.monotonic()
+    return time.monotonic() - started
 
 
 def state_of(cluster: Cluster, director: Host) -> str:
-    """State of a director's only instance; empty before VRRP starts, which waits for the plane."""
+    """Return the state of a node's only instance. It is empty until VRRP starts, which waits for the data plane."""
     instances = cluster.snapshot(director).director.instances
     return instances[0].state if instances else ""
 
@@ -43,22 +43,22 @@ def wait_for_state(cluster: Cluster, director: Host, state: str, limit_s: float 
 
 
 def wait_for_log(cluster: Cluster, director: Host, text: str, limit_s: float = 10.0) -> None:
-    """Wait for a line of the log. The supervisor writes it after a worker did what the line says."""
+    """Wait for a log line. The supervisor writes it after the worker has performed the logged action."""
     wait_until(lambda: text in cluster.log_text(director), limit_s, f"{director.name} logs: {text}")
 
 
-def on_proxy(folder: Path) -> tuple[str, ...]:
-    """Copies of the article's files with the proxy plane."""
+def proxy_configs(directory: Path) -> tuple[str, ...]:
+    """Write copies of the example's files that use the proxy data plane."""
     written = []
     for file in map(Path, FILES):
-        changed = folder / file.name
+        changed = directory / file.name
         changed.write_text(file.read_text().replace("global_defs {", "global_defs {\n    data_plane proxy", 1))
         written.append(str(changed))
     return tuple(written)
 
 
 def run_all(cluster: Cluster) -> Cluster:
-    """Start everything that does not run, and wait for the first director to be master."""
+    """Start all servers and directors that are not running, and wait until the first director is master."""
     if not cluster.all_running():
         cluster.start_servers()
     for director in cluster.topology.directors:
@@ -70,55 +70,55 @@ def run_all(cluster: Cluster) -> Cluster:
     return cluster
 
 
-def on(*told: str) -> pytest.MarkDecorator:
-    """Run a test on these stages; in ``make proof`` on both."""
-    some = [pytest.param(name, marks=() if name in told else pytest.mark.full) for name in ("namespaces", "loopback")]
-    return pytest.mark.parametrize("stage_name", some, indirect=True)
+def on_backends(*backends: str) -> pytest.MarkDecorator:
+    """Run a test on the given lab backends, or on both under ``make proof``."""
+    params = [pytest.param(name, marks=() if name in backends else pytest.mark.full) for name in ("namespaces", "loopback")]
+    return pytest.mark.parametrize("stage_name", params, indirect=True)
 
 
 @pytest.fixture(params=["namespaces", "loopback"])
 def stage_name(request: pytest.FixtureRequest) -> str:
-    """Both stages; namespaces only where they can be made."""
+    """Both lab backends; the namespaces backend is skipped if it is unavailable."""
     if request.param == "namespaces":
         request.getfixturevalue("namespaces")
     return str(request.param)
 
 
 @pytest.fixture(scope="session")
-def standing() -> Iterator[Clusters]:
-    """The clusters that stand, by stage and data plane."""
-    made: Clusters = {}
-    yield made
-    for each in made.values():
+def shared_clusters() -> Iterator[Clusters]:
+    """The shared clusters, keyed by lab backend and data plane."""
+    clusters: Clusters = {}
+    yield clusters
+    for each in clusters.values():
         each.cluster.close()
 
 
 @contextlib.contextmanager
-def borrowed(standing: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
-    """Lend a standing cluster to a test. One that cannot be put back is given up."""
-    key = stage, catalogue.choose(compile_file(files[0]).configuration).name
-    if key not in standing:
-        standing[key] = Standing(stage)
+def use_shared_cluster(shared_clusters: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
+    """Provide a shared cluster to a test. The cluster is discarded if it cannot be reset afterwards."""
+    key = stage, registry.choose(compile_file(files[0]).configuration).name
+    if key not in shared_clusters:
+        shared_clusters[key] = SharedCluster(stage)
     try:
-        yield standing[key].use(files, speed_up)
+        yield shared_clusters[key].use(files, speed_up)
     finally:
-        if not standing[key].put_back():
-            standing.pop(key).cluster.close()
+        if not shared_clusters[key].reset():
+            shared_clusters.pop(key).cluster.close()
 
 
 @pytest.fixture
-def cluster(stage_name: str, standing: Clusters) -> Iterator[Cluster]:
-    """The article's cluster, with the first director as master."""
-    with borrowed(standing, stage_name, FILES, 20.0) as lent:
-        yield run_all(lent)
+def cluster(stage_name: str, shared_clusters: Clusters) -> Iterator[Cluster]:
+    """The two-node NAT example, with the first director as master."""
+    with use_shared_cluster(shared_clusters, stage_name, FILES, 20.0) as shared:
+        yield run_all(shared)
 
 
 @pytest.fixture
-def article(namespaces: None, standing: Clusters) -> Iterator[Article]:
-    """Runs the article's cluster in namespaces with other files, once a test."""
-    with contextlib.ExitStack() as lent:
+def start_example(namespaces: None, shared_clusters: Clusters) -> Iterator[StartExample]:
+    """A function that runs the two-node NAT example in namespaces with the given files. Call it once per test."""
+    with contextlib.ExitStack() as stack:
 
         def run(files: tuple[str, ...] = FILES, speed_up: float = 20.0) -> Cluster:
-            return run_all(lent.enter_context(borrowed(standing, "namespaces", files, speed_up)))
+            return run_all(stack.enter_context(use_shared_cluster(shared_clusters, "namespaces", files, speed_up)))
 
         yield run

@@ -1,4 +1,4 @@
-"""Hostile packets and failures of the machine: each is counted and shown by its reason, and has no other effect."""
+"""Invalid packets and host failures: each is counted and reported with its reason, and has no other effect."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from relevo.lab.stages import Namespaces
+from relevo.lab.backends import NamespaceBackend
 from relevo.lab.topology import Host
 from tests.interop.pair import PASS, VIP, Pair
-from tests.netns.conftest import build, on_proxy, state_of, wait_for_log, wait_until
+from tests.netns.conftest import build, proxy_configs, state_of, wait_for_log, wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("namespaces")]
 
@@ -24,13 +24,13 @@ def pair() -> Iterator[Pair]:
     pair.close()
 
 
-def refusals(pair: Pair, node: int) -> dict[str, int]:
+def rejected_adverts(pair: Pair, node: int) -> dict[str, int]:
     snapshot = pair.cluster.snapshot(pair.nodes[node].host).director
     return {**snapshot.instances[0].refused, **snapshot.unknown_adverts}
 
 
 def forge(pair: Pair, host: Host, **changes: object) -> None:
-    """Send an advert made by scapy from ``host``, with wrong fields from ``changes``."""
+    """Send an advert built with scapy from ``host``; ``changes`` overrides its fields."""
     from scapy.layers.inet import IP
     from scapy.layers.vrrp import VRRP
     from scapy.packet import Raw, raw
@@ -41,7 +41,7 @@ def forge(pair: Pair, host: Host, **changes: object) -> None:
     ip = {"src": host.address, "dst": "224.0.0.18", "ttl": changes.pop("ttl", 255), "proto": 112}
     cut = changes.pop("cut", None)
     payload = raw(VRRP(**{**fields, **changes}))
-    with pair.cluster.stage.inside(host), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as sock:
+    with pair.cluster.backend.inside(host), socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as sock:
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(host.address))
         sock.sendto(raw(IP(**ip) / Raw(payload[:cut])), ("224.0.0.18", 0))
 
@@ -55,27 +55,31 @@ FORGERIES = {
     "no authentication": ({"authtype": 0}, "authentication_type"),
     "wrong secret": ({"auth1": 0x41414141}, "authentication"),
     "interval": ({"adv": 5}, "interval"),
-    "lying count": ({"ipcount": 9}, "length"),
+    "wrong address count": ({"ipcount": 9}, "length"),
     "truncated": ({"cut": 5}, "truncated"),
-    "cut short": ({"cut": 14}, "length"),
+    "partial payload": ({"cut": 14}, "length"),
 }
 
 
-def test_forged_adverts_are_refused_by_reason_and_change_nothing(pair: Pair) -> None:
+def test_invalid_adverts_are_counted_by_reason_and_cause_no_transition(pair: Pair) -> None:
     pytest.importorskip("scapy.layers.vrrp")
     for node in pair.nodes:
         pair.start(node)
     high, low = pair.nodes
     pair.wait_for_master(high, 12, low)
     for name, (changes, reason) in FORGERIES.items():
-        before = refusals(pair, 0).get(reason, 0)
+        before = rejected_adverts(pair, 0).get(reason, 0)
         forge(pair, pair.client, **changes)
-        wait_until(lambda r=reason, b=before: refusals(pair, 0).get(r, 0) > b, 2.0, f"{name} is counted as {reason}")
+        wait_until(lambda r=reason, b=before: rejected_adverts(pair, 0).get(r, 0) > b, 2.0, f"{name} is counted as {reason}")
         assert state_of(pair.cluster, high.host) == "MASTER", name
-    wait_for_log(pair.cluster, high.host, "dropped: checksum; further ones are only counted")
+    wait_for_log(
+        pair.cluster,
+        high.host,
+        f"Dropped an advert from {pair.client.address}: checksum; further ones are counted but not logged",
+    )
 
 
-def test_two_directors_of_equal_priority_elect_one_master_and_log_a_warning() -> None:
+def test_equal_priorities_elect_one_master_and_log_a_warning() -> None:
     pair = Pair(("relevo", "relevo"), version=3, interval=0.1)
     try:
         for node in pair.nodes:
@@ -92,7 +96,7 @@ def test_two_directors_of_equal_priority_elect_one_master_and_log_a_warning() ->
         pair.close()
 
 
-def test_an_instance_waits_in_fault_for_a_missing_interface(pair: Pair) -> None:
+def test_instance_stays_in_fault_until_its_interface_exists(pair: Pair) -> None:
     import pyroute2
 
     node = pair.nodes[0]
@@ -103,7 +107,7 @@ def test_an_instance_waits_in_fault_for_a_missing_interface(pair: Pair) -> None:
     faults = pair.cluster.snapshot(node.host).director.instances[0].faults
     assert any("late0" in fault for fault in faults)
     wait_for_log(pair.cluster, node.host, "interface late0 does not exist")
-    with pair.cluster.stage.inside(node.host), pyroute2.IPRoute() as ip:
+    with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
         ip.link("add", ifname="late0", kind="veth", peer={"ifname": "late1"})
         ip.link("set", index=ip.link_lookup(ifname="late1")[0], state="up")
         index = ip.link_lookup(ifname="late0")[0]
@@ -112,26 +116,26 @@ def test_an_instance_waits_in_fault_for_a_missing_interface(pair: Pair) -> None:
     wait_until(lambda: state_of(pair.cluster, node.host) == "MASTER", 6.0, "MASTER on the new interface")
 
 
-def test_an_interface_that_goes_down_is_a_fault_until_it_is_up_again(pair: Pair) -> None:
+def test_interface_down_causes_fault_until_it_is_up_again(pair: Pair) -> None:
     for node in pair.nodes:
         pair.start(node)
     high, low = pair.nodes
     pair.wait_for_master(high, 12, low)
-    pair.cluster.stage.set_link(high.host, False)
+    pair.cluster.backend.set_link(high.host, False)
     wait_until(lambda: state_of(pair.cluster, high.host) == "FAULT", 2.0, "FAULT")
     assert not pair.has_address(high)
     pair.wait_for_master(low)
-    pair.cluster.stage.set_link(high.host, True)
+    pair.cluster.backend.set_link(high.host, True)
     pair.wait_for_master(high, 12, low)
 
 
-def test_adverts_come_from_the_new_address_when_the_interface_gets_another(pair: Pair) -> None:
+def test_adverts_use_the_new_source_after_an_address_change(pair: Pair) -> None:
     import pyroute2
 
     node = pair.nodes[0]
     pair.start(node)
     pair.wait_for_master(node)
-    with pair.cluster.stage.inside(node.host), pyroute2.IPRoute() as ip:
+    with pair.cluster.backend.inside(node.host), pyroute2.IPRoute() as ip:
         index = ip.link_lookup(ifname="eth0")[0]
         ip.addr("del", index=index, address=node.host.address, prefixlen=24)
         ip.addr("add", index=index, address="192.168.6.77", prefixlen=24)
@@ -139,24 +143,24 @@ def test_adverts_come_from_the_new_address_when_the_interface_gets_another(pair:
     def own_address() -> str:
         return pair.cluster.snapshot(node.host).director.instances[0].own_address
 
-    wait_until(lambda: own_address() == "192.168.6.77", 3.0, "the new source")
+    wait_until(lambda: own_address() == "192.168.6.77", 3.0, "the source address is updated")
     wait_until(lambda: state_of(pair.cluster, node.host) == "MASTER" and pair.has_address(node), 6.0, "still master")
 
 
-def test_a_virtual_address_that_is_removed_is_added_again(pair: Pair) -> None:
+def test_removed_vip_is_restored(pair: Pair) -> None:
     node = pair.nodes[0]
     pair.start(node)
     pair.wait_for_master(node)
     pair.clear(node)
-    wait_until(lambda: pair.has_address(node), 2.0, "the address is back")
-    wait_for_log(pair.cluster, node.host, "putting it back")
+    wait_until(lambda: pair.has_address(node), 2.0, "the VIP is restored")
+    wait_for_log(pair.cluster, node.host, "adding it again")
 
 
-def test_a_service_whose_port_is_in_use_reports_it_and_recovers(tmp_path: Path) -> None:
-    with build(Namespaces(), on_proxy(tmp_path)) as cluster:
+def test_port_in_use_is_reported_and_the_service_recovers(tmp_path: Path) -> None:
+    with build(NamespaceBackend(), proxy_configs(tmp_path)) as cluster:
         cluster.start_servers()
         master = cluster.topology.directors[0]
-        with cluster.stage.inside(master):
+        with cluster.backend.inside(master):
             blocker = socket.socket()
         blocker.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
         blocker.bind(("192.168.6.240", 80))
@@ -167,7 +171,7 @@ def test_a_service_whose_port_is_in_use_reports_it_and_recovers(tmp_path: Path) 
             services = cluster.snapshot(master).balancer.services
             return next(s.listening for s in services if s.port == 80)
 
-        wait_until(lambda: "Address already in use" in listening(), 3.0, "status says why")
+        wait_until(lambda: "Address already in use" in listening(), 3.0, "the status reports the error")
         wait_for_log(cluster, master, "cannot listen on 192.168.6.240:80: Address already in use")
         blocker.close()
-        wait_until(lambda: listening() == "", 3.0, "it listens")
+        wait_until(lambda: listening() == "", 3.0, "the service listens")

@@ -1,4 +1,4 @@
-"""Checks that need more than a connection: a command and files, which only the supervisor can look at, and an echo request."""
+"""Health checks that need more than a socket: commands and files, which only the supervisor can access, and ICMP echo."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from relevo.host.network.echo_range import SETTING
+from relevo.host.network.ping_group_range import SETTING
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 from tests.conftest import program
 from tests.netns.conftest import wait_until
@@ -26,7 +26,7 @@ global_defs {{
     data_plane memory
 }}
 track_file load {{
-    file {folder}/number
+    file {directory}/number
 }}
 virtual_server 192.0.2.1 80 {{
     protocol TCP
@@ -34,7 +34,7 @@ virtual_server 192.0.2.1 80 {{
     real_server 127.0.0.2 80 {{
         weight 10
         MISC_CHECK {{
-            misc_path "{folder}/check x"
+            misc_path "{directory}/check x"
             misc_dynamic
         }}
         FILE_CHECK {{
@@ -47,14 +47,14 @@ virtual_server 192.0.2.1 80 {{
 """
 
 
-SECURED = """
+TLS_CONF = """
 global_defs {{
     data_plane memory
 }}
 SSL {{
-    ca {folder}/certificate.pem
-    certificate {folder}/certificate.pem
-    key {folder}/key.pem
+    ca {directory}/certificate.pem
+    certificate {directory}/certificate.pem
+    key {directory}/key.pem
 }}
 virtual_server 192.0.2.1 443 {{
     protocol TCP
@@ -76,15 +76,15 @@ virtual_server 192.0.2.1 443 {{
 NGINX = """
 daemon off;
 user root;
-pid {folder}/nginx.pid;
+pid {directory}/nginx.pid;
 events {{}}
 http {{
     access_log off;
     server {{
         listen 127.0.0.2:443 ssl;
-        ssl_certificate {folder}/server.pem;
-        ssl_certificate_key {folder}/server.key;
-        ssl_client_certificate {folder}/server.pem;
+        ssl_certificate {directory}/server.pem;
+        ssl_certificate_key {directory}/server.key;
+        ssl_client_certificate {directory}/server.pem;
         ssl_verify_client on;
         location / {{ return 200 hello; }}
     }}
@@ -93,46 +93,46 @@ http {{
 
 
 class Daemon:
-    """A daemon in a network namespace with one server, and what its checks look at."""
+    """A daemon with one real server in a network namespace, and the files that its checks use."""
 
-    def __init__(self, folder: Path, text: str) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, text: str) -> None:
+        self.directory = directory
         self._server: subprocess.Popen[bytes] | None = None
         self._spaces = NetworkNamespaces()
-        self._spaces.make("here")
-        folder.chmod(0o755)
-        (folder / "check").write_text(f"#!/bin/sh\nexit $(cat {folder}/status)\n")
-        (folder / "check").chmod(0o755)
+        self._spaces.create("here")
+        directory.chmod(0o755)
+        (directory / "check").write_text(f"#!/bin/sh\nexit $(cat {directory}/status)\n")
+        (directory / "check").chmod(0o755)
         self.write("status", 0)
         self.write("number", 0)
-        (folder / "conf").write_text(text.format(folder=folder))
+        (directory / "conf").write_text(text.format(directory=directory))
         with self._spaces.inside("here"), netlink() as ip:
             bring_up(ip, "lo")
             self.before = SETTING.read_text()
-            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(folder / "conf")]
-            argv += ["--run-dir", str(folder / "run"), "--state-dir", str(folder / "state")]
-            self._process = subprocess.Popen(argv, stderr=(folder / "log").open("w"))
+            argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(directory / "conf")]
+            argv += ["--run-dir", str(directory / "run"), "--state-dir", str(directory / "state")]
+            self._process = subprocess.Popen(argv, stderr=(directory / "log").open("w"))
 
     def serve_pages(self) -> None:
-        """Run nginx, which wants a certificate of the checks; its own and theirs are the same at first."""
-        certificate, key = self_signed(self.folder)
-        for former, name in ((certificate, "server.pem"), (key, "server.key")):
-            (self.folder / name).write_bytes(Path(former).read_bytes())
-        (self.folder / "nginx.conf").write_text(NGINX.format(folder=self.folder))
+        """Run nginx with client certificate verification. Initially, nginx and the checks use the same certificate."""
+        certificate, key = self_signed(self.directory)
+        for previous, name in ((certificate, "server.pem"), (key, "server.key")):
+            (self.directory / name).write_bytes(Path(previous).read_bytes())
+        (self.directory / "nginx.conf").write_text(NGINX.format(directory=self.directory))
         with self._spaces.inside("here"):
-            argv = [program("nginx"), "-e", str(self.folder / "nginx.log"), "-c", str(self.folder / "nginx.conf")]
+            argv = [program("nginx"), "-e", str(self.directory / "nginx.log"), "-c", str(self.directory / "nginx.conf")]
             self._server = subprocess.Popen(argv)
 
     def reload(self) -> None:
-        argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.folder / "run")]
+        argv = [sys.executable, "-m", "relevo", "reload", "--run-dir", str(self.directory / "run")]
         subprocess.run(argv, capture_output=True, timeout=20, check=True)
 
     def write(self, name: str, value: int) -> None:
-        (self.folder / f"{name}.new").write_text(f"{value}\n")
-        os.replace(self.folder / f"{name}.new", self.folder / name)
+        (self.directory / f"{name}.new").write_text(f"{value}\n")
+        os.replace(self.directory / f"{name}.new", self.directory / name)
 
     def server(self) -> dict[str, Any]:
-        argv = [sys.executable, "-m", "relevo", "status", "-j", "--run-dir", str(self.folder / "run")]
+        argv = [sys.executable, "-m", "relevo", "status", "-j", "--run-dir", str(self.directory / "run")]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
         if done.returncode or not (services := json.loads(done.stdout)["balancer"]["services"]):
             return {}
@@ -140,7 +140,7 @@ class Daemon:
         return found
 
     def await_weight(self, weight: int | None) -> None:
-        """Wait until the server has this weight in the plane; ``None``: until it is not there."""
+        """Wait until the server has this weight in the data plane or, for ``None``, until it is removed."""
         wait_until(lambda: self._weight() == (-1 if weight is None else weight), 20.0, f"weight {weight}: {self.server()}")
 
     def _weight(self) -> int:
@@ -150,7 +150,7 @@ class Daemon:
     def stop(self) -> str:
         self._process.terminate()
         self._process.wait(30)
-        return (self.folder / "log").read_text()
+        return (self.directory / "log").read_text()
 
     def echo_range(self) -> str:
         with self._spaces.inside("here"):
@@ -174,7 +174,7 @@ def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
         running.close()
 
 
-def test_commands_files_and_echo_requests_decide_about_a_server(daemon: Daemon) -> None:
+def test_misc_file_and_ping_checks_set_server_state_and_weight(daemon: Daemon) -> None:
     daemon.await_weight(10)
     wait_until(
         lambda: (
@@ -186,7 +186,7 @@ def test_commands_files_and_echo_requests_decide_about_a_server(daemon: Daemon) 
     )
     daemon.write("number", 5)
     daemon.await_weight(15)
-    daemon.write("status", 22)  # the weight 20, ten more than the file's
+    daemon.write("status", 22)  # sets weight 20, ten more than configured
     daemon.await_weight(25)
     daemon.write("status", 1)
     daemon.await_weight(None)
@@ -201,14 +201,14 @@ def test_commands_files_and_echo_requests_decide_about_a_server(daemon: Daemon) 
     assert daemon.echo_range() == daemon.before
 
 
-@pytest.mark.parametrize("daemon", [SECURED], indirect=True)
-def test_certificates_and_the_library_for_regex_are_read_for_the_balancer_which_cannot(daemon: Daemon) -> None:
+@pytest.mark.parametrize("daemon", [TLS_CONF], indirect=True)
+def test_sandboxed_balancer_gets_certificates_and_the_regex_library(daemon: Daemon) -> None:
     daemon.serve_pages()
-    wait_until(daemon.server, 20.0, "the daemon answers")
-    daemon.reload()  # the files were not there at the start
+    wait_until(daemon.server, 20.0, "the daemon responds")
+    daemon.reload()  # the files did not exist at startup
     daemon.await_weight(10)
     assert daemon.server()["checks"][0]["certificate"]["name"] == "localhost"
-    self_signed(daemon.folder)  # another authority
+    self_signed(daemon.directory)  # a different CA
     daemon.reload()
     daemon.await_weight(None)
     assert "certificate" in daemon.server()["checks"][0]["last_result"]

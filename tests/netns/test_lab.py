@@ -1,4 +1,4 @@
-"""The lab and its drill as a user runs them. Nothing of the lab is left behind."""
+"""``relevo lab up`` and ``relevo lab drill`` as a user runs them, including cleanup."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import program
-from tests.netns.conftest import FILES, Article, on, wait_until
-from tests.size import cell
+from tests.netns.conftest import FILES, StartExample, on_backends, wait_until
+from tests.scale import cell
 
 pytestmark = pytest.mark.slow
 ONE_MAIL_SERVER = """
@@ -29,13 +29,13 @@ global_defs {
     notification_email { admin@example.com }
     smtp_server 10.9.0.25
     smtp_alert
-    webhook file:FOLDER/url
+    webhook file:DIRECTORY/url
 }
 virtual_server 10.9.0.125 25 {
     lb_kind FULLNAT
     protocol TCP
     delay_loop 5
-    quorum_down "/usr/bin/touch FOLDER/ran"
+    quorum_down "/usr/bin/touch DIRECTORY/ran"
     real_server 10.9.0.25 25 { SMTP_CHECK { } }
 }
 """
@@ -49,7 +49,7 @@ def stage_name(request: pytest.FixtureRequest, namespace_refusal: str) -> str:
 
 
 def lab(*arguments: str, **options: object) -> subprocess.Popen[str]:
-    """Start the lab as from a terminal: with SIGINT handled, which a shell ignores for background jobs."""
+    """Start the lab with the default SIGINT handler, as from a terminal. A shell ignores SIGINT in background jobs."""
     argv = [sys.executable, "-m", "relevo", "lab", *arguments]
     options["preexec_fn"] = lambda: signal.signal(signal.SIGINT, signal.default_int_handler)
     return subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **options)  # type: ignore[call-overload]
@@ -74,13 +74,13 @@ def children_of(pid: int) -> set[int]:
 
 
 def alive(pids: set[int]) -> set[int]:
-    def lives(pid: int) -> bool:
+    def is_running(pid: int) -> bool:
         try:
             return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
         except OSError:
             return False
 
-    return set(filter(lives, pids))
+    return set(filter(is_running, pids))
 
 
 @pytest.mark.parametrize(
@@ -92,21 +92,21 @@ def alive(pids: set[int]) -> set[int]:
     ],
     indirect=["stage_name"],
 )
-def test_nothing_is_left_behind(stage_name: str, number: signal.Signals) -> None:
+def test_lab_leaves_no_processes_or_files_after_a_signal(stage_name: str, number: signal.Signals) -> None:
     tmp_path = Path(tempfile.mkdtemp(prefix="r-"))  # short: paths of Unix sockets are limited
     process = lab("up", "--stage", stage_name, *FILES, env={**os.environ, "TMPDIR": str(tmp_path)})
     assert process.stdout is not None
     for line in process.stdout:
         if line.startswith("relevo status"):
             break
-    wait_until(lambda: len(children_of(process.pid)) > 8, 10.0, "the machines of the lab")
-    family = children_of(process.pid)
+    wait_until(lambda: len(children_of(process.pid)) > 8, 10.0, "the lab hosts are running")
+    descendants = children_of(process.pid)
     try:
         process.send_signal(number)
         process.wait(timeout=15)
-        wait_until(lambda: not alive(family), 8.0, "every process of the lab ends")
+        wait_until(lambda: not alive(descendants), 8.0, "every lab process exits")
     finally:
-        for pid in (*alive(family), process.pid):  # a process that stays would disturb the following tests
+        for pid in (*alive(descendants), process.pid):  # a leftover process would disturb later tests
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
     process.communicate()
@@ -115,7 +115,7 @@ def test_nothing_is_left_behind(stage_name: str, number: signal.Signals) -> None
     shutil.rmtree(tmp_path)
 
 
-def test_the_drill_passes_where_the_directors_are_the_real_servers() -> None:
+def test_drill_passes_when_directors_are_also_real_servers() -> None:
     files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "three-nodes").glob("*.conf")))
     process = lab("drill", "-j", *files)
     out, errors = process.communicate(timeout=240)
@@ -123,41 +123,39 @@ def test_the_drill_passes_where_the_directors_are_the_real_servers() -> None:
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == []
     assert process.returncode == 0, errors
     assert "3 directors" in outcomes["start the servers and the directors"][1]
-    assert "director-1 100, director-2 100, director-3 100" in outcomes["web: 300 requests by weight"][1]
+    assert "director-1 100, director-2 100, director-3 100" in outcomes["web: balance 300 requests by weight"][1]
 
 
 @pytest.mark.full
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
-def test_the_drill_passes_where_every_director_works_at_the_same_time() -> None:
-    files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "many-directors").glob("*.conf")))
+def test_drill_passes_with_bgp_ecmp() -> None:
+    files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "bgp-ecmp").glob("*.conf")))
     program("bird")
     process = lab("drill", "-j", *files)
     out, errors = process.communicate(timeout=240)
     outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == [], errors
-    assert {"a director dies", "it returns", "another is drained"} <= outcomes.keys()
+    assert {"crash a director", "reboot the crashed director", "drain another director (relevo failover bgp)"} <= outcomes.keys()
 
 
-def test_a_mail_server_that_is_alone_and_takes_the_alerts_is_drilled_and_nothing_leaves(tmp_path: Path) -> None:
-    """On the loopback stage, where this machine can be reached."""
+def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) -> None:
+    """The only real server also receives the alerts. The loopback backend is used because it can reach this host."""
     with socket.create_server(("127.0.0.1", 0)) as chat:
         (tmp_path / "url").write_text(f"http://127.0.0.1:{chat.getsockname()[1]}/")
         (tmp_path / "url").chmod(0o600)
-        (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("FOLDER", str(tmp_path)))
+        (tmp_path / "conf").write_text(ONE_MAIL_SERVER.replace("DIRECTORY", str(tmp_path)))
         process = lab("drill", "-j", "--speed-up", "20", "--stage", "loopback", str(tmp_path / "conf"))
         out, errors = process.communicate(timeout=240)
         assert not select.select([chat], [], [], 0)[0], "the webhook was called"
     assert process.returncode == 0, errors
-    assert {step["step"]: step["measured"] for step in json.loads(out)}["every mail arrived, once and in order"].startswith(
-        "5 mails"
-    )
-    assert "Left out, so that nothing reaches beyond the lab: quorum_down, webhook." in errors
+    assert {step["step"]: step["measured"] for step in json.loads(out)}["check the email alerts"].startswith("5 emails received")
+    assert "Keywords ignored to keep the lab isolated: quorum_down, webhook." in errors
     assert not (tmp_path / "ran").exists()
 
 
-def test_a_step_that_fails_makes_the_drill_fail(tmp_path: Path) -> None:
-    """The servers fail their checks, because the declared digest is wrong."""
+def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
+    """The health checks fail because the configured digest is wrong."""
     text = Path(FILES[0]).read_text()
     text = text.replace("TCP_CHECK {", "HTTP_GET {\n url {\n path /\n digest 00000000000000000000000000000000\n }\n", 1)
     file = tmp_path / "broken.conf"
@@ -168,8 +166,8 @@ def test_a_step_that_fails_makes_the_drill_fail(tmp_path: Path) -> None:
     assert any(not o["passed"] for o in json.loads(out))
 
 
-@on("namespaces")
-def test_a_browser_on_this_machine_finds_the_dashboards(stage_name: str) -> None:
+@on_backends("namespaces")
+def test_lab_dashboards_are_reachable_from_the_host(stage_name: str) -> None:
     process = lab("up", "--web", "--stage", stage_name, *FILES)
     assert process.stdout is not None
     try:
@@ -183,13 +181,13 @@ def test_a_browser_on_this_machine_finds_the_dashboards(stage_name: str) -> None
         process.communicate(timeout=60)
 
 
-def test_a_machine_that_has_crashed_has_no_virtual_address(article: Article) -> None:
-    """Its kernel would use them until its daemon runs again, and the other director would report a rival."""
-    cluster = article()
+def test_crashed_host_has_no_vip(start_example: StartExample) -> None:
+    """Otherwise its kernel would answer for the VIPs until the daemon restarts, and the peer would report a conflict."""
+    cluster = start_example()
     master = cluster.topology.directors[0]
 
     def shown() -> str:
-        with cluster.stage.inside(master):
+        with cluster.backend.inside(master):
             return subprocess.run([program("ip"), "addr"], check=True, capture_output=True, text=True).stdout
 
     assert " 192.168.6.240/" in shown()

@@ -1,6 +1,6 @@
-"""Every name that any output prints is understood by every command that takes names.
+"""Every command that takes a name accepts every name that any output prints.
 
-The names are harvested from what a running daemon writes, by their looks: nothing here asks the program what it calls things.
+The names are extracted from a running daemon's output with regular expressions, independently of Relevo's own naming code.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.cli.connections import connections
 from relevo.cli.events import events
 from relevo.cli.explain import explain
@@ -84,13 +84,13 @@ virtual_server {name} {{
 _ADDRESS = r"(?:(?:192\.0\.2|10\.0\.0)\.\d+|2001:db8:[0-9a-f:]+|127\.0\.7\.69)"
 _END = rf"(?:\[{_ADDRESS}\]:(?:tcp:|udp:)?\d+|{_ADDRESS}(?::\d+)?)"
 _SERVICE = rf"(?:(?:TCP |UDP )?{_END}|\[shop\](?::0)?|shop|(?:FWM|mark) \d+(?: IPv6)?)"
-LOOKS = (_SERVICE, _END, rf"{_END} of (?:VS )?{_SERVICE}", r"\(?VI_1\)?", r"VRRP_Group\(VG_1\)|(?:group )?VG_1")
+NAME_PATTERNS = (_SERVICE, _END, rf"{_END} of (?:VS )?{_SERVICE}", r"\(?VI_1\)?", r"VRRP_Group\(VG_1\)|(?:group )?VG_1")
 SORRY = "10.0.0.9"
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
-    """That of a running daemon. Its mail server takes no connections, so the mails stay in the folder."""
+def directory() -> Iterator[Path]:
+    """The directory of a running daemon. Its mail server refuses connections, so the emails stay in the spool."""
     with tempfile.TemporaryDirectory(prefix="r-") as made, socket.socket() as closed, open(f"{made}/log", "w") as log:
         closed.bind(("127.0.0.1", 0))
         text = CONF.format(closed=closed.getsockname()[1])
@@ -107,22 +107,26 @@ def folder() -> Iterator[Path]:
                 daemon.terminate()
 
 
-def test_every_command_takes_the_names_that_any_output_prints(folder: Path) -> None:
+def test_every_command_accepts_the_names_in_any_output(directory: Path) -> None:
     def run(command, *words):
-        done = CliRunner().invoke(command, [*words, "--run-dir", str(folder / "run")])
-        understood = isinstance(done.exception, SystemExit | None) and done.exit_code != 2 and "nothing that" not in done.output
-        return done.output if understood else ""
+        done = CliRunner().invoke(command, [*words, "--run-dir", str(directory / "run")])
+        accepted = (
+            isinstance(done.exception, SystemExit | None)
+            and done.exit_code != 2
+            and "no instance or server is named" not in done.output
+        )
+        return done.output if accepted else ""
 
     servers = ",".join(real.split()[0] for _, real in SERVICES.values())
     printed = [run(server, "all", servers, "maint"), run(status), run(status, "-j"), run(server, "all", servers, "ready")]
 
     def mails() -> str:
-        return "\n".join(file.read_text(errors="replace") for file in (folder / "state/mail").glob("*.mail"))
+        return "\n".join(file.read_text(errors="replace") for file in (directory / "state/mail").glob("*.mail"))
 
-    wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the mails wait")
-    printed += [mails(), (folder / "log").read_text(), run(status), run(events), run(events, "-j")]
-    printed.append(exposition(ask(folder / "run", schema.Status()), keepalived=True).decode())
-    names = {name for text in printed for looks in LOOKS for name in re.findall(looks, text)}
+    wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the emails are queued")
+    printed += [mails(), (directory / "log").read_text(), run(status), run(events), run(events, "-j")]
+    printed.append(exposition(send_request(directory / "run", schema.Status()), keepalived=True).decode())
+    names = {name for text in printed for pattern in NAME_PATTERNS for name in re.findall(pattern, text)}
     names = {name for name in names if name.count("(") == name.count(")")}
     assert names >= {"[shop]:0", "TCP 192.0.2.1:443", "FWM 5", "mark 6", "[2001:db8::1]:tcp:80", "[10.0.0.1]:tcp:0", "(VI_1)"}
     assert names >= {f"[{SORRY}]:udp:53", "10.0.0.4:0 of mark 5", "VRRP_Group(VG_1)"}
@@ -134,7 +138,7 @@ def test_every_command_takes_the_names_that_any_output_prints(folder: Path) -> N
             calls.append((failover, name, "--back"))
         elif re.match(r"\[?(10\.|2001:db8:1:)", name):
             calls += [(connections, "--server", name)] + [(server, "all", name, "ready")] * (SORRY not in name)
-        elif not re.fullmatch(_ADDRESS, name):  # an address alone is no one service
+        elif not re.fullmatch(_ADDRESS, name):  # a bare address does not identify one service
             of_service = "10.0.0.1" if "shop" in name or "192.0.2.1" in name else "10.0.0.2" if "192.0.2.2" in name else ""
             of_service = of_service or ("2001:db8:1::3" if "2001:" in name else "2001:db8:1::5" if is_ipv6 else "10.0.0.4")
             calls += [(server, name, of_service, "ready"), (trace, "2001:db8:2::1" if is_ipv6 else "198.51.100.7", name)]

@@ -1,6 +1,6 @@
-"""Real clients for a few seconds each, by the ebpf and the proxy plane to real servers, in both families.
+"""Real clients (curl, openssl, dig, iperf3) against real servers, through the ebpf and proxy data planes, over IPv4 and IPv6.
 
-What is not installed is skipped by name.
+If a program is not installed, its tests are skipped with a message that names it.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ import pytest
 
 from relevo.model import Endpoint, ServiceKey
 from relevo.model import Protocol as Transport
-from relevo.model.table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
-from relevo.planes.port import Refused
+from relevo.model.service_table import AddServer, AddService, Operation, ServerEntry, ServiceEntry
+from relevo.planes.interface import Refused
 from tests.conftest import program
 from tests.ebpf.rig import VIRTUAL, VIRTUAL_6, Network, running
 from tests.netns.conftest import wait_until
-from tests.unit.planes.proxy.rig import Process
+from tests.unit.planes.proxy.harness import ProxyProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
@@ -36,7 +36,7 @@ SERVICE: Final = {4: VIRTUAL, 6: VIRTUAL_6}
 SERVERS: Final = {4: ("10.2.0.11", "10.2.0.12"), 6: ("fd00:2::11", "fd00:2::12")}
 WEB, TLS, DNS, IPERF = 80, 443, 53, 5201
 PORTS: Final = {WEB: 8080, TLS: 8443, DNS: 5353, IPERF: 5201}
-"""What clients ask for, and where servers are."""
+"""Maps each virtual port to the port of the real servers."""
 NAME: Final = "www.example.org"
 LARGE: Final = 32 << 20
 SMALL: Final = 300
@@ -44,28 +44,28 @@ QUERIES: Final = 40
 FIRST_CLIENT: Final = 20_000
 """Source port of the first query."""
 LIMIT_S: Final = 60
-"""Of one client: it takes two seconds, and ten on a busy machine."""
+"""Timeout for one client run, which takes two seconds, or ten on a loaded host."""
 
 NGINX = """
-{user} daemon off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/error.log crit;
+{user} daemon off; worker_processes 1; pid {directory}/nginx.pid; error_log {directory}/error.log crit;
 events {{ worker_connections 1024; }}
 http {{
   access_log off; default_type text/plain; keepalive_requests 1000000;
-  client_body_temp_path {folder}/body; proxy_temp_path {folder}/proxy; fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi; scgi_temp_path {folder}/scgi;
-  ssl_certificate {folder}/certificate.pem; ssl_certificate_key {folder}/key.pem;
+  client_body_temp_path {directory}/body; proxy_temp_path {directory}/proxy; fastcgi_temp_path {directory}/fastcgi;
+  uwsgi_temp_path {directory}/uwsgi; scgi_temp_path {directory}/scgi;
+  ssl_certificate {directory}/certificate.pem; ssl_certificate_key {directory}/key.pem;
   server {{
     {listen}
-    root {folder}/files;
+    root {directory}/files;
     location /who {{ return 200 "$server_addr $request_uri\\n"; }}
-    location /files/ {{ alias {folder}/files/; }}
+    location /files/ {{ alias {directory}/files/; }}
   }}
 }}
 """
 
 
 class Table(Protocol):
-    """A plane, as far as it matters here."""
+    """The part of the data plane interface that these tests use."""
 
     def apply(self, *operations: Operation) -> list[Refused]:
         """Change the table."""
@@ -78,16 +78,16 @@ def url(scheme: str, family: int, path: str) -> str:
 
 
 class Clients:
-    """The client's machine."""
+    """Runs programs on the client host."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
 
-    def run(self, name: str, *words: str, given: str = "") -> str:
-        """Run an installed program; return what it says. It fails with what it reports."""
+    def run(self, name: str, *words: str, stdin: str = "") -> str:
+        """Run an installed program and return its output. If it fails, the assertion message contains the output."""
         command = [program(name), *words]
         with self._network.inside("client"):
-            done = subprocess.run(command, input=given, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+            done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=LIMIT_S, check=False)
         assert done.returncode == 0, f"{' '.join(command)}: {done.stdout[-2000:]}{done.stderr[-2000:]}"
         return done.stdout
 
@@ -105,9 +105,9 @@ def network(namespace_refusal: str) -> Iterator[Network]:
 
 
 @contextlib.contextmanager
-def on_proxy(network: Network, folder: Path) -> Iterator[Table]:
+def on_proxy(network: Network, directory: Path) -> Iterator[Table]:
     with network.inside("director"):
-        process = Process(folder)
+        process = ProxyProcess(directory)
     try:
         yield process
     finally:
@@ -116,7 +116,7 @@ def on_proxy(network: Network, folder: Path) -> Iterator[Table]:
 
 @pytest.fixture(scope="module", params=["ebpf", "proxy"])
 def plane(request: pytest.FixtureRequest, network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Table]:
-    """A plane with the services, two servers each; iperf3, whose connections belong together, has one."""
+    """A data plane with two servers per service. iperf3 has only one, because its connections must reach the same server."""
     if request.param == "ebpf":
         request.getfixturevalue("ebpf")
         opened: contextlib.AbstractContextManager[Table] = running(network, f"clients-{os.getpid()}")
@@ -146,7 +146,7 @@ def clients(network: Network, plane: Table) -> Clients:
 
 @contextlib.contextmanager
 def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
-    """Run a server, which listens on ``port`` of every server's address, for the time of the context."""
+    """Run a server that listens on ``port`` of every server address for the duration of the context."""
     with network.inside("servers"):
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
@@ -160,31 +160,31 @@ def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def site(network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """nginx, plain and with TLS, on every server's address; its folder."""
+    """nginx with HTTP and HTTPS on every server address; yields its directory."""
     nginx, openssl = program("nginx"), program("openssl")
-    folder = tmp_path_factory.mktemp("site")
-    (folder / "files").mkdir()
-    (folder / "files" / "large").write_bytes(random.Random(6).randbytes(LARGE))
+    directory = tmp_path_factory.mktemp("site")
+    (directory / "files").mkdir()
+    (directory / "files" / "large").write_bytes(random.Random(6).randbytes(LARGE))
     names = ",".join([f"DNS:{NAME}", *(f"IP:{virtual}" for virtual in SERVICE.values())])
     request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]
-    request += ["-keyout", str(folder / "key.pem"), "-out", str(folder / "certificate.pem")]
+    request += ["-keyout", str(directory / "key.pem"), "-out", str(directory / "certificate.pem")]
     request += ["-subj", f"/CN={NAME}", "-addext", f"subjectAltName={names}"]
     subprocess.run([openssl, *request], check=True, capture_output=True)
     places = [f"[{a}]" if ":" in a else a for addresses in SERVERS.values() for a in addresses]
     listen = "\n    ".join(f"listen {place}:{PORTS[WEB]}; listen {place}:{PORTS[TLS]} ssl;" for place in places)
     user = "user root;" if os.geteuid() == 0 else ""
-    (folder / "nginx.conf").write_text(NGINX.format(user=user, folder=folder, listen=listen))
-    command = [nginx, "-e", str(folder / "error.log"), "-c", str(folder / "nginx.conf")]
+    (directory / "nginx.conf").write_text(NGINX.format(user=user, directory=directory, listen=listen))
+    command = [nginx, "-e", str(directory / "error.log"), "-c", str(directory / "nginx.conf")]
     with serving(network, command, PORTS[TLS]):
-        yield folder
-    shutil.rmtree(folder / "files")
+        yield directory
+    shutil.rmtree(directory / "files")
 
 
-def served(folder: Path) -> Counter[str]:
-    """How many answers each server gave, of those that curl wrote into a folder: which must be one for each number."""
+def responses_per_server(directory: Path) -> Counter[str]:
+    """Count the responses per server in curl's output directory, and check that each request got its own response."""
     found: Counter[str] = Counter()
     for number in range(1, SMALL + 1):
-        server, path = (folder / str(number)).read_text().split()
+        server, path = (directory / str(number)).read_text().split()
         assert path == f"/who/{number}"
         found[server] += 1
     return found
@@ -192,23 +192,23 @@ def served(folder: Path) -> Counter[str]:
 
 @families
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_curl_gets_a_large_file_byte_by_byte(clients: Clients, site: Path, tmp_path: Path, scheme: str, family: int) -> None:
+def test_curl_downloads_a_large_file_intact(clients: Clients, site: Path, tmp_path: Path, scheme: str, family: int) -> None:
     certificate = str(site / "certificate.pem")
     clients.curl("--http1.1", "--cacert", certificate, "-o", str(tmp_path / "got"), url(scheme, family, "/files/large"))
     assert (tmp_path / "got").read_bytes() == (site / "files" / "large").read_bytes()
 
 
 @families
-def test_curl_has_every_small_answer_and_servers_take_turns(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
+def test_curl_gets_every_small_response_in_round_robin(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
     wanted = url("http", family, f"/who/[1-{SMALL}]")
     clients.curl("-Z", "--parallel-max", "20", "-H", "Connection: close", "-o", f"{tmp_path}/#1", wanted)
-    assert served(tmp_path) == dict.fromkeys(SERVERS[family], SMALL // 2)
+    assert responses_per_server(tmp_path) == dict.fromkeys(SERVERS[family], SMALL // 2)
 
 
 @families
 def test_curl_keeps_one_connection_to_one_server(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
     clients.curl("-o", f"{tmp_path}/#1", url("http", family, f"/who/[1-{SMALL}]"))
-    assert list(served(tmp_path).values()) == [SMALL]
+    assert list(responses_per_server(tmp_path).values()) == [SMALL]
 
 
 @families
@@ -216,13 +216,13 @@ def test_openssl_verifies_the_server_behind_the_service(clients: Clients, site: 
     host = f"[{SERVICE[family]}]" if family == 6 else SERVICE[family]
     trust = ["-CAfile", str(site / "certificate.pem"), "-verify_return_error", "-verify_hostname", NAME]
     request = f"GET /who/tls HTTP/1.1\r\nHost: {NAME}\r\nConnection: close\r\n\r\n"
-    said = clients.run("openssl", "s_client", "-connect", f"{host}:{TLS}", "-ign_eof", *trust, given=request)
-    assert "Verify return code: 0 (ok)" in said
-    assert any(f"{server} /who/tls" in said for server in SERVERS[family])
+    output = clients.run("openssl", "s_client", "-connect", f"{host}:{TLS}", "-ign_eof", *trust, stdin=request)
+    assert "Verify return code: 0 (ok)" in output
+    assert any(f"{server} /who/tls" in output for server in SERVERS[family])
 
 
 def answer_queries(sock: socket.socket, address: str) -> None:
-    """Be a name server on a socket: every name has the address of the server itself."""
+    """Run a DNS server on a socket. Every name resolves to the server's own address."""
     octets = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
     kind = 28 if ":" in address else 1
     with contextlib.suppress(OSError):
@@ -251,13 +251,13 @@ def name_servers(network: Network) -> Iterator[None]:
 
 @families
 @pytest.mark.usefixtures("name_servers")
-def test_dig_has_an_answer_to_every_query(clients: Clients, family: int) -> None:
+def test_dig_gets_an_answer_to_every_query(clients: Clients, family: int) -> None:
     kind = "AAAA" if family == 6 else "A"
     options = ["+noall", "+answer", "+noedns", "+tries=1", "+time=10"]
     names = [f"name-{number}.example.org" for number in range(QUERIES)]
     rows = []
     for number, name in enumerate(names):
-        # Each from a port of its own: dig takes one at random, and the same one again is the same client, which keeps its server.
+        # Use distinct source ports. dig picks random ones, and a repeated port is the same flow, which keeps its server.
         source = f"{'::' if family == 6 else '0.0.0.0'}#{FIRST_CLIENT + number}"
         rows += [
             line.split() for line in clients.run("dig", "-b", source, f"@{SERVICE[family]}", *options, name, kind).splitlines()
@@ -268,17 +268,17 @@ def test_dig_has_an_answer_to_every_query(clients: Clients, family: int) -> None
 
 @pytest.fixture
 def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[..., dict[str, dict[str, float]]]]:
-    """A run of iperf3: what it sums up at its end. Its server answers datagrams from any address, unless it is bound to one."""
+    """A function that runs iperf3 and returns its summary. The server is bound, or it would reply to UDP from any address."""
     command = [program("iperf3"), "-s", "-B", SERVERS[family][0], "-p", str(PORTS[IPERF])]
 
     def run(*words: str) -> dict[str, dict[str, float]]:
         for _ in range(50):
-            said = json.loads(Clients(network).run("iperf3", "-c", SERVICE[family], "-p", str(IPERF), "-J", *words))
-            if "busy" not in said.get("error", ""):  # with the end of the test before this one
+            output = json.loads(Clients(network).run("iperf3", "-c", SERVICE[family], "-p", str(IPERF), "-J", *words))
+            if "busy" not in output.get("error", ""):  # the server is still finishing the previous run
                 break
-        assert "error" not in said, said["error"]
-        ended: dict[str, dict[str, float]] = said["end"]
-        return ended
+        assert "error" not in output, output["error"]
+        summary: dict[str, dict[str, float]] = output["end"]
+        return summary
 
     with network.inside("servers"):
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -291,7 +291,7 @@ def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[...,
 
 
 def listens(network: Network, port: int) -> bool:
-    """Whether a server listens, without connecting to it: iperf3 would take that for its client."""
+    """Return whether a server listens on ``port``, without connecting: iperf3 would treat the connection as its client."""
     with network.inside("servers"):
         tables = [Path(f"/proc/thread-self/net/{name}").read_text() for name in ("tcp", "tcp6")]
     rows = [line.split() for table in tables for line in table.splitlines()]
@@ -299,16 +299,16 @@ def listens(network: Network, port: int) -> bool:
 
 
 @families
-def test_iperf3_gets_bytes_and_sends_them(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
-    ended = iperf("-n", "32M", "-R")
-    assert ended["sum_received"]["bytes"] >= 32 << 20
-    ended = iperf("-n", "32M")
-    assert ended["sum_sent"]["bytes"] >= 32 << 20
-    assert ended["sum_received"]["bytes"] > 8 << 20, "all but what is under way when the client has sent enough"
+def test_iperf3_transfers_tcp_in_both_directions(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
+    summary = iperf("-n", "32M", "-R")
+    assert summary["sum_received"]["bytes"] >= 32 << 20
+    summary = iperf("-n", "32M")
+    assert summary["sum_sent"]["bytes"] >= 32 << 20
+    assert summary["sum_received"]["bytes"] > 8 << 20, "only data in flight at the end may be missing"
 
 
 @families
-def test_iperf3_has_nearly_all_of_its_datagrams(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
-    ended = iperf("-u", "-b", "5M", "-l", "1200", "-t", "1")
-    assert ended["sum"]["packets"] > 100
-    assert ended["sum"]["lost_percent"] < 20, "a busy machine loses some"
+def test_iperf3_loses_few_udp_datagrams(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
+    summary = iperf("-u", "-b", "5M", "-l", "1200", "-t", "1")
+    assert summary["sum"]["packets"] > 100
+    assert summary["sum"]["lost_percent"] < 20, "a loaded host may drop a few datagrams"

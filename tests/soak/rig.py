@@ -1,4 +1,4 @@
-"""The cluster: two directors on bad cables, two virtual routers, two services with two servers each, and a sorry server."""
+"""The soak cluster: two directors on unreliable links, two VRRP instances, two services of two servers, and a sorry server."""
 
 from __future__ import annotations
 
@@ -14,67 +14,68 @@ from pathlib import Path
 from typing import Any, Final
 
 from relevo.api import schema
-from relevo.api.client import ask
-from relevo.daemon.files.configuration import compile_file
+from relevo.api.client import send_request
+from relevo.daemon.config.compile_file import compile_file
 from relevo.errors import ControlError
-from relevo.lab.client import Client, greet, still_alive
+from relevo.lab.client import Client, read_server_name, still_alive
 from relevo.lab.cluster import Cluster
 from relevo.lab.namespaces import index_of, netlink
-from relevo.lab.topology import CLIENTS, Host, Topology, plan
+from relevo.lab.topology import CLIENTS, Host, Topology, plan_topology
 from relevo.model import Endpoint
-from relevo.observe.history import Event, EventKind
+from relevo.observe.event_history import Event, EventKind
 from relevo.observe.snapshot import Snapshot
-from relevo.planes import catalogue
+from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
-from tests.soak.wire import WiredNamespaces
+from tests.soak.lossy_link import LossyNamespaces
 
 ROUTERS: Final = {"VI_1": "192.168.6.240", "VI_2": "192.168.6.241"}
 DIRECTORS: Final = ("192.168.6.250", "192.168.6.251")
 SERVICES: Final = {name: Endpoint(address, 80) for name, address in ROUTERS.items()}
 SYNCED: Final = "VI_1"
-"""The router whose master synchronises connections, on the ebpf plane."""
+"""The instance whose master syncs connections on the ebpf data plane."""
 SERVERS: Final = ("192.168.6.4", "192.168.6.5", "192.168.6.6", "192.168.6.7")
 SORRY: Final = "192.168.6.2"
 PRIORITIES: Final = {"VI_1": (150, 100), "VI_2": (100, 150)}
-"""Of director 1 and 2: each is master of one."""
+"""The priorities of directors 1 and 2. Each director is master of one instance."""
 HELD: Final = 8
-"""Connections a service that are held over each round."""
+"""The number of connections per service that are held open during each round."""
 CHECK: Final = "delay_loop 1\n  retry 1\n  delay_before_retry 0.5\n"
 
 
 @dataclass(slots=True)
-class Written:
-    """What a director's file says besides what it always says."""
+class Settings:
+    """The variable settings of a director's configuration."""
 
     weights: tuple[int, int] = (2, 1)
     priority: int | None = None
-    """Of VI_1, if it differs from the usual."""
+    """The priority of VI_1, if it differs from ``PRIORITIES``."""
     extra_server: bool = False
 
 
-def configuration(folder: Path, number: int, plane: str, written: Written) -> str:
-    """Return the file of director ``number`` (0 or 1)."""
-    synced = f"  lvs_sync_daemon eth0 {SYNCED}\n  lvs_sync_key file:{folder}/key\n" if plane == "ebpf" else ""
+def configuration(directory: Path, number: int, plane: str, settings: Settings) -> str:
+    """Return the configuration of director ``number`` (0 or 1)."""
+    synced = f"  lvs_sync_daemon eth0 {SYNCED}\n  lvs_sync_key file:{directory}/key\n" if plane == "ebpf" else ""
     out = [
         f"global_defs {{\n  router_id director-{number + 1}\n  data_plane {plane}\n  script_user root\n  vrrp_version 3\n"
-        f"  vrrp_garp_master_delay 1\n  directors {' '.join(DIRECTORS)}\n  directors_key file:{folder}/key\n{synced}}}\n"
-        f"track_file gate {{\n  file {folder}/gate-{number}\n  weight 1\n}}\n"
+        f"  vrrp_garp_master_delay 1\n  directors {' '.join(DIRECTORS)}\n  directors_key file:{directory}/key\n{synced}}}\n"
+        f"track_file gate {{\n  file {directory}/gate-{number}\n  weight 1\n}}\n"
     ]
     for identity, (name, address) in enumerate(ROUTERS.items(), 51):
-        priority = written.priority if written.priority is not None and name == "VI_1" else PRIORITIES[name][number]
+        priority = settings.priority if settings.priority is not None and name == "VI_1" else PRIORITIES[name][number]
         waits = "  preempt_when_synced 10\n" if plane == "ebpf" and name == SYNCED else ""
         out.append(
             f"vrrp_instance {name} {{\n  interface eth0\n  state BACKUP\n  virtual_router_id {identity}\n  priority {priority}\n"
-            f'  advert_int 0.1\n{waits}  track_file {{\n    gate weight 1\n  }}\n  notify "/bin/sh {folder}/record.sh {number}"\n'
+            f"  advert_int 0.1\n{waits}  track_file {{\n    gate weight 1\n  }}\n"
+            f'  notify "/bin/sh {directory}/record.sh {number}"\n'
             f"  virtual_ipaddress {{\n    {address}/24\n  }}\n}}\n"
         )
     for index, (name, address) in enumerate(ROUTERS.items()):
         out.append(f"virtual_server {address} 80 {{\n  lb_algo wrr\n  lb_kind NAT\n  protocol TCP\n  {CHECK}")
         if name == "VI_1":
             out.append(f"  sorry_server {SORRY} 80\n")
-        servers = [*zip(SERVERS[2 * index : 2 * index + 2], written.weights, strict=True)]
-        if written.extra_server:
-            servers.append((f"192.168.6.{9 + index}", 1))  # nobody has this address
+        servers = [*zip(SERVERS[2 * index : 2 * index + 2], settings.weights, strict=True)]
+        if settings.extra_server:
+            servers.append((f"192.168.6.{9 + index}", 1))  # no host has this address
         for server, weight in servers:
             check = (
                 "TCP_CHECK {\n      connect_timeout 1\n    }"
@@ -88,97 +89,97 @@ def configuration(folder: Path, number: int, plane: str, written: Written) -> st
 
 @dataclass(slots=True)
 class Process:
-    """A process of a director: what it costs now."""
+    """The current resource usage of a director's process."""
 
     pid: int
     memory_kb: int
     descriptors: int
     connections: int = 0
-    """That it relays: each has two descriptors."""
+    """Proxied connections. Each uses two descriptors."""
 
 
 class Rig:
-    """The running cluster, and what faults do to it. Directors are numbered 0 and 1."""
+    """The running cluster, and the operations that faults use. Directors are numbered 0 and 1."""
 
-    def __init__(self, folder: Path, seed: int, plane: str) -> None:
-        self.folder, self.plane = folder, plane
-        self.written = [Written(), Written()]
-        (folder / "key").write_text("a key of thirty-two bytes or so.")
-        (folder / "key").chmod(0o600)
-        (folder / "record.sh").write_text(f'echo "$1 $3 $4" >> {folder}/notified\n')
+    def __init__(self, directory: Path, seed: int, plane: str) -> None:
+        self.directory, self.plane = directory, plane
+        self.settings = [Settings(), Settings()]
+        (directory / "key").write_text("a key of thirty-two bytes or so.")
+        (directory / "key").chmod(0o600)
+        (directory / "record.sh").write_text(f'echo "$1 $3 $4" >> {directory}/notified\n')
         files = []
         for number in (0, 1):
-            (folder / f"gate-{number}").write_text("0\n")
+            (directory / f"gate-{number}").write_text("0\n")
             self.write(number)
-            files.append(str(folder / f"director-{number + 1}.conf"))
-        self.wires = WiredNamespaces(seed)
-        topology: Topology = plan([(file, compile_file(file).configuration) for file in files])
-        self.cluster = Cluster(topology, self.wires)
+            files.append(str(directory / f"director-{number + 1}.conf"))
+        self.links = LossyNamespaces(seed)
+        topology: Topology = plan_topology([(file, compile_file(file).configuration) for file in files])
+        self.cluster = Cluster(topology, self.links)
         self.directors = self.cluster.topology.directors
-        self.client = Client(self.wires, self.cluster.topology.client)
+        self.client = Client(self.links, self.cluster.topology.client)
         self.held: dict[str, list[tuple[Any, str]]] = {name: [] for name in SERVICES}
         self._clients = 0
         self._command: subprocess.Popen[bytes] | None = None
 
-    def told(self, since: float) -> list[str]:
-        """Return what the directors have said of each other since a time."""
+    def peer_events(self, since: float) -> list[str]:
+        """Return the peer events that the directors have recorded after ``since``."""
         found = []
         for number, director in enumerate(self.directors):
-            events = ask(self.cluster.run_dir(director), schema.Events(), 5.0).events
+            events = send_request(self.cluster.run_dir(director), schema.Events(), 5.0).events
             found += [
                 f"director-{number + 1}: {e.name} {e.state}" for e in events if e.kind == EventKind.DIRECTOR and e.at > since
             ]
         return found
 
     def problems(self, since: float) -> list[Event]:
-        """Return the conditions that have begun on either director since a time."""
-        histories = (ask(self.cluster.run_dir(director), schema.Events(), 5.0).events for director in self.directors)
+        """Return the problems raised on either director after ``since``."""
+        histories = (send_request(self.cluster.run_dir(director), schema.Events(), 5.0).events for director in self.directors)
         events = (event for history in histories for event in history if event.kind == EventKind.PROBLEM and event.at > since)
         return [event for event in events if event.state in ("WARNING", "CRITICAL")]
 
     def start(self) -> None:
-        """Start every process, and wait for none but the daemons."""
+        """Start all processes, and wait only for the daemons."""
         self.cluster.start_servers()
         for director in self.directors:
             self.cluster.start_director(director)
 
     def close(self) -> None:
-        """End everything."""
+        """Close the connections and stop the cluster."""
         self.await_command()
         for held in self.held.values():
             for sock, _ in held:
                 sock.close()
         self.cluster.close()
 
-    # -- what faults do --------------------------------------------------------------------------------------------
+    # -- fault operations ------------------------------------------------------------------------------------------
 
     def write(self, number: int, **changes: Any) -> None:
-        """Write a director's file, with changes to what it usually says."""
-        self.written[number] = Written(**changes)
-        text = configuration(self.folder, number, self.plane, self.written[number])
-        (self.folder / f"director-{number + 1}.conf").write_text(text)
+        """Write a director's configuration with these changes from the defaults."""
+        self.settings[number] = Settings(**changes)
+        text = configuration(self.directory, number, self.plane, self.settings[number])
+        (self.directory / f"director-{number + 1}.conf").write_text(text)
 
-    def signal(self, number: int, what: int) -> None:
+    def signal(self, number: int, signum: int) -> None:
         """Send a signal to a director's supervisor, if it runs."""
         pid = self.cluster.pid(self.directors[number].name)
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, what)
+                os.kill(pid, signum)
 
-    def signal_all(self, number: int, what: int) -> None:
+    def signal_all(self, number: int, signum: int) -> None:
         """Send a signal to every process of a director."""
         pid = self.cluster.pid(self.directors[number].name)
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(pid, what)
+                os.killpg(pid, signum)
 
     def worker(self, number: int, share: float) -> int | None:
         """Return the process id of one of a director's workers, chosen by a number between 0 and 1."""
-        found = sorted(self.snapshot(number).workers, key=lambda each: each.role) if self.runs(number) else []
+        found = sorted(self.snapshot(number).workers, key=lambda each: each.role) if self.is_running(number) else []
         return found[int(share * len(found))].pid if found else None
 
-    def runs(self, number: int) -> bool:
-        """Whether a director's daemon runs and answers."""
+    def is_running(self, number: int) -> bool:
+        """Return whether a director's daemon responds."""
         try:
             self.snapshot(number)
         except ControlError:
@@ -186,25 +187,25 @@ class Rig:
         return True
 
     def command(self, number: int, *words: str) -> None:
-        """Start a command of a director's, which may fail, after the last one has ended."""
+        """Wait for the previous command, then start a ``relevo`` command on a director. Failures are ignored."""
         self.await_command()
         command = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(self.directors[number]))]
         self._command = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def await_command(self) -> None:
-        """Wait until the last command has ended."""
+        """Wait until the previous command has exited."""
         if self._command is not None:
             self._command.wait(60)
             self._command = None
 
     @contextlib.contextmanager
     def link(self, number: int) -> Iterator[tuple[Any, int]]:
-        """Give netlink and the index of a director's interface, in its namespace."""
-        with self.wires.inside(self.directors[number]), netlink() as ip:
+        """Yield a netlink socket in a director's namespace, and the index of its interface."""
+        with self.links.inside(self.directors[number]), netlink() as ip:
             yield ip, index_of(ip, "eth0")
 
     def restore_network(self, number: int) -> None:
-        """Give a director its address and its route again, as whoever manages the network does."""
+        """Restore a director's address and route, as a network manager would."""
         host = self.directors[number]
         with self.link(number) as (ip, index):
             ip.link("set", index=index, state="up")
@@ -212,28 +213,28 @@ class Rig:
             ip.route("replace", dst=str(CLIENTS), gateway=self.cluster.topology.client.address)
 
     def switch_off(self, number: int) -> None:
-        """Cut a director's power: nothing in its memory or its kernel is left."""
+        """Simulate a power failure: all process and kernel state of the director is lost."""
         host = self.directors[number]
         self.cluster.crash_director(host)
-        remove_pins(catalogue.pin_folder(self.cluster.run_dir(host)))
+        remove_pins(registry.pin_directory(self.cluster.run_dir(host)))
         with self.link(number) as (ip, index):
             ip.flush_addr(index=index)
-            with contextlib.suppress(Exception):  # there is none on the proxy plane
+            with contextlib.suppress(Exception):  # the proxy data plane has no qdisc
                 ip.tc("del", "clsact", index=index)
         shutil.rmtree(self.cluster.run_dir(host), ignore_errors=True)
 
     def switch_on(self, number: int) -> None:
-        """Give a director power again."""
+        """Power a director on again."""
         self.restore_network(number)
         self.cluster.revive_director(self.directors[number])
 
     def server(self, address: str) -> Host:
         return self.cluster.topology.server_at(address)
 
-    # -- what there is ---------------------------------------------------------------------------------------------
+    # -- observations ----------------------------------------------------------------------------------------------
 
     def snapshot(self, number: int) -> Snapshot:
-        """Return a director's snapshot; ``ControlError`` when it does not answer."""
+        """Return a director's snapshot; raise ``ControlError`` if it does not respond."""
         return self.cluster.snapshot(self.directors[number])
 
     def addresses(self, number: int) -> set[str]:
@@ -242,18 +243,18 @@ class Rig:
             return {str(each.get_attr("IFA_LOCAL")) for each in ip.get_addr(index=index, family=2)}
 
     def notified(self) -> dict[tuple[int, str], str]:
-        """Return the last state that each director's script was told of each router."""
+        """Return the last state passed to each director's notify script for each instance."""
         found = {}
         with contextlib.suppress(FileNotFoundError):
-            for line in (self.folder / "notified").read_text().splitlines():
+            for line in (self.directory / "notified").read_text().splitlines():
                 number, name, state = line.split()
                 found[int(number), name] = state
         return found
 
-    def answers(self, name: str) -> str:
-        """Ask a service as a client that was not there before; return the name of the server that answers."""
+    def request(self, name: str) -> str:
+        """Send a request to a service from a new client; return the name of the server that responds."""
         self._clients += 1
-        return self.client.who(SERVICES[name], 5000 + self._clients % 20_000)
+        return self.client.identify_server(SERVICES[name], 5000 + self._clients % 20_000)
 
     def hold(self) -> None:
         """Open connections until ``HELD`` of each service are held."""
@@ -262,10 +263,10 @@ class Rig:
                 self._clients += 1
                 sock = self.client.open(5000 + self._clients % 20_000)
                 sock.connect((SERVICES[name].address, SERVICES[name].port))
-                held.append((sock, greet(sock, SERVICES[name], close=False)))
+                held.append((sock, read_server_name(sock, SERVICES[name], close=False)))
 
     def lost(self) -> list[str]:
-        """Forget the held connections that no longer answer; return the server of each, with its service."""
+        """Discard the held connections that no longer respond; return the service and server of each."""
         found = []
         for name, held in self.held.items():
             for each in list(held):
@@ -276,21 +277,21 @@ class Rig:
         return found
 
     def processes(self, number: int) -> dict[str, Process]:
-        """Return the processes of a director by role, the supervisor's among them."""
+        """Return a director's processes by role, including the supervisor."""
         snapshot = self.snapshot(number)
         found = {"supervisor": snapshot.pid, **{worker.role: worker.pid for worker in snapshot.workers}}
-        costs = {role: _cost(pid) for role, pid in found.items()}
-        if "proxy" in costs:
+        usage = {role: _usage(pid) for role, pid in found.items()}
+        if "proxy" in usage:
             servers = (server for service in snapshot.balancer.services for server in service.servers)
-            costs["proxy"] = replace(costs["proxy"], connections=sum(server.active + server.inactive for server in servers))
-        return costs
+            usage["proxy"] = replace(usage["proxy"], connections=sum(server.active + server.inactive for server in servers))
+        return usage
 
     def logs(self) -> str:
         return "".join(f"--- {each.name}\n{self.cluster.log_text(each)}" for each in self.directors)
 
 
 def drained(sock: socket.socket) -> bool:
-    """Read what came late, which would pass for the next answer; return whether the connection is open."""
+    """Discard late data that could be mistaken for the next response; return whether the connection is open."""
     limit_s = sock.gettimeout()
     sock.setblocking(False)
     try:
@@ -305,13 +306,13 @@ def drained(sock: socket.socket) -> bool:
     return False
 
 
-def _cost(pid: int) -> Process:
+def _usage(pid: int) -> Process:
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return Process(pid, pages * os.sysconf("SC_PAGE_SIZE") // 1024, sum(map(_counts, Path(f"/proc/{pid}/fd").iterdir())))
+    return Process(pid, pages * os.sysconf("SC_PAGE_SIZE") // 1024, sum(map(_is_not_pipe, Path(f"/proc/{pid}/fd").iterdir())))
 
 
-def _counts(descriptor: Path) -> bool:
-    """Whether a descriptor is not a pipe: the proxy keeps as many of those for later as it once had at the same time."""
+def _is_not_pipe(descriptor: Path) -> bool:
+    """Return whether a descriptor is not a pipe. The proxy pools as many pipes as it has ever used at once."""
     try:
         return not os.readlink(descriptor).startswith("pipe:")
     except OSError:  # it has just been closed

@@ -1,17 +1,17 @@
-"""keepalived's checkers, which need IPVS, beside ours under a kernel of its own."""
+"""Compare Relevo's health checks with keepalived's, which need IPVS, in a user-mode kernel."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.uml.rig import Ran
+from tests.uml.rig import CommandResult
 from tests.uml.test_ipvs import PYTEST
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 
-@pytest.mark.uml(*PYTEST, "tests/interop/test_checks_beside_keepalived.py")
-def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(ran: Ran) -> None:
+@pytest.mark.uml(*PYTEST, "tests/interop/test_checks_vs_keepalived.py")
+def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except_as_documented(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]
@@ -20,16 +20,16 @@ def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(r
 @pytest.mark.full
 @pytest.mark.uml(
     *PYTEST,
-    "tests/interop/test_real_servers.py::test_keepalived_passes_and_fails_the_same_checks",
-    "tests/interop/test_scripts_beside_keepalived.py::test_scripts_of_virtual_servers",
+    "tests/interop/test_real_servers.py::test_check_results_match_keepalived",
+    "tests/interop/test_scripts_vs_keepalived.py::test_virtual_server_scripts_get_the_same_environment_as_in_keepalived",
 )
-def test_real_servers_and_scripts_meet_the_same_as_with_keepalived(ran: Ran) -> None:
+def test_real_servers_and_scripts_behave_as_with_keepalived(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert "2 passed" in ran.output, ran.output[-6000:]
 
 
-@pytest.mark.uml(*PYTEST, "tests/interop/test_pools_beside_keepalived.py")
-def test_pools_have_keepalived_s_tables_after_every_event_of_many_histories(ran: Ran) -> None:
+@pytest.mark.uml(*PYTEST, "tests/interop/test_pools_vs_keepalived.py")
+def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]

@@ -1,4 +1,4 @@
-"""The ipvs plane in a user-mode kernel, as hardly any test machine has IPVS."""
+"""The ipvs data plane in a user-mode kernel, because few test hosts have IPVS."""
 
 from __future__ import annotations
 
@@ -6,42 +6,42 @@ import sys
 
 import pytest
 
-from tests.size import sized
-from tests.uml.rig import Ran
+from tests.scale import sized
+from tests.uml.rig import CommandResult
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 PYTEST = (sys.executable, "-m", "pytest", "-q", "-rs", "--color=no", "-p", "no:cacheprovider")
 RELEVO = (sys.executable, "-m", "relevo")
 PLANE = "tests/conformance/test_ipvs.py"
-FILES = ("examples/article/master.conf", "examples/article/backup.conf")
+FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf")
 
 
-@pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_questions.py")), PLANE)
-def test_the_plane_conforms_answers_questions_and_relevo_ipvsadm_equals_the_real_one(ran: Ran) -> None:
+@pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), PLANE)
+def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
-    assert "has no IPVS" not in ran.output, "nothing was tested"
+    assert "does not support IPVS" not in ran.output, "nothing was tested"
 
 
 @pytest.mark.full
-@pytest.mark.uml("sh", "tests/uml/said.sh", sys.executable)
-def test_what_ipvs_does_not_on_a_host_is_said_in_four_places(ran: Ran) -> None:
-    places = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
-    assert sorted(places) == ["check", "doctor", "log", "status"], ran.output[-6000:]
-    assert all(word in said for word in ("ip_forward", "IPsec", "VRF red") for said in places.values()), ran.output[-6000:]
+@pytest.mark.uml("sh", "tests/uml/host_warnings.sh", sys.executable)
+def test_ipvs_host_warnings_appear_in_check_doctor_status_and_log(ran: CommandResult) -> None:
+    outputs = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
+    assert sorted(outputs) == ["check", "doctor", "log", "status"], ran.output[-6000:]
+    assert all(word in output for word in ("ip_forward", "IPsec", "VRF red") for output in outputs.values()), ran.output[-6000:]
 
 
 @pytest.mark.full
-@pytest.mark.uml(*PYTEST, "tests/netns/test_transfer.py")
-def test_transfers_survive_their_director_between_planes_and_beside_keepalived(ran: Ran) -> None:
+@pytest.mark.uml(*PYTEST, "tests/netns/test_connection_survival.py")
+def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
-    assert "has no IPVS" not in ran.output, "most tests were skipped"
+    assert "does not support IPVS" not in ran.output, "most tests were skipped"
 
 
 @pytest.mark.full
 @pytest.mark.uml(*RELEVO, "lab", "drill", "--details", "--speed-up", "10", *FILES)
-def test_the_drill_passes(ran: Ran) -> None:
+def test_the_drill_passes(ran: CommandResult) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert "data plane ipvs" in ran.output

@@ -1,4 +1,4 @@
-"""A daemon on loopback addresses, for tests of what asks one. Only those tests wait for its modules to be imported."""
+"""Fixtures for a daemon on loopback addresses. Imports are lazy, so that only the tests that use them pay for them."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import pytest
 from tests.conftest import free_ports
 
 if TYPE_CHECKING:
-    from tests.unit.running import Running
+    from tests.unit.in_process_daemon import RunningDaemon
 
 
 @pytest.fixture
 def served_port() -> Iterator[int]:
-    """A port at which the first real server listens, and the second does not."""
-    from tests.unit.running import FIRST, real_server
+    """A port on which only the first real server listens."""
+    from tests.unit.in_process_daemon import FIRST, real_server
 
     (number,) = free_ports(1)
     with real_server(FIRST, number):
@@ -25,10 +25,10 @@ def served_port() -> Iterator[int]:
 
 
 @pytest.fixture
-def running(tmp_path: Path, served_port: int) -> Iterator[Running]:
-    """A daemon that has both real servers in service, as it checks none."""
-    from tests.unit.running import FIRST, SECOND, Running, servers, service
+def running(tmp_path: Path, served_port: int) -> Iterator[RunningDaemon]:
+    """A daemon without health checks, so that both real servers are in service."""
+    from tests.unit.in_process_daemon import FIRST, SECOND, RunningDaemon, servers, service
 
-    with Running(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:
-        daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: True})
+    with RunningDaemon(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:
+        daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: True})
         yield daemon

@@ -1,10 +1,10 @@
-"""The base class of the mail and webhook queues: it stores alerts on disk, delivers them in order, and retries after failures.
+"""The base class of the email and webhook queues. It stores alerts on disk, delivers them in order, and retries after failures.
 
-    send ─▶ spool, the disk ─▶ machine ─── Deliver ──▶ deliver, a mail or a request
-                                  ▲  ▲                   │
-                             timer   └── Sent, Failed ───┘
+    send ─▶ spool (on disk) ─▶ machine ─── Deliver ──▶ deliver (an email or an HTTP request)
+                                ▲  ▲                      │
+                           timer┘  └──── Sent, Failed ────┘
 
-``MailQueueMachine`` decides when to send and what to batch, and knows alerts only by their numbers in the ``Spool``. ``Outbox``
+``MailQueueMachine`` decides when to send and what to batch, and refers to alerts by their numbers in the ``Spool``. ``Outbox``
 executes its effects on the event loop. A subclass implements ``deliver`` and ``is_configured``.
 """
 
@@ -19,36 +19,38 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from relevo.alerts.alert_texts import Alert, StoredAlert
 from relevo.alerts.credentials import Credentials
-from relevo.alerts.message import Alert, StoredAlert
 from relevo.alerts.spool import Spool
-from relevo.machines.events import Log
-from relevo.machines.mail_queue import (
+from relevo.fsm.events import Log
+from relevo.fsm.mail_queue import (
+    BatchPause,
     Deliver,
+    Dequeue,
     Effect,
     Failed,
-    Forget,
-    Gathering,
     Input,
     MailQueueMachine,
     Postponed,
     Queued,
     State,
 )
-from relevo.machines.said import Hold, Incident, Release, Say, Symptom
+from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reporter
 from relevo.model import Mail
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problem_kinds import IncidentKind, Kind
 
 
 class Outbox(ABC):
     """A queue for one destination. ``changed`` is called whenever the queue has changed."""
 
-    what: str
+    label: str
     """The name of one delivery in log lines, such as "SMTP alert"."""
-    way: str
-    """The name of the destination in conditions."""
+    destination: str
+    """The name of the destination, used as the subject of problems."""
 
-    def __init__(self, spool: Spool, say: Say, credentials: Credentials, changed: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, spool: Spool, report: Reporter, credentials: Credentials, changed: Callable[[], None] = lambda: None
+    ) -> None:
         self.spool = spool
         self.credentials = credentials
         self.machine = MailQueueMachine()
@@ -56,47 +58,47 @@ class Outbox(ABC):
         self.router_id = ""
         self.delivered = 0
         self.dropped = 0
-        self._say = say
+        self._report = report
         self._changed = changed
         self._disk_errors = 0  # how many of the spool's errors have been seen
         self._disk_error = ""  # why the latest alerts could not be stored
         # Background work; at most one of each runs at a time.
-        self._timer: asyncio.TimerHandle | None = None  # while the machine waits for a retry, or for more alerts
+        self._timer: asyncio.TimerHandle | None = None  # set while the state machine waits for a retry or for more alerts
         self._delivery: asyncio.Task[None] | None = None
         self._syncing: asyncio.Task[None] | None = None
-        self._credentials_watch: asyncio.Task[None] | None = None  # while the server refuses the password
+        self._credentials_watch: asyncio.Task[None] | None = None  # runs while the server rejects the password
 
     @property
     def waiting(self) -> int:
-        """How many alerts have not arrived."""
+        """The number of undelivered alerts."""
         return len(self.machine)
 
     @property
     def last_error(self) -> str:
-        """Why the last try failed; empty if it did not."""
+        """Why the last attempt failed; empty if it succeeded."""
         return self.machine.last_error
 
     @property
     @abstractmethod
     def is_configured(self) -> bool:
-        """Whether the configuration wants alerts to leave this way."""
+        """Whether this destination is configured."""
 
     @abstractmethod
     async def deliver(self, number: int, alerts: Sequence[StoredAlert]) -> Input:
         """Deliver one alert or several together; return ``Sent`` or ``Failed`` with ``number``."""
 
     def configure(self, mail: Mail, router_id: str) -> None:
-        """Use these recipients and this server from now on. A change ends a back-off: it may have mended the failure."""
-        former, self.mail = self.mail, mail
+        """Apply new mail settings. A change ends the backoff, because it may have fixed the failure."""
+        previous, self.mail = self.mail, mail
         self.router_id = router_id
-        if former != mail:
-            self._try_now()
+        if previous != mail:
+            self._retry_now()
 
     def recover(self) -> None:
-        """Queue the mails that a former run left."""
+        """Queue the alerts left by a previous run."""
         numbers = self.spool.recover()
         if numbers:
-            self._say(Log(f"{len(numbers)} queued alerts of a former run are sent now"))
+            self._report(Log(f"Sending {len(numbers)} alerts queued by a previous run"))
         for number in numbers:
             self._receive(Queued(number))
         self._report_disk_error()
@@ -106,11 +108,10 @@ class Outbox(ABC):
         if not alerts or not self.is_configured:
             return
         host = socket.gethostname() or "localhost"
-        # The Message-ID is stored, so that a reader can recognise a mail that a retry has delivered twice.
-        self.keep([StoredAlert(at, alert.subject, alert.body, _identification(host)) for alert, at in alerts])
+        # The Message-ID is stored, so that a mail client can recognise a duplicate caused by a retry.
+        self.enqueue([StoredAlert(at, alert.subject, alert.body, _new_message_id(host)) for alert, at in alerts])
 
-    def keep(self, alerts: Sequence[StoredAlert]) -> None:
-        """Write alerts to the spool, and queue them."""
+    def enqueue(self, alerts: Sequence[StoredAlert]) -> None:
         numbers = self.spool.add_all([msgspec.json.encode(alert) for alert in alerts])
         self._report_disk_error()
         if self._syncing is None:
@@ -121,17 +122,17 @@ class Outbox(ABC):
     async def _sync(self) -> None:
         """Flush the spool to disk in a thread: for ten thousand alerts that takes seconds."""
         while await asyncio.to_thread(self.spool.sync):
-            pass  # more may have come meanwhile
+            pass  # more alerts may have arrived meanwhile
         self._syncing = None
 
     async def flush(self, limit_s: float) -> None:
-        """Wait until all mails are sent, at most ``limit_s``; the rest stays on disk."""
-        self.machine.hurried = True
-        self._try_now()
+        """Wait up to ``limit_s`` until all alerts are sent; the rest stays on disk."""
+        self.machine.flushing = True
+        self._retry_now()
         try:
             async with asyncio.timeout(limit_s):
                 while self.machine.state is State.SENDING and self._delivery is not None:
-                    await asyncio.wait({self._delivery})  # a delivery that ends starts the next
+                    await asyncio.wait({self._delivery})  # each delivery starts the next when it ends
         except TimeoutError:
             pass
         if self._timer is not None:
@@ -142,93 +143,94 @@ class Outbox(ABC):
 
     def _report_disk_error(self) -> None:
         """Report a new error of the spool. The same error is not reported twice in a row."""
-        former, self._disk_error = self._disk_error, ""
+        previous, self._disk_error = self._disk_error, ""
         if self.spool.errors > self._disk_errors:
             self._disk_errors, self._disk_error = self.spool.errors, self.spool.last_error
-            if self._disk_error != former:
-                self._say(Incident(f"mail queue: {self._disk_error}; alerts are kept in memory", kind=Mishap.NOT_WRITTEN))
+            if self._disk_error != previous:
+                self._report(
+                    Incident(f"mail queue: {self._disk_error}; alerts are kept in memory", kind=IncidentKind.NOT_WRITTEN)
+                )
 
-    # -- driving the machine -----------------------------------------------------------------------------------
+    # -- driving the state machine -----------------------------------------------------------------------------
 
     def _receive(self, event: Input) -> None:
         self._execute(self.machine.receive(event, time.monotonic()))
 
-    def _try_now(self) -> None:
-        """Cut the machine's wait short."""
+    def _retry_now(self) -> None:
+        """End the state machine's current wait early."""
         if self._timer is not None:
             self._timer.cancel()
             self._end_wait()
 
     async def _await_credentials(self) -> None:
-        await self.credentials.change()
+        await self.credentials.wait_for_change()
         self._credentials_watch = None
-        self._try_now()
+        self._retry_now()
 
     def _end_wait(self) -> None:
         self._timer = None
-        # The machine does nothing before its deadline, so it is told that the deadline has come.
+        # The state machine does nothing before its deadline, so pass a time that is not earlier.
         self._execute(self.machine.expire(max(time.monotonic(), self.machine.deadline() or 0.0)))
 
     def _execute(self, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
                 case Deliver(numbers=numbers):
-                    self._delivery = asyncio.create_task(self._deliver(numbers), name=f"{self.what} {numbers[0]}")
-                case Forget():
-                    self._forget(effect)
+                    self._delivery = asyncio.create_task(self._deliver(numbers), name=f"{self.label} {numbers[0]}")
+                case Dequeue():
+                    self._remove(effect)
                 case Postponed():
                     self._postpone(effect)
-                case Gathering(delay_s=delay_s):
+                case BatchPause(delay_s=delay_s):
                     self._timer = asyncio.get_running_loop().call_later(delay_s, self._end_wait)
         self._changed()
 
     def _postpone(self, effect: Postponed) -> None:
-        text = f"{self.what} not sent ({effect.reason}): trying again in {effect.delay_s:g} s, {len(self.machine)} waiting"
-        self._say(Symptom(text, kind=Kind.ALERTS_STUCK))
-        # A disk error becomes a condition only while alerts wait. Otherwise the alert about it would cause the next error.
+        text = f"{self.label} not sent ({effect.reason}): retrying in {effect.delay_s:g} s, {len(self.machine)} queued"
+        self._report(ProblemLog(text, kind=Kind.ALERTS_STUCK))
+        # A disk error is raised as a problem only while alerts are queued. Otherwise its own alert would cause the next error.
         if self._disk_error:
-            self._say(Hold(Kind.STATE_NOT_KEPT, f"the queue of {self.way}", self._disk_error))
+            self._report(RaiseProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}", self._disk_error))
         self._timer = asyncio.get_running_loop().call_later(effect.delay_s, self._end_wait)
-        if self.credentials.are_refused and self._credentials_watch is None:
-            self._credentials_watch = asyncio.create_task(self._await_credentials(), name="look for other credentials")
+        if self.credentials.retry_pending and self._credentials_watch is None:
+            self._credentials_watch = asyncio.create_task(self._await_credentials(), name="wait for new credentials")
 
-    def _forget(self, effect: Forget) -> None:
+    def _remove(self, effect: Dequeue) -> None:
         count = len(effect.numbers)
         self.spool.remove(*effect.numbers)
         if effect.delivered:
             self.delivered += count
-            sent = f"{self.what} successfully sent." if count == 1 else f"{count} {self.what}s successfully sent together."
-            self._say(Log(sent))
-            self._say(Release(Kind.ALERTS_LOST, self.way))
+            sent = f"{self.label} successfully sent." if count == 1 else f"{count} {self.label}s successfully sent together."
+            self._report(Log(sent))
+            self._report(ClearProblem(Kind.ALERTS_LOST, self.destination))
         else:
             self.dropped += count
-            self._say(Incident(f"{self.what} dropped: {effect.reason}", kind=Mishap.LOST))
-            if self.is_configured:  # alerts for a destination that was removed are no loss
-                self._say(Hold(Kind.ALERTS_LOST, self.way, effect.reason, ask="relevo alert test"))
+            self._report(Incident(f"{self.label} dropped: {effect.reason}", kind=IncidentKind.LOST))
+            if self.is_configured:  # alerts for a removed destination are not reported as lost
+                self._report(RaiseProblem(Kind.ALERTS_LOST, self.destination, effect.reason, ask="relevo alert test"))
         if not len(self.machine):
-            self._say(Release(Kind.STATE_NOT_KEPT, f"the queue of {self.way}"))
+            self._report(ClearProblem(Kind.STATE_NOT_SAVED, f"the queue of {self.destination}"))
 
     async def _deliver(self, numbers: tuple[int, ...]) -> None:
-        """Read alerts from the spool, deliver them, and give the outcome to the machine."""
         first = numbers[0]
         try:
-            alerts = [_read(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
+            alerts = [_decode_alert(text, number) for number in numbers if (text := self.spool.read(number)) is not None]
             if alerts:
                 outcome = await self.deliver(first, alerts)
             else:
-                gone = not self.spool.holds(first)  # a file that exists may be readable later
-                outcome = Failed(first, self.spool.last_error or "the queued alert is gone", permanent=gone)
+                gone = not self.spool.contains(first)  # a file that exists may be readable later
+                outcome = Failed(first, self.spool.last_error or "the alert is missing from the queue directory", permanent=gone)
         except Exception as error:  # without an outcome, the whole queue would wait for ever
             outcome = Failed(first, f"{type(error).__name__}: {error}")
         self._receive(outcome)
 
 
-def _identification(host: str) -> str:
+def _new_message_id(host: str) -> str:
     return f"<{time.time_ns():x}.{os.urandom(6).hex()}@{host}>"
 
 
-def _read(text: bytes, number: int) -> StoredAlert:
-    """Decode a stored alert. A damaged alert is replaced by a notice of the damage."""
+def _decode_alert(text: bytes, number: int) -> StoredAlert:
+    """Decode a stored alert. A corrupt alert is replaced by a notice about the corruption."""
     try:
         return msgspec.json.decode(text, type=StoredAlert)
     except msgspec.MsgspecError:

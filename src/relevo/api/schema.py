@@ -1,14 +1,13 @@
-"""Requests to the daemon, and their answers.
+"""Requests to the daemon, and their responses.
 
-A request is a JSON object on one line; ``command`` names it. The answer is a JSON object on one line too: of the type in
-brackets after the request, or a ``RequestRefusal``. Times ending in ``_at`` are Unix seconds.
+A request is a JSON object on one line, identified by ``command``. The response is also a JSON object on one line: either the type
+in brackets after the request's base class, or a ``RequestRefusal``. Times ending in ``_at`` are Unix seconds.
 
-Programs written against a release must keep working, so names here are only added, and a new field has a default. A command is
-the name of its class in lower case: renaming a request's class renames the command. Answers that the HTTP API returns keep their
-class names too, because the OpenAPI document has them.
+Existing clients must keep working, so names are only ever added, and a new field has a default. A command is the ``tag`` of its
+class. Responses that the HTTP API returns also keep their class names, which appear in the OpenAPI document.
 
-A new command needs a class, a place in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
-changes something, to ``_LONG`` if it is slow, and to ``daemon.web.part`` if the web worker may send it.
+A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.request_handlers``. Add it to ``changes``
+if it modifies state, to ``_SLOW_REQUESTS`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
 """
 
 from __future__ import annotations
@@ -17,118 +16,118 @@ from typing import Any, Final, Generic, TypeVar, get_args
 
 import msgspec
 
-from relevo.errors import ControlError, DaemonFault, NoAnswer, RelevoError, UnknownName
-from relevo.model import PlaneTimeouts, ServerMode, ServerOrder, ServiceKey
-from relevo.model.access import Listings
-from relevo.model.plan import Consequence, Step
+from relevo.errors import ControlError, DaemonInternalError, NoResponse, RelevoError, UnknownName
+from relevo.model import PlaneTimeouts, ServerMode, ServerOverride, ServiceKey
+from relevo.model.access_lists import AccessListSummary
 from relevo.model.process import PlaneAtStop
-from relevo.model.table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
-from relevo.model.table import Trace as PlaneTrace
-from relevo.observe.difference import Difference
-from relevo.observe.history import Event
-from relevo.observe.rates import Sample
+from relevo.model.reload_plan import Consequence, Step
+from relevo.model.service_table import Connection, ConnectionFilter, Flow, Operation, PlaneSettings, ServiceState, SyncState
+from relevo.model.service_table import Trace as PlaneTrace
+from relevo.observe.config_diff import Difference
+from relevo.observe.event_history import Event
+from relevo.observe.rate_history import Sample
 from relevo.observe.snapshot import Snapshot
 
 A = TypeVar("A")
 
 
-_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoAnswer, DaemonFault)}
+_ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoResponse, DaemonInternalError)}
 
 
 class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Answer to a request that failed, with the reason. ``kind`` is that of a ``ControlError``; releases may have others."""
+    """Response to a failed request. ``error`` is the message; ``kind`` is the error type, and later releases may add types."""
 
     error: str = ""
     kind: str = ""
 
     @classmethod
     def of(cls, error: RelevoError) -> RequestRefusal:
-        """Return the answer that tells a client of an error."""
+        """Convert an error to a response."""
         reason = f"{error} ({error.hint})" if error.hint else str(error)
         return cls(reason, error.kind if isinstance(error, ControlError) else "")
 
     def as_error(self) -> ControlError:
-        """Return the error that the daemon had."""
+        """Convert the response back to the error that the daemon raised."""
         return _ERRORS.get(self.kind, ControlError)(self.error)
 
 
-class _Request(msgspec.Struct, Generic[A], frozen=True, kw_only=True, tag_field="command", tag=lambda name: name.lower()):
-    """A request with an answer of type ``A``. ``by`` says who asks, for the log; the daemon adds the user to it."""
+class _Request(msgspec.Struct, Generic[A], frozen=True, kw_only=True, tag_field="command"):
+    """A request with a response of type ``A``. ``by`` identifies the caller in the log; the daemon adds the caller's UID."""
 
     by: str = ""
 
 
-class Status(_Request[Snapshot], frozen=True):
-    """Return the state of the daemon, as it was at most ``age_s`` ago."""
+class Status(_Request[Snapshot], frozen=True, tag="status"):
+    """Return a snapshot of the daemon's state that is at most ``age_s`` seconds old."""
 
     age_s: float = 0.0
 
 
 class Done(msgspec.Struct, frozen=True):
-    """Answer to a request without a result."""
+    """Response to a successful request that has no result."""
 
     done: bool = True
-    """Always true: a request that fails has another answer."""
+    """Always true; a failed request returns an error response instead."""
 
 
-class WentBack(msgspec.Struct, frozen=True):
-    """The former configuration, which is in use again."""
+class RollbackResult(msgspec.Struct, frozen=True):
+    """Details of the previous configuration, which a rollback has made active again."""
 
     used_at: float
-    """When it first came into use."""
+    """When the restored configuration was first loaded."""
     copy: str
-    """A copy of its main file."""
+    """Path of a saved copy of the restored configuration's main file."""
     file: str
-    """The daemon's file. It is as it was, and the next reload or restart reads it."""
+    """Path of the daemon's configuration file. A rollback does not modify it, so the next reload or restart loads it."""
 
 
 class Reloaded(msgspec.Struct, frozen=True):
-    """What a reload did."""
+    """Result of a reload."""
 
     steps: list[Step] = []
-    """What was done, in order."""
+    """Operations performed, in order."""
     problems: list[str] = []
-    """What went wrong in doing it."""
+    """Errors that occurred while the configuration was applied."""
     changes: list[Difference] | None = None
-    """What the file says differently. A former release does not say it, nor its ``findings``."""
+    """Differences from the previous configuration. Older releases send neither this field nor ``findings``."""
     findings: list[str] = []
-    """What is wrong with the file, or worth a note."""
-    went_back: WentBack | None = None
-    """After ``reloadformer``."""
+    """Errors, warnings and notes about the configuration file."""
+    went_back: RollbackResult | None = None
+    """Details of the restored configuration; set only after a rollback (``reloadformer``)."""
 
 
-class Reload(_Request[Reloaded], frozen=True):
-    """Read the configuration file again. A file with fatal findings changes nothing and is refused."""
+class Reload(_Request[Reloaded], frozen=True, tag="reload"):
+    """Reload the configuration file. A file with fatal errors is rejected, and nothing changes."""
 
 
-class ReloadFormer(_Request[Reloaded], frozen=True):
-    """Use the configuration that was in use before the present one. The file stays as it is.
+class ReloadPrevious(_Request[Reloaded], frozen=True, tag="reloadformer"):
+    """Roll back to the previously active configuration. The configuration file is not modified.
 
-    A command of its own: a former release would skip a field of ``reload`` that it does not know, and read the file.
+    This is a separate command because an older daemon would ignore an unknown field of ``reload`` and load the file.
     """
 
 
 class ReloadPlan(msgspec.Struct, frozen=True):
-    """What a reload would do now."""
+    """Result of a dry run of a reload."""
 
     refused: str = ""
-    """Why the file would be refused; empty if it would not."""
+    """Why the file would be rejected; empty if it would be accepted."""
     changes: list[Difference] = []
-    """What the file says differently."""
+    """Differences from the active configuration."""
     steps: list[Step] = []
-    """What would be done, in order."""
+    """Operations that would be performed, in order."""
     problems: list[str] = []
-    """Why steps may be missing."""
+    """Reasons why the list of operations may be incomplete."""
     findings: list[str] = []
-    """What is wrong with the file, or worth a note."""
+    """Errors, warnings and notes about the configuration file."""
     consequences: list[Consequence] | None = None
-    """What the changes mean for clients. A former release does not say it, nor its ``findings``."""
+    """Predicted client impact of the changes. Older releases send neither this field nor ``findings``."""
 
 
-class Plan(_Request[ReloadPlan], frozen=True):
-    """Return what a reload would do if the configuration file were ``file`` (empty: the daemon's own). Nothing changes.
+class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
+    """Perform a dry run of a reload with ``file`` (empty: the daemon's configuration file). Nothing is changed.
 
-    With ``former`` it is the plan of ``reloadformer``. With ``ask_checks``, new and changed checks are asked once.
+    With ``former``, plan a rollback (``reloadformer``) instead. With ``ask_checks``, run each new or changed health check once.
     """
 
     file: str = ""
@@ -136,8 +135,8 @@ class Plan(_Request[ReloadPlan], frozen=True):
     ask_checks: bool = False
 
 
-class Stop(_Request[Done], frozen=True):
-    """Stop gracefully. The answer comes when the stop begins."""
+class Stop(_Request[Done], frozen=True, tag="stop"):
+    """Stop the daemon gracefully. The response is sent when the shutdown begins."""
 
     plane: PlaneAtStop = PlaneAtStop.REMOVE
 
@@ -148,31 +147,31 @@ class PlaneName(msgspec.Struct, frozen=True):
     plane: str
 
 
-class Plane(_Request[PlaneName], frozen=True):
+class Plane(_Request[PlaneName], frozen=True, tag="plane"):
     """Return the data plane in use."""
 
 
 class ConnectionList(msgspec.Struct, frozen=True):
-    """Connections of the data plane."""
+    """Connections in the data plane."""
 
     total: int = 0
-    """How many match, or were dropped."""
+    """Number of connections that match the filter, or that were dropped."""
     connections: list[Connection] = []
-    """The first of them, up to the limit."""
+    """Matching connections, up to the requested limit."""
 
 
-class Connections(_Request[ConnectionList], frozen=True):
-    """List the connections that match, at most ``limit`` (0: all), or drop them."""
+class Connections(_Request[ConnectionList], frozen=True, tag="connections"):
+    """List at most ``limit`` matching connections (0: all), or with ``drop`` terminate them."""
 
     filter: ConnectionFilter = ConnectionFilter()
     limit: int = 0
     drop: bool = False
 
 
-class Access(_Request[Listings], frozen=True):
-    """Deny addresses and prefixes, let them in always, or list them no longer; return what is listed, at most ``limit`` prefixes.
+class Access(_Request[AccessListSummary], frozen=True, tag="access"):
+    """Add prefixes to the ``deny`` or ``allow`` list, or ``forget`` them; return at most ``limit`` entries of the lists.
 
-    If one of them is no address or prefix, nothing is changed.
+    If any value is not a valid address or prefix, nothing is changed.
     """
 
     deny: list[str] = []
@@ -182,45 +181,45 @@ class Access(_Request[Listings], frozen=True):
 
 
 class TraceReport(msgspec.Struct, frozen=True):
-    """Where a connection would go."""
+    """Result of tracing a hypothetical connection."""
 
     trace: PlaneTrace
-    """Where it would go."""
+    """Where the data plane would send the connection."""
     service: ServiceState | None = None
-    """The state of its virtual server; ``None`` if there is none."""
+    """State of the matching virtual server; ``None`` if there is none."""
 
 
-class Trace(_Request[TraceReport], frozen=True):
-    """Return which server a connection would get now, and why. Nothing is opened."""
+class Trace(_Request[TraceReport], frozen=True, tag="trace"):
+    """Return the real server that a new connection would be sent to, and why. No connection is opened."""
 
     flow: Flow
 
 
 class TableView(msgspec.Struct, frozen=True):
-    """The plane's table, with services of the configuration and manual ones."""
+    """The data plane's table, including both configured and manually added services."""
 
     services: list[ServiceState] = []
     settings: PlaneSettings = PlaneSettings()
 
 
 class TableAnswer(msgspec.Struct, frozen=True):
-    """Answer to ``Table``."""
+    """Response to a ``Table`` request."""
 
     refused: list[str] = []
-    """For each operation of the request, in order, why it was refused; an empty string if it succeeded."""
+    """For each requested operation, in order, why it was rejected; an empty string if it succeeded."""
     problem: str = ""
-    """Why the time-outs could not be set; empty if they were set, or if the request had none."""
+    """Why the timeouts could not be set; empty if they were set or not requested."""
     table: TableView | None = None
     """The table after the changes, if the request had ``show`` or zeroed counters."""
     kinds: list[str] = []
-    """For each entry of ``refused``, its kind, for programs. Later releases may add kinds; a former release sends none."""
+    """Machine-readable error type for each entry of ``refused``. Later releases may add types; older releases send none."""
 
 
-class Table(_Request[TableAnswer], frozen=True):
-    """Change the plane's table manually, and return it.
+class Table(_Request[TableAnswer], frozen=True, tag="table"):
+    """Modify the data plane's table manually, and return it.
 
-    Operations come first, then time-outs, then zeroing of counters: of service ``zero``, or all with ``zero_all``. A reload
-    does not change services that were added manually.
+    Operations are applied first, then timeouts, then counters are reset: those of the service ``zero``, or all with ``zero_all``.
+    A reload does not change services that were added manually.
     """
 
     operations: list[Operation] = []
@@ -230,40 +229,42 @@ class Table(_Request[TableAnswer], frozen=True):
     show: bool = True
 
 
-class HandedOver(msgspec.Struct, frozen=True):
-    """Whether another node is master of the instance now."""
+class FailoverResult(msgspec.Struct, frozen=True):
+    """Result of a planned failover."""
 
     handed_over: bool
-    """False after ``back``."""
+    """Whether another node is now master of the instance; false after a request with ``back``."""
 
 
-class Failover(_Request[HandedOver], frozen=True):
-    """Sync all connections, then hand an instance over to another node; with ``back`` allow preemption by priority again."""
+class Failover(_Request[FailoverResult], frozen=True, tag="failover"):
+    """Sync all connections, then fail an instance over to another node. With ``back``, allow preemption by priority again."""
 
     instance: str
     back: bool = False
 
 
 MAX_REASON: Final = 200
-"""Characters of a reason: a line of a terminal, or two."""
+"""Maximum length of an override's reason in characters: one or two terminal lines."""
 
 
 class ServersSet(msgspec.Struct, frozen=True):
-    """The orders that count after a request, ``ready`` ones too. One that was there before has its first time and person."""
+    """The overrides in effect after a request, including ``ready``. An unchanged override keeps its original time and user."""
 
-    servers: list[ServerOrder] = []
-    """One for each server that was named."""
+    servers: list[ServerOverride] = []
+    """One override for each server in the request."""
     not_kept: str = ""
-    """Why a restart would not know them, though it should: they count now, and are written when the disk takes them."""
+    """Why persistent overrides could not be saved; empty if they were. They apply now, and are saved once the disk is
+    writable.
+    """
 
 
-class Server(_Request[ServersSet], frozen=True):
-    """Say what a server does, whatever its checks say. It stays so until ``ready``, over reloads that keep the server.
+class Server(_Request[ServersSet], frozen=True, tag="server"):
+    """Override the state or weight of a real server, regardless of its health checks, until it is set to ``ready``.
 
-    ``service`` is a virtual server as logs name it, its address and port, its group, or ``all``; ``server`` an address with or
-    without a port, or several with commas between them: if one of them is unknown, nothing is changed. ``weight`` is for the mode
-    of that name. With ``keep`` it stays so over restarts too. ``reason`` is what people are told, at most ``MAX_REASON``
-    characters.
+    The override survives reloads that keep the server, and with ``keep`` also restarts. ``service`` is a virtual server's name as
+    in the log, its address and port, its group, or ``all``. ``server`` is an address with an optional port, or a comma-separated
+    list of them; if any is unknown, nothing is changed. ``weight`` applies to the mode of that name. ``reason`` is a note for
+    other operators, of at most ``MAX_REASON`` characters.
     """
 
     service: str
@@ -274,46 +275,47 @@ class Server(_Request[ServersSet], frozen=True):
     reason: str = ""
 
 
-class TestAlert(_Request[Done], frozen=True):
-    """Send a mail that says only that mails arrive."""
+class TestAlert(_Request[Done], frozen=True, tag="testalert"):
+    """Send a test alert to verify delivery."""
 
-    __test__ = False  # pytest would take it for one
+    __test__ = False  # prevents collection by pytest
 
 
 class SyncReport(msgspec.Struct, frozen=True):
-    """Connection synchronisation as the plane does it."""
+    """State of connection sync in the data plane."""
 
     plane: str
     """The data plane in use."""
     taken_at: float
-    """When this was collected."""
+    """When this report was taken."""
     state: SyncState | None = None
-    """``None`` if the plane does not synchronise."""
+    """State of connection sync; ``None`` if the data plane does not synchronise connections."""
 
 
-class Sync(_Request[SyncReport], frozen=True):
-    """Return the state of connection synchronisation, with counts of connections."""
+class Sync(_Request[SyncReport], frozen=True, tag="sync"):
+    """Return the state of connection sync, with connection counts."""
 
 
 class EventList(msgspec.Struct, frozen=True):
-    """What happened."""
+    """A list of events."""
 
     started_at: float
-    """When this daemon began to count."""
+    """Start time of the daemon run that the event numbers belong to."""
     events: list[Event] = []
     """The events, oldest first."""
 
 
-class Events(_Request[EventList], frozen=True):
-    """Return what happened: the last ``limit`` events, or with ``after`` the first ones that follow this number.
+class Events(_Request[EventList], frozen=True, tag="events"):
+    """Return the last ``limit`` events or, with ``after``, the first events that follow that number.
 
-    With ``wait_s`` the answer comes when there is one, or after this time, at most a minute.
+    With ``wait_s``, the response is delayed until an event occurs or that many seconds (at most 60) have passed.
 
-    Each daemon numbers its events from 1. So a client that sends ``after`` also sends the ``started_at`` of the answer that the
-    number came from. If the daemon has restarted since that answer, ``after`` is ignored and the oldest events come first.
+    Each daemon run numbers its events from 1. A client that sends ``after`` therefore also sends the ``started_at`` of the
+    response that the number came from. If the daemon has restarted since then, ``after`` is ignored and the oldest events are
+    returned.
 
-    Without ``after``, ``since_at`` and ``until_at`` leave out what happened at other times. With one of them the events that
-    former daemons have kept come first, with the number 0.
+    Without ``after``, ``since_at`` and ``until_at`` restrict the time range. If either is given, saved events of previous runs
+    come first, with the number 0.
     """
 
     after: int | None = None
@@ -325,24 +327,24 @@ class Events(_Request[EventList], frozen=True):
 
 
 class Recording(msgspec.Struct, frozen=True):
-    """What the node has heard and decided lately, as a file that ``relevo replay`` reads."""
+    """A recording of the node's recent inputs and decisions, in the format that ``relevo replay`` reads."""
 
     content: str
-    """The file: one JSON value a line, without secrets."""
+    """Content of the recording: one JSON value per line, with secrets removed."""
 
 
-class Record(_Request[Recording], frozen=True):
-    """Return a recording of the node: its last inputs, and what it has made of them."""
+class Record(_Request[Recording], frozen=True, tag="record"):
+    """Return a recording of the node's recent inputs and decisions."""
 
 
 class RateHistory(msgspec.Struct, frozen=True):
-    """Counters of the last hour. There are none where no ``web`` block wants them."""
+    """Traffic counter samples of the last hour. They are collected only if a ``web`` block is configured."""
 
     services: dict[str, list[Sample]] = {}
-    """Samples by virtual server (``TCP 192.0.2.1:80``), oldest first; the empty name has the sums."""
+    """Samples by virtual server (``TCP 192.0.2.1:80``), oldest first; the empty name holds the totals."""
 
 
-class Rates(_Request[RateHistory], frozen=True):
+class Rates(_Request[RateHistory], frozen=True, tag="rates"):
     """Return the counters of the last hour."""
 
 
@@ -352,7 +354,7 @@ Request = (
     | Record
     | Rates
     | Reload
-    | ReloadFormer
+    | ReloadPrevious
     | Plan
     | Stop
     | Plane
@@ -366,18 +368,19 @@ Request = (
     | TestAlert
 )
 
-ANSWERS: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
-"""The type of each request's answer, as its class names it: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
-COMMANDS: Final = tuple(sorted(request.__name__.lower() for request in ANSWERS))
+RESPONSE_TYPES: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
+"""The response type of each request, from its base class: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
+COMMANDS: Final = {request: str(request.__struct_config__.tag) for request in RESPONSE_TYPES}
+"""The ``command`` of each request."""
 
-ANSWER_S: Final = 5.0
-"""Seconds that a client waits for an ordinary answer."""
-CALL_S: Final = 30.0
-"""Seconds that a request to the plane, or a reload, may take: listing a million connections takes seconds."""
+RESPONSE_TIMEOUT_S: Final = 5.0
+"""Default response timeout in seconds."""
+LONG_TIMEOUT_S: Final = 30.0
+"""Timeout in seconds for data plane requests and reloads: listing a million connections takes several seconds."""
 
 
 def changes(request: _Request[Any]) -> bool:
-    """Whether a request changes something: these are logged, with who asked."""
+    """Whether a request modifies state. Such requests are logged with the caller."""
     match request:
         case Connections(drop=drop):
             return drop
@@ -386,14 +389,14 @@ def changes(request: _Request[Any]) -> bool:
         case Table():
             return bool(request.operations or request.zero or request.zero_all or request.timeouts != PlaneTimeouts())
         case _:
-            return isinstance(request, Reload | ReloadFormer | Stop | Failover | Server | TestAlert)
+            return isinstance(request, Reload | ReloadPrevious | Stop | Failover | Server | TestAlert)
 
 
-_LONG: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, ReloadFormer, Plan, Record)
+_SLOW_REQUESTS: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, ReloadPrevious, Plan, Record)
 
 
-def limit_s(request: _Request[Any]) -> float:
-    """Return how long the answer to a request may take, in seconds."""
+def response_timeout_s(request: _Request[Any]) -> float:
+    """Return the response timeout for a request, in seconds."""
     if isinstance(request, Events):
-        return ANSWER_S + request.wait_s
-    return CALL_S if isinstance(request, _LONG) else ANSWER_S
+        return RESPONSE_TIMEOUT_S + request.wait_s
+    return LONG_TIMEOUT_S if isinstance(request, _SLOW_REQUESTS) else RESPONSE_TIMEOUT_S

@@ -1,55 +1,134 @@
-"""``relevo check`` lists the findings about a configuration file, ``relevo config`` prints its model."""
+"""``relevo check`` validates a configuration file, and ``relevo config`` prints its compiled model."""
 
 from __future__ import annotations
 
-from typing import Any
+import sys
+from collections import Counter
+from typing import Final
 
 import click
 import msgspec
 
-from relevo.cli.files import compiled_or_exit
+from relevo.cli.load_config import compile_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.quick.check import check as print_findings
-from relevo.config import render
+from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, exit_status, render
+from relevo.config.tools.lint import (
+    keepalived_differences,
+    likely_mistakes,
+    missing_connection_sync,
+    sorry_servers_without_proxy_header,
+)
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
-from relevo.observe.configuration import without_secrets
-from relevo.observe.former_names import with_former_names
+from relevo.observe.legacy_json_keys import with_legacy_keys
+from relevo.observe.redacted_config import without_secrets
+
+STATUS_DIAGNOSTICS: Final = 5
+"""The exit status for warnings and errors, as in ``keepalived -t``."""
+COUNTABLE_SEVERITIES: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
+"""Severities whose names can be pluralised, unlike "fatal"."""
 
 
 @click.command()
 @click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
-@click.option("-j", "--json", "as_json", is_flag=True, help="Findings as JSON.")
-@click.option("--sarif", "as_sarif", is_flag=True, help="Findings as a SARIF 2.1.0 log, for code forges and editors.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the diagnostics as JSON.")
+@click.option("--sarif", "as_sarif", is_flag=True, help="Print the diagnostics as SARIF 2.1.0, for GitHub, GitLab and editors.")
 @click.option(
-    "--strict", is_flag=True, help="Fail on notes too, except those on lvs_sync_daemon and on a change from keepalived."
+    "--strict", is_flag=True, help="Also fail on notes, except those about lvs_sync_daemon and migration from keepalived."
 )
-@click.option("--offline", is_flag=True, help="Skip what depends on this machine: interfaces, addresses, files, the data plane.")
+@click.option(
+    "--offline", is_flag=True, help="Skip the checks that depend on this host: interfaces, addresses, files and the data plane."
+)
 @click.option("-q", "--quiet", is_flag=True, help="Print nothing; only return the exit status.")
 @config_id_option
-def check(file: str, **options: Any) -> None:
-    """Check FILE. Exit 0 without warnings, 5 with warnings or errors, 2, 4 or 6 with more severe ones.
+def check(
+    file: str,
+    *,
+    as_json: bool,
+    as_sarif: bool,
+    strict: bool,
+    offline: bool,
+    quiet: bool,
+    config_id: str | None,
+) -> None:
+    """Validate a configuration file.
 
-    Findings concern the file and, unless --offline is given, this machine, its data plane, and how a keepalived that runs
-    with the file is started.
+    Print the errors, warnings and notes for FILE. Unless --offline is given, also check FILE against this host, its data plane,
+    and the command line of any keepalived that is running with the same file.
+
+    Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors.
     """
-    print_findings(file, **options)
+    positions = PositionIndex()  # source positions for diagnostics; the model itself stores none
+    compiled = compile_or_exit(file, config_id, positions)
+    plane = compiled.configuration.global_defs.plane
+    migration_results = []
+    if not offline:
+        from relevo.compat.keepalived.migration_checks import migration_diagnostics
+        from relevo.daemon.config.check_host import Preflight  # imports sockets and netlink, which --offline does not need
+
+        preflight = Preflight(compiled, positions, file)
+        preflight.run()
+        plane = preflight.plane
+        migration_results = list(migration_diagnostics(compiled.configuration, file, config_id))
+    obstacles = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
+    notices = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
+    for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *obstacles:
+        model_diagnostic.add_to(compiled.diagnostics, positions, file)
+    diagnostics = compiled.diagnostics.in_order()
+    status = exit_status(diagnostics) or (STATUS_DIAGNOSTICS if strict and diagnostics else 0)  # only --strict fails on notes
+    notices += [*missing_connection_sync(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
+    notices += sorry_servers_without_proxy_header(compiled.configuration)
+    for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
+        model_diagnostic.add_to(compiled.diagnostics, positions, file)
+    diagnostics = compiled.diagnostics.in_order()
+    if as_json or as_sarif:
+        from relevo.config.tools.diagnostics_export import diagnostic_as_dict, sarif
+
+        echo(json_of(sarif(diagnostics) if as_sarif and not as_json else list(map(diagnostic_as_dict, diagnostics))))
+    elif not quiet:
+        for diagnostic in diagnostics:
+            echo(render(diagnostic, compiled.sources) + "\n", err=True)  # each has several lines, and a blank one after it
+        echo(_summary(compiled, diagnostics))
+    sys.exit(status)
 
 
 @click.command()
 @click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
-@click.option("-j", "--json", "as_json", is_flag=True, help="JSON on one line instead of indented.")
-@click.option("--schema", is_flag=True, help="The JSON schema of the model, instead of a file's.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the JSON on one line instead of indented.")
+@click.option("--schema", is_flag=True, help="Print the JSON schema of the model instead of compiling a file.")
 @config_id_option
 def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> None:
-    """Print the compiled model of FILE as JSON with secrets masked. Findings go to standard error."""
+    """Print the compiled configuration as JSON. Secrets are masked, and errors and warnings go to standard error."""
     if schema:
         text = json_of(msgspec.json.schema(Configuration))
         echo(text if as_json else msgspec.json.format(text))
         return
-    compiled = compiled_or_exit(file, config_id)
-    for finding in compiled.findings.in_order():
-        echo(render(finding, compiled.sources) + "\n", err=True)
-    text = json_of(with_former_names(without_secrets(compiled.configuration)))
+    compiled = compile_or_exit(file, config_id)
+    for diagnostic in compiled.diagnostics.in_order():
+        echo(render(diagnostic, compiled.sources) + "\n", err=True)
+    text = json_of(with_legacy_keys(without_secrets(compiled.configuration)))
     echo(text if as_json else msgspec.json.format(text))
+
+
+def _summary(compiled: Compiled, diagnostics: list[Diagnostic]) -> str:
+    model = compiled.configuration
+    servers = sum(len(service.real_servers) for service in model.virtual_servers)
+    contents = (
+        _counted(len(model.vrrp_instances), "VRRP instance"),
+        _counted(len(model.virtual_servers), "virtual server"),
+        _counted(servers, "real server"),
+    )
+    severities = Counter(diagnostic.severity for diagnostic in diagnostics)
+    counts = [
+        _counted(severities[severity], severity.value)
+        if severity in COUNTABLE_SEVERITIES
+        else f"{severities[severity]} {severity.value}"
+        for severity in Severity
+        if severities[severity]
+    ]
+    return f"{', '.join(contents)}: {', '.join(counts) or 'no errors or warnings'}"
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

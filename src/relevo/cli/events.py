@@ -1,47 +1,146 @@
-"""``relevo events``: what happened on a node."""
+"""``relevo events``: prints a node's event log and, with ``--follow``, each new event.
+
+``--follow`` uses long polling: a request contains the number of the last event, and the daemon replies when there is a later one.
+Numbering restarts with each daemon, so the request also contains ``started_at``; a new daemon replies with all of its events.
+"""
 
 from __future__ import annotations
 
+import math
 import time
-from typing import Any
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import Final
 
 import click
 
+from relevo.api import schema
+from relevo.api.client import request_daemon
 from relevo.cli import completion
+from relevo.cli.colours import state_text
 from relevo.cli.options import run_dir_option
-from relevo.cli.quick.events import events as print_events
-from relevo.observe.history import EventKind
-from relevo.observe.times import period
+from relevo.cli.output import echo, json_of
+from relevo.errors import ControlError
+from relevo.model.problem_kinds import SUBJECT_LABELS
+from relevo.observe.event_history import Event, EventKind, matches_filter
+from relevo.observe.parse_time import period
+from relevo.observe.service_names import display_name
+
+DEFAULT_LINES: Final = 100
+"""Default number of events to print if no time range is given."""
+WAIT_S: Final = 25.0
+"""Timeout in seconds of one long-poll request."""
+RETRY_S: Final = 1.0
+"""Seconds between attempts to reconnect after the daemon has exited."""
 
 
 @click.command()
-@click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=completion.everything)
-@click.option("-n", "--lines", type=int, help="The last so many events; 0 for all that are kept [default: 100; all of a period].")
-@click.option("--since", default="", metavar="TIME", help="From this time on; with the events before a restart too.")
-@click.option("--until", default="", metavar="TIME", help="Up to the end of this second, minute or day.")
+@click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=completion.any_name)
+@click.option(
+    "-n", "--lines", type=int, help="Show only this many recent events; 0 for all [default: 100, or all with --since or --until]."
+)
+@click.option("--since", default="", metavar="TIME", help="Show events from TIME on, including those before a daemon restart.")
+@click.option(
+    "--until", default="", metavar="TIME", help="Show events up to TIME, including the whole second, minute or day that it names."
+)
 @click.option(
     "-k",
     "--kind",
     "kinds",
     multiple=True,
     type=click.Choice([kind.value for kind in EventKind]),
-    help="Only of this kind; may be repeated.",
+    help="Show only events of this kind; may be repeated.",
 )
-@click.option("-f", "--follow", is_flag=True, help="Go on with what happens from now on, over restarts of the daemon too.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON, one object a line.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events, even across daemon restarts.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print one JSON object per event.")
 @run_dir_option
-def events(names: tuple[str, ...], **options: Any) -> None:
-    """Show what happened: transitions, checks, quorums, reloads, requests, with the reason.
+def events(
+    names: tuple[str, ...],
+    *,
+    lines: int | None,
+    since: str,
+    until: str,
+    kinds: Collection[str],
+    follow: bool,
+    as_json: bool,
+    run_dir: str | None,
+) -> None:
+    """Show or follow the event log.
 
-    NAME is an instance, a virtual server or a real server, or a part of its name. The daemon keeps the last 2 000 events, and as
-    many as 10 000 of real servers; the journal has older ones.
+    The log contains VRRP state transitions, health check and quorum changes, reloads and operator requests, each with its reason.
+    NAME is all or part of the name of a VRRP instance, virtual server or real server. The daemon keeps the last 2,000 events,
+    plus up to 10,000 real server events; older ones are in the journal.
 
-    TIME is 3:12, yesterday, "yesterday 22:00", 2h, 2027-01-10 or 2027-01-10T03:12:00Z. All times are those of your zone (TZ).
+    TIME is 3:12, yesterday, "yesterday 22:00", 2h, 2027-01-10 or 2027-01-10T03:12:00Z. Times are in the local time zone (TZ).
     """
     try:
-        period(options["since"], options["until"], time.time())
+        period(since, until, time.time())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    if options["until"] and options["follow"]:
-        raise click.UsageError("--follow has no end: leave out --until")
-    print_events(*names, **options)
+    if until and follow:
+        raise click.UsageError("--follow cannot be combined with --until")
+    request = _period_request(since, until) if since or until else schema.Events(limit=0)  # fetch all: names are filtered here
+    if lines is None:
+        lines = 0 if since or until else DEFAULT_LINES
+    subjects = (*names, *_aliases(names, run_dir))
+    for batch in _events(run_dir, request, follow):
+        matching = [event for event in batch if matches_filter(event, subjects, kinds)]
+        for event in matching[-lines:]:  # [-0:] is all of them
+            echo(json_of(event) if as_json else format_event(event), styled=True)
+        lines = 0  # the limit applies only to past events
+
+
+def _period_request(since: str, until: str) -> schema.Events:
+    since_at, until_at = period(since, until, time.time())
+    return schema.Events(limit=0, since_at=since_at if since else None, until_at=until_at if until else None)
+
+
+def _aliases(names: Collection[str], run_dir: str | None) -> list[str]:
+    """Return the other names under which events refer to these objects: a group member is logged under its group's name."""
+    if not names:
+        return []
+    from relevo.observe.snapshot_filter import names_in_events  # imported late: most calls give no name
+
+    try:
+        snapshot = request_daemon(run_dir, schema.Status())
+    except ControlError:  # a worker is hung, and the events may show why
+        return []
+    return [alias for name in names for alias in names_in_events(snapshot, name)]
+
+
+def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
+    """Yield the stored events and, with ``follow``, new events indefinitely."""
+    reply = request_daemon(run_dir, request)
+    since_at = -math.inf if request.since_at is None else request.since_at
+    until_at = math.inf if request.until_at is None else request.until_at
+    last = 0  # the number of the last event received
+    while True:
+        # Older daemons ignore the time range.
+        yield [event for event in reply.events if since_at <= event.at <= until_at]
+        last = reply.events[-1].number if reply.events else last
+        if last:  # later events are new, even if the clock is set back
+            since_at = -math.inf
+        if not follow:
+            return
+        reply = _request_with_retry(run_dir, schema.Events(after=last, started_at=reply.started_at, wait_s=WAIT_S))
+
+
+def _request_with_retry(run_dir: str | None, request: schema.Events) -> schema.EventList:
+    """Send a request. If the daemon has exited, retry until a new one replies."""
+    try:
+        return request_daemon(run_dir, request)
+    except ControlError as error:
+        echo(f"relevo: {error}; waiting for the daemon", err=True)
+    while True:
+        time.sleep(RETRY_S)
+        with suppress(ControlError):
+            return request_daemon(run_dir, request)
+
+
+def format_event(event: Event) -> str:
+    """Format an event: time, name, state and reason."""
+    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
+    name = display_name(SUBJECT_LABELS.get(event.name, event.name) if event.kind == EventKind.PROBLEM else event.name)
+    if event.server:
+        name = f"{display_name(event.server, server=True)} of {name}"
+    return f"{when}  {event.kind:<8}  {name}  {state_text(event.state)}" + (f"  {event.reason}" if event.reason else "")

@@ -1,11 +1,10 @@
-"""``relevo lab``: the cluster of configuration files on this machine.
+"""``relevo lab``: builds a test cluster on this host from configuration files.
 
-``up`` keeps it running for somebody who wants to look at it; ``drill`` takes it through the checks of an administrator, and ends.
-Both make the same ``Cluster``, and ``relevo.lab`` says what that consists of. Results go to standard output, progress to standard
-error.
+``up`` keeps the cluster running for manual tests; ``drill`` runs the acceptance tests on it and exits. Both create the same
+``Cluster``, which ``relevo.lab`` describes. Results go to standard output, progress to standard error.
 
-A lab has processes, namespaces and addresses on this machine, which nothing but the end of the cluster's ``with`` block removes.
-So whatever ends the command must pass through there, signals too.
+A lab creates processes, namespaces and addresses that are removed only when the cluster's ``with`` block exits. Every exit path,
+including signals, must therefore unwind that block.
 """
 
 from __future__ import annotations
@@ -27,22 +26,23 @@ import click
 import msgspec
 from click.shell_completion import CompletionItem
 
+from relevo.cli.options import RenamedOption
 from relevo.config import Severity, compile_text, render
-from relevo.daemon.files.configuration import compile_file, flat_text
+from relevo.daemon.config.compile_file import compile_file, flat_text
 from relevo.errors import LabError
+from relevo.lab.backends import choose_backend
 from relevo.lab.cluster import Cluster
 from relevo.lab.dashboards import Dashboards
-from relevo.lab.drill import Drill, Outcome
-from relevo.lab.sealing import seal
+from relevo.lab.drill import Drill, StepResult
+from relevo.lab.sanitise_config import sanitise
 from relevo.lab.servers import nginx
-from relevo.lab.stages import choose_stage
-from relevo.lab.topology import plan
+from relevo.lab.topology import plan_topology
 
 if TYPE_CHECKING:
     from rich.console import Console
 
 LIBRARIES: Final = ("aiosmtpd", "pyroute2", "rich")
-"""The extra ``lab`` of the distribution. They are imported on use: help, completion and the manual work without them."""
+"""The ``lab`` extra of the package. They are imported on use, so that help, completion and the manual work without them."""
 
 
 class _DefaultUp(click.Group):
@@ -59,43 +59,53 @@ class _DefaultUp(click.Group):
 
 @click.group(cls=_DefaultUp, no_args_is_help=True)
 def lab() -> None:
-    """Build the cluster of FILES (one director each) with its servers and a client. Nothing is left behind."""
-    gc.enable()  # main() turned it off, for commands that end soon
+    """Build a test cluster on this host from configuration files.
+
+    The lab runs one node per file, the real servers and a client. Everything is removed on exit.
+    """
+    gc.enable()  # main() disables it for short-lived commands
 
 
 _files = click.argument("files", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
-_stage = click.option(
-    "--stage",
+_backend = click.option(
+    "--backend",
+    cls=RenamedOption,
+    deprecated_flag="--stage",
     type=click.Choice(["auto", "namespaces", "loopback"]),
     default="auto",
     show_default=True,
-    help="What the machines are made of.",
+    help="Lab backend: run the hosts in network namespaces or on loopback addresses.",
 )
 _speed_up = click.option(
     "--speed-up",
-    "--hurry",
-    "speed_up",
+    cls=RenamedOption,
+    deprecated_flag="--hurry",
     type=click.FloatRange(1, 100),
     default=1.0,
-    help="Divide delay_loop and persistence_timeout by this (--hurry is the former name).",
+    help="Divide delay_loop and persistence_timeout by this factor.",
 )
 _config_ids = click.option(
-    "-i", "--config-id", "config_ids", multiple=True, metavar="ID", help="For @ID lines: once for each file, in their order."
+    "-i",
+    "--config-id",
+    "config_ids",
+    multiple=True,
+    metavar="ID",
+    help="Configuration ID that selects @ID lines; repeat once per file, in order.",
 )
 
 
 @lab.command()
 @_files
-@_stage
+@_backend
 @_speed_up
-@click.option("--web", is_flag=True, help="With the dashboards of the directors, for a browser on this machine.")
+@click.option("--web", is_flag=True, help="Serve each node's dashboard to a browser on this host.")
 @_config_ids
-def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
+def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
     """Start the cluster and keep it running until Ctrl-C."""
     _require_libraries()
     console = _progress_console()
-    ended = _end_on_signals()
-    with contextlib.suppress(KeyboardInterrupt), _plan_cluster(files, config_ids, stage, speed_up, console, web=web) as cluster:
+    interrupted = _unwind_on_signals()
+    with contextlib.suppress(KeyboardInterrupt), _plan_cluster(files, config_ids, backend, speed_up, console, web=web) as cluster:
         cluster.start_servers()
         for director in cluster.topology.directors:
             cluster.start_director(director)
@@ -105,56 +115,56 @@ def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_id
         for director in cluster.topology.directors:
             click.echo(f"relevo status --run-dir {cluster.run_dir(director)}")
         if web:
-            for name, address in Dashboards(cluster.stage, cluster.topology.directors).addresses.items():
+            for name, address in Dashboards(cluster.backend, cluster.topology.directors).addresses.items():
                 click.echo(f"dashboard of {name}: {address}")
-        console.print("Ctrl-C removes it.")
-        while not ended.is_set():
+        console.print("Press Ctrl-C to stop and remove the lab.")
+        while not interrupted.is_set():
             time.sleep(1.0)
-    console.print("Removed.")
+    console.print("The lab has been removed.")
 
 
 @lab.command()
 @_files
-@_stage
+@_backend
 @_speed_up
-@click.option("-j", "--json", "as_json", is_flag=True, help="Outcomes as JSON.")
-@click.option("--details", is_flag=True, help="Also show the table of services and the subjects of the mails.")
-@click.option("--keep-logs", type=click.Path(file_okay=False), help="Copy the directors' logs to this folder.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the results as JSON.")
+@click.option("--details", is_flag=True, help="Also show the virtual server table and the subjects of the email alerts.")
+@click.option("--keep-logs", type=click.Path(file_okay=False), help="Copy the nodes' logs to this directory.")
 @_config_ids
 def drill(
     files: tuple[str, ...],
-    stage: str,
+    backend: str,
     speed_up: float,
     as_json: bool,
     details: bool,
     keep_logs: str | None,
     config_ids: tuple[str, ...],
 ) -> None:
-    """Run an administrator's checks on the cluster; exit 1 when one of them fails."""
+    """Run load balancing and failover tests on the cluster. Exit 1 if a test fails."""
     _require_libraries()
     console = _progress_console()
-    _end_on_signals()
-    begun = time.monotonic()
+    _unwind_on_signals()
+    started_at = time.monotonic()
     if keep_logs:
-        _make_log_folder(keep_logs)
+        _make_log_directory(keep_logs)
     try:
-        with _plan_cluster(files, config_ids, stage, speed_up, console) as cluster:
+        with _plan_cluster(files, config_ids, backend, speed_up, console) as cluster:
             outcomes = list(_drill(cluster, console))
             if keep_logs:
                 _keep_logs(cluster, keep_logs)
     except KeyboardInterrupt:
-        console.print("Interrupted; the lab is removed.")
+        console.print("Interrupted; the lab has been removed.")
         sys.exit(130)
     passed = sum(outcome.passed for outcome in outcomes)
     if as_json:
         click.echo(msgspec.json.encode([_json_fields(outcome) for outcome in outcomes]))
     else:
         _show(outcomes, details)
-        click.echo(f"{passed} of {len(outcomes)} steps passed in {time.monotonic() - begun:.0f} s")
+        click.echo(f"{passed} of {len(outcomes)} steps passed in {time.monotonic() - started_at:.0f} s")
     sys.exit(0 if passed == len(outcomes) else 1)
 
 
-def _drill(cluster: Cluster, console: Console) -> Iterator[Outcome]:
+def _drill(cluster: Cluster, console: Console) -> Iterator[StepResult]:
     """Run the steps and show progress: a line for each step, and on a terminal a live line below them."""
     from rich.markup import escape
 
@@ -166,37 +176,37 @@ def _drill(cluster: Cluster, console: Console) -> Iterator[Outcome]:
             yield outcome
 
 
-def _make_log_folder(folder: str) -> None:
-    """Make the folder before the drill: an error after it would cost its outcomes."""
+def _make_log_directory(directory: str) -> None:
+    """Create the directory before the drill, because a later error would discard the results."""
     try:
-        Path(folder).mkdir(parents=True, exist_ok=True)
+        Path(directory).mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise LabError(f"cannot keep logs in {folder}: {error.strerror}") from error
+        raise LabError(f"cannot create log directory {directory}: {error.strerror}") from error
 
 
-def _keep_logs(cluster: Cluster, folder: str) -> None:
+def _keep_logs(cluster: Cluster, directory: str) -> None:
     for director in cluster.topology.directors:
-        (Path(folder) / f"{director.name}.log").write_text(cluster.log_text(director), encoding="utf-8")
+        (Path(directory) / f"{director.name}.log").write_text(cluster.log_text(director), encoding="utf-8")
 
 
-def _show(outcomes: list[Outcome], details: bool) -> None:
+def _show(outcomes: list[StepResult], details: bool) -> None:
     from rich.console import Console
     from rich.markup import escape
     from rich.table import Table
 
-    table = Table("", "step", "measured", "s", box=None, pad_edge=False, header_style="bold")
+    table = Table("", "step", "result", "seconds", box=None, pad_edge=False, header_style="bold")
     for outcome in outcomes:
         mark = "[green]ok[/]" if outcome.passed else "[red]FAILED[/]"
-        # To rich, an IPv6 address in brackets is markup.
+        # rich would parse an IPv6 address in brackets as markup.
         table.add_row(mark, escape(outcome.name), escape(outcome.measured), f"{outcome.seconds:.1f}")
-    console = Console() if sys.stdout.isatty() else Console(width=160)  # rich breaks lines after 80 characters in a file too
+    console = Console() if sys.stdout.isatty() else Console(width=160)  # rich wraps at 80 columns even when writing to a file
     console.print(table)
     for outcome in outcomes:
         if details and outcome.detail:
             click.echo(f"\n{outcome.name}:\n{outcome.detail}")
 
 
-def _json_fields(outcome: Outcome) -> dict[str, Any]:
+def _json_fields(outcome: StepResult) -> dict[str, Any]:
     return {
         "step": outcome.name,
         "passed": outcome.passed,
@@ -207,37 +217,39 @@ def _json_fields(outcome: Outcome) -> dict[str, Any]:
 
 
 def _plan_cluster(
-    files: tuple[str, ...], config_ids: tuple[str, ...], stage: str, speed_up: float, console: Console, *, web: bool = False
+    files: tuple[str, ...], config_ids: tuple[str, ...], backend: str, speed_up: float, console: Console, *, web: bool = False
 ) -> Cluster:
-    """Return the cluster of the files, which is not started yet, and say how it differs from real machines."""
+    """Return the cluster for these files without starting it, and print how it differs from a real deployment."""
     if len(config_ids) > len(files):
-        raise click.UsageError("there are more ids than files")
+        raise click.UsageError("there are more --config-id options than files")
     nodes: list[tuple[str, str | None]] = list(zip_longest(files, config_ids))
     for file, config_id in nodes:
         compiled = compile_file(file, config_id)
-        for finding in compiled.findings.in_order():
-            if finding.severity not in (Severity.NOTE, Severity.WARNING):
-                console.print(render(finding, compiled.sources), style="red", markup=False, highlight=False)
-    chosen = choose_stage(stage)
-    console.print(f"Stage: {chosen.description}.", highlight=False)
+        for diagnostic in compiled.diagnostics.in_order():
+            if diagnostic.severity not in (Severity.NOTE, Severity.WARNING):
+                console.print(render(diagnostic, compiled.sources), style="red", markup=False, highlight=False)
+    chosen = choose_backend(backend)
+    console.print(f"Lab backend: {chosen.description}.", highlight=False)
     if nginx() is None:
-        console.print("nginx is not installed: the web servers are Relevo's own small one.", highlight=False)
+        console.print("nginx is not installed; using Relevo's built-in web server instead.", highlight=False)
     if speed_up != 1.0:
-        console.print(f"Sped up: check intervals and persistence are divided by {speed_up:g}.", highlight=False)
+        console.print(f"Speed-up: check intervals and persistence timeouts are divided by {speed_up:g}.", highlight=False)
     own_network = chosen.name != "loopback"
-    sealed = [seal(flat_text(file, config_id), own_network=own_network) for file, config_id in nodes]
-    if left_out := sorted({keyword for copy in sealed for keyword in copy.left_out}):
-        console.print(f"Left out, so that nothing reaches beyond the lab: {', '.join(left_out)}.", highlight=False)
-    topology = plan([(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sealed, strict=True)])
-    for director, (_, config_id), copy in zip(topology.directors, nodes, sealed, strict=True):
+    sanitised = [sanitise(flat_text(file, config_id), has_namespace=own_network) for file, config_id in nodes]
+    if ignored := sorted({keyword for copy in sanitised for keyword in copy.removed}):
+        console.print(f"Keywords ignored to keep the lab isolated: {', '.join(ignored)}.", highlight=False)
+    topology = plan_topology(
+        [(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sanitised, strict=True)]
+    )
+    for director, (_, config_id), copy in zip(topology.directors, nodes, sanitised, strict=True):
         director.config_id, director.text = config_id, copy.text
     return Cluster(topology, chosen, speed_up=speed_up, web=web)
 
 
 def _require_libraries() -> None:
-    """Say what to install before anything is built, not in the middle of a drill."""
+    """Fail early if a library is missing, rather than in the middle of a drill."""
     if missing := [library for library in LIBRARIES if find_spec(library) is None]:
-        hint = "install Relevo with them, in its clone: pip install '.[lab]' (or pipx install --force, or uv tool install)"
+        hint = "in a clone of Relevo, run pip install '.[lab]' (or pipx install --force, or uv tool install)"
         raise LabError(f"the lab needs libraries that are not installed: {', '.join(missing)}", hint=hint)
 
 
@@ -247,19 +259,19 @@ def _progress_console() -> Console:
     return Console(stderr=True, soft_wrap=True)
 
 
-def _end_on_signals() -> threading.Event:
-    """Handle SIGTERM and SIGHUP like Ctrl-C, so that the lab is removed; the event says that one of them came.
+def _unwind_on_signals() -> threading.Event:
+    """Handle SIGTERM and SIGHUP like Ctrl-C, so that the lab is removed. Return an event that any of these signals sets.
 
-    Python drops an exception that is raised in a destructor, and then the event is all that is left of a signal.
+    Python discards an exception that is raised in a destructor; the event is then the only record of the signal.
     """
-    ended = threading.Event()
+    interrupted = threading.Event()
 
     def unwind(number: int, frame: FrameType | None) -> NoReturn:
-        ended.set()
+        interrupted.set()
         raise KeyboardInterrupt
 
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
-        # A script's shell has what it starts in the background ignore SIGINT: ^C is not meant for it.
+        # A non-interactive shell starts background jobs with SIGINT ignored; keep it that way.
         if number is not signal.SIGINT or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, unwind)
-    return ended
+    return interrupted

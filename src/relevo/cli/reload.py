@@ -1,4 +1,4 @@
-"""``relevo reload`` has the daemon read its file again, or go back to the former one."""
+"""``relevo reload`` makes the daemon reload its configuration file, or roll back to the previous configuration."""
 
 from __future__ import annotations
 
@@ -7,30 +7,33 @@ import time
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask_daemon
-from relevo.cli.options import run_dir_option
+from relevo.api.client import request_daemon
+from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.plan import keeps_no_former
+from relevo.cli.plan import change_paragraphs, print_paragraphs, rollback_unsupported, summary
 from relevo.errors import ControlError
-from relevo.observe.plan import line_of
+from relevo.observe.plan_text import pluralise
 
 
 @click.command()
-@click.option("--former", is_flag=True, help="Use the configuration that was in use before the present one.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="What was done as JSON.")
+@click.option(
+    "--rollback", cls=RenamedOption, deprecated_flag="--former", is_flag=True, help="Roll back to the previous configuration."
+)
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def reload(former: bool, as_json: bool, run_dir: str | None) -> None:
-    """Reload the configuration file, and print its findings, what changed, and what that did.
+def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
+    """Reload the configuration file, or roll back the last reload.
 
-    The daemon refuses a file that cannot run, and changes nothing: exit 1. ``relevo plan`` says beforehand what it would do.
+    Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
+    fatal error, the daemon rejects it and changes nothing, and the command exits 1. Use relevo plan for a dry run.
 
-    --former does not touch the file: the next reload or restart reads it again, so mend it before.
+    --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
     try:
-        reloaded = ask_daemon(run_dir, schema.ReloadFormer() if former else schema.Reload())
+        reloaded = request_daemon(run_dir, schema.ReloadPrevious() if rollback else schema.Reload())
     except ControlError as error:
-        if former and str(error).startswith("unknown command"):  # former releases have no kind of error for it
-            raise keeps_no_former() from error
+        if rollback and str(error).startswith("unknown command"):  # older daemons have no error kind for this
+            raise rollback_unsupported() from error
         raise
     if as_json:
         echo(json_of(reloaded))
@@ -39,21 +42,27 @@ def reload(former: bool, as_json: bool, run_dir: str | None) -> None:
 
 
 def _show(reloaded: schema.Reloaded) -> None:
-    for finding in reloaded.findings:
-        echo(finding, err=True)
-    for change in reloaded.changes or ():
-        echo(str(change))
-    if reloaded.changes and reloaded.steps:
-        echo()
-    for step in reloaded.steps:
-        echo(line_of(step))
-    if reloaded.changes is None:
-        echo("reloaded; a daemon of a former release says neither findings nor which settings changed", err=True)
-    elif not (reloaded.changes or reloaded.steps or reloaded.problems):
-        echo("nothing to do", err=True)
+    echo(_summary(reloaded), err=True)
+    for diagnostic in reloaded.findings:
+        echo(diagnostic, err=True)
+    print_paragraphs(*change_paragraphs(reloaded.changes or (), reloaded.steps))
     for problem in reloaded.problems:
         echo(f"relevo: {problem}", err=True)
-    if (back := reloaded.went_back) is not None:
-        since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(back.used_at))
-        echo(f"The configuration of {since} is in use again; a copy of it is {back.copy}", err=True)
-        echo(f"{back.file} is not changed: the next reload or restart reads it, so mend it before", err=True)
+    if (rollback := reloaded.went_back) is not None:
+        since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(rollback.used_at))
+        echo(f"Rolled back to the configuration of {since}; a copy is in {rollback.copy}", err=True)
+        echo(f"{rollback.file} was not changed: fix it before the next reload or restart, which reads it again", err=True)
+
+
+def _summary(reloaded: schema.Reloaded) -> str:
+    """Return the first line. Unlike a plan, the reply to a reload has the client impact of its operations only."""
+    if reloaded.changes is None:
+        return "reloaded; the daemon is an older release and reports neither warnings nor changed settings"
+    if not (reloaded.changes or reloaded.steps or reloaded.problems):
+        return "nothing to do"
+    if disruptive := sum(bool(step.breaks) for step in reloaded.steps):
+        impact = f"{pluralise(disruptive, 'operation')} disrupted clients"
+    else:
+        impact = "Client impact unknown" if reloaded.problems else "No disruptive operations"
+    result = f"Reloaded with {pluralise(len(reloaded.problems), 'error')}" if reloaded.problems else "Reloaded"
+    return f"{result}: {summary(reloaded.changes, reloaded.steps, impact, reloaded.findings)}"

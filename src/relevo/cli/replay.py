@@ -1,6 +1,6 @@
-"""``relevo replay`` shows what a node decided in a recording, and whether this program decides the same.
+"""``relevo replay`` shows the decisions in a recording, and checks whether this release makes the same ones.
 
-The file may come from anybody. Whatever it has in it, the command ends within a minute and two gigabytes, and says why.
+The file is untrusted. Whatever it contains, the command is limited to one minute and 2 GB, and reports why it stopped.
 """
 
 from __future__ import annotations
@@ -9,117 +9,217 @@ import os
 import resource
 import signal
 import sys
+from collections.abc import Iterable
 from types import FrameType
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import click
 import msgspec
+from msgspec import UNSET
 
 from relevo import __version__
-from relevo.cli.decisions import events_of
+from relevo.cli.events import format_event
 from relevo.cli.options import PATH
 from relevo.cli.output import echo, json_of
-from relevo.cli.quick.events import line_of
 from relevo.config import STATUS_UNREADABLE
 from relevo.errors import RecordingError
-from relevo.host.files.regular_file import NotRegular, open_regular
-from relevo.node.recorder.file import MAX_SIZE, read
-from relevo.node.recorder.replay import Outcome
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.host.files.open_regular_file import NotRegularFile, open_regular
+from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import StepAction
+from relevo.model.service_table import AddServer, AddService, DeleteServer, DeleteService, EditServer, EditService, Operation
+from relevo.node.balancer.select_bgp_routes import RouteChanged
+from relevo.node.recorder.decode_calls import Decision
+from relevo.node.recorder.recording_file import MAX_SIZE, header, read
+from relevo.node.recorder.records import Gap
+from relevo.node.recorder.replay import Crashed, ReplayEvent, ReplayResult
 from relevo.node.recorder.replay import replay as make_again
-from relevo.observe.history import Event
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, PeerChanged, SessionChanged
+from relevo.observe.event_history import Event, EventKind
 
 STATUS_DIFFERENT: Final = 1
 MAX_S: Final = 60
 MAX_MEMORY: Final = 2 << 30
 
 
-class Replayed(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A replay as JSON."""
+class ReplayReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The JSON output of ``relevo replay``."""
 
     events: list[Event]
-    """What happened, oldest first."""
+    """The events, oldest first."""
     compared: int
-    """How many decisions were made again as they were recorded."""
+    """Number of recorded decisions that the replay reproduced."""
     recorded: list[Event] | None = None
-    """What was decided where the replay is different for the first time; absent if it is the same."""
+    """The recorded decisions at the first difference; absent if there is no difference."""
     replayed: list[Event] | None = None
-    """What was decided there in the replay."""
+    """The replayed decisions at the first difference."""
 
 
 @click.command()
 @click.argument("file", type=PATH)
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def replay(file: str, as_json: bool) -> None:
-    """Show what the node of a recording decided, with its reasons, and whether this program decides the same.
+    """Replay a recording and show the node's decisions.
 
-    FILE is one that relevo record has written. Nothing of it is done on this machine.
+    FILE is a recording from relevo record. The command prints each decision with its reason, and checks that this release makes
+    the same decisions. It changes nothing on this host.
 
-    Of a node that had run for longer than its recording, the first decisions are shown as they were recorded: a replay needs 75 s
-    to be where the node was. If the recording begins while the system refuses something to the node, that holds until the node is
-    started again. The last line says how many decisions it has made.
+    If the node was running before the recording began, the first decisions are shown as recorded, because the replay needs 75 s
+    of input to reach the node's state. If a system call was failing when the recording began, decisions are shown as recorded
+    until the node's next restart. The last line gives the number of reproduced decisions.
 
-    Exit 0 when the decisions are those of the recording, 1 when one differs, 4 when FILE cannot be replayed.
+    Exit 0 if all decisions match the recording, 1 if one differs, and 4 if FILE cannot be replayed.
     """
     _limit_resources()
     try:
-        outcome = make_again(read(_content(file), __version__))
+        content = _read_recording(file)
+        release = header(content).release
+        outcome = make_again(read(content), ignore_wording=release != __version__)
     except RecordingError as error:
-        _refuse(file, str(error), error.hint)
+        _exit_unreadable(file, str(error), error.hint)
     except MemoryError:
-        _refuse(file, f"its replay takes more than {MAX_MEMORY >> 30} GB", "")
+        _exit_unreadable(file, f"the replay exceeded the memory limit of {MAX_MEMORY >> 30} GB", "")
     except TimeoutError:
-        _refuse(file, f"its replay takes more than {MAX_S} s", "")
-    signal.alarm(0)  # a pager keeps the output waiting for as long as somebody reads
+        _exit_unreadable(file, f"the replay exceeded the time limit of {MAX_S} s", "")
+    signal.alarm(0)  # a pager can block the output indefinitely
     _show(outcome, as_json)
+    if outcome.difference is not None and release != __version__:
+        echo(f"  hint: Relevo {release} wrote this recording, and Relevo {__version__} may decide differently", err=True)
     sys.exit(STATUS_DIFFERENT if outcome.difference is not None else 0)
 
 
 def _limit_resources() -> None:
-    """Limit the time and memory of this process: an edited file may have a timer of 0 s, or a thousand years to go through."""
+    """Limit the time and memory of this process: an edited file may contain a timer of 0 s, or span a thousand years."""
 
-    def end(_: int, __: FrameType | None) -> NoReturn:
+    def on_timeout(_: int, __: FrameType | None) -> NoReturn:
         raise TimeoutError
 
-    signal.signal(signal.SIGALRM, end)
+    signal.signal(signal.SIGALRM, on_timeout)
     signal.alarm(MAX_S)
     soft, hard = resource.getrlimit(resource.RLIMIT_AS)
     if soft == resource.RLIM_INFINITY or soft > MAX_MEMORY:
         resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, hard))
 
 
-def _content(path: str) -> bytes:
+def _read_recording(path: str) -> bytes:
     try:
         with open_regular(path) as file:
             if os.fstat(file.fileno()).st_size > MAX_SIZE:
-                raise RecordingError(f"it is larger than any recording, which has at most {MAX_SIZE >> 20} MB")
+                raise RecordingError(f"the file exceeds the maximum size of a recording ({MAX_SIZE >> 20} MB)")
             return file.read()
-    except NotRegular:
-        raise RecordingError("it is not a file") from None
+    except NotRegularFile:
+        raise RecordingError("not a regular file") from None
     except OSError as error:
-        raise RecordingError(f"it cannot be read: {error.strerror}") from error
+        raise RecordingError(f"cannot read the file: {error.strerror}") from error
 
 
-def _refuse(file: str, reason: str, hint: str) -> NoReturn:
+def _exit_unreadable(file: str, reason: str, hint: str) -> NoReturn:
     echo(f"relevo: {file}: {reason}", err=True)
     if hint:
         echo(f"  hint: {hint}", err=True)
     sys.exit(STATUS_UNREADABLE)
 
 
-def _show(outcome: Outcome, as_json: bool) -> None:
+def _show(outcome: ReplayResult, as_json: bool) -> None:
     difference = outcome.difference
     recorded = None if difference is None else events_of(difference.recorded)
     replayed = None if difference is None else events_of(difference.replayed)
-    events = events_of(outcome.moments)
+    events = events_of(outcome.events)
     if as_json:
-        echo(json_of(Replayed(events, outcome.compared, recorded, replayed)))
+        echo(json_of(ReplayReport(events, outcome.compared, recorded, replayed)))
         return
     for event in events:
-        echo(line_of(event), styled=True)
+        echo(format_event(event), styled=True)
     if recorded is None or replayed is None:
-        echo(f"{len(events)} events; {outcome.compared} decisions were made again, all as in the recording", err=True)
+        echo(f"{len(events)} events; {outcome.compared} decisions replayed, all match the recording", err=True)
         return
-    echo("relevo: the first decision that is not as in the recording:", err=True)
+    echo("relevo: first decision that differs from the recording:", err=True)
     for side, decided in (("recorded", recorded), ("replayed", replayed)):
-        for line in [line_of(event) for event in decided] or ["nothing"]:
+        for line in [format_event(event) for event in decided] or ["nothing"]:
             echo(f"  {side}: {line}", err=True)
+
+
+# -- conversion to events, so that ``relevo replay`` prints the same lines as ``relevo events``
+# A new type in ``Decision`` needs a case in ``_describe_decision``.
+
+
+class EventFields(NamedTuple):
+    """An ``Event`` without its number and its time."""
+
+    kind: EventKind
+    name: str
+    state: str
+    reason: str | Reason = ""
+    server: str = ""
+
+
+def events_of(replay_events: Iterable[ReplayEvent]) -> list[Event]:
+    return [_event(replay_event, number) for number, replay_event in enumerate(replay_events, 1)]
+
+
+def _event(replay_event: ReplayEvent, number: int) -> Event:
+    kind, name, state, reason, server = _describe_event(replay_event)
+    why = reason if isinstance(reason, Reason) else UNSET
+    return Event(
+        number=number, at=replay_event.clock, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why
+    )
+
+
+def _describe_event(replay_event: ReplayEvent) -> EventFields:
+    match replay_event.what:
+        case AddService() | EditService() | DeleteService() | AddServer() | EditServer() | DeleteServer() as operation:
+            return _describe_operation(operation)
+        case Gap() as gap:
+            reason = f"{gap.inputs} inputs within {gap.until - gap.since:.3g} s: {gap.reason}" if gap.until else gap.reason
+            return EventFields(EventKind.WORKER, replay_event.process, "not recorded", reason)
+        case Crashed(error=error):
+            return EventFields(EventKind.WORKER, replay_event.process, "ended", error)
+        case decision:
+            return _describe_decision(decision)
+
+
+def _describe_decision(decision: Decision) -> EventFields:
+    """Describe a decision with the wording of ``alerts.dispatch``, so that it can be compared with the node's own events."""
+    match decision:
+        case InstanceChanged(name=name, state=state, reason=reason):
+            return EventFields(EventKind.INSTANCE, name, state, reason)
+        case GroupChanged(name=name, state=state):
+            return EventFields(EventKind.GROUP, name, state)
+        case SessionChanged(name=name, up=up):
+            return EventFields(EventKind.BFD, name, "UP" if up else "DOWN")
+        case PeerChanged(address=address, name=name, heard=heard, reason=reason):
+            peer = f"{name} ({address})" if name else address
+            return EventFields(EventKind.DIRECTOR, peer, "HEARD" if heard else "SILENT", reason or "")
+        case ServerChanged(service=name, server=server, up=up, check=check, reason=reason):
+            state = "UP" if up else "DOWN"
+            if not decision.transition:  # one check changed, but the server's state did not
+                state = f"check {state.lower()}"
+            return EventFields(
+                EventKind.SERVER, name, state, check if reason is None else Reason(Why.OF, (check, reason)), server
+            )
+        case QuorumChanged(service=name, up=up, weight=weight):
+            return EventFields(EventKind.SERVICE, name, "UP" if up else "DOWN", f"weight {weight}")
+        case RouteChanged(prefix=prefix, route=route, text=text):
+            return EventFields(EventKind.ROUTE, prefix, "WITHDRAWN" if route is None else "ANNOUNCED", text)
+    raise AssertionError(decision)
+
+
+def _describe_operation(operation: Operation) -> EventFields:
+    """Describe an operation on the data plane table with the wording of ``relevo plan``."""
+    match operation:
+        case AddService(service=service):
+            return EventFields(EventKind.SERVICE, str(service.key), StepAction.ADD_SERVICE.value, service.scheduler)
+        case EditService(service=service):
+            return EventFields(EventKind.SERVICE, str(service.key), StepAction.EDIT_SERVICE.value, service.scheduler)
+        case DeleteService(key=key):
+            return EventFields(EventKind.SERVICE, str(key), StepAction.DELETE_SERVICE.value)
+        case AddServer(key=key, server=server):
+            return EventFields(
+                EventKind.SERVER, str(key), StepAction.ADD_SERVER.value, f"weight {server.weight}", str(server.endpoint)
+            )
+        case EditServer(key=key, server=server):
+            return EventFields(
+                EventKind.SERVER, str(key), StepAction.EDIT_SERVER.value, f"weight {server.weight}", str(server.endpoint)
+            )
+        case DeleteServer(key=key, endpoint=endpoint):
+            return EventFields(EventKind.SERVER, str(key), StepAction.DELETE_SERVER.value, server=str(endpoint))

@@ -1,7 +1,7 @@
-"""``relevo run``: the daemon.
+"""``relevo run``: starts the daemon.
 
-This runs in a child of the process that becomes the daemon (``relevo.daemon.launch``). It reads the options and the file,
-complains, and hands over what is to be run. So the daemon has neither click nor the compiler in memory.
+This module runs in a child of the process that becomes the daemon (``relevo.daemon.launch``). It parses the options, compiles the
+file, prints the diagnostics and passes the result to its parent, so the daemon loads neither click nor the compiler.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ import click
 
 from relevo.cli.options import PATH, config_id_option, run_dir_option
 from relevo.cli.output import echo
-from relevo.daemon.files.reader import read_apart
-from relevo.daemon.launch import Start, hand_over
+from relevo.daemon.config.reader_process import load_in_child
+from relevo.daemon.launch import Start, send_to_daemon
 from relevo.daemon.options import Options
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
-from relevo.host.files.folders import runtime_directory
-from relevo.host.files.state_folder import passed_over, state_directory
+from relevo.host.files.run_dir import runtime_directory
+from relevo.host.files.state_dir import fallback_warnings, state_directory
 
 EXIT_NO_CONFIGURATION: Final = 6
 """keepalived's exit status for a file that cannot be read (lib/scheduler.h)."""
@@ -28,33 +28,35 @@ EXIT_NO_CONFIGURATION: Final = 6
 @click.option("-f", "--file", type=PATH, default=DEFAULT_CONFIGURATION, show_default=True, help="Configuration file.")
 @run_dir_option
 @click.option(
-    "--state-dir", type=PATH, help="Folder of what is kept [default: $RELEVO_STATE_DIR, else /var/lib/relevo or the user's]."
+    "--state-dir",
+    type=PATH,
+    help="Directory for persistent state [default: $RELEVO_STATE_DIR, else /var/lib/relevo or a per-user directory].",
 )
-@click.option("-l", "--log-console", is_flag=True, help="Log to standard error, not to syslog.")
-@click.option("--strict", is_flag=True, help="Refuse to start when the file has findings.")
+@click.option("-l", "--log-console", is_flag=True, help="Log to standard error instead of syslog.")
+@click.option("--strict", is_flag=True, help="Refuse to start if the configuration has errors or warnings.")
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""
-    reading = read_apart(file, config_id, strict=strict)
-    if reading.error:
-        echo(f"relevo: {reading.error}", err=True)
-        if reading.hint:
-            echo(f"  hint: {reading.hint}", err=True)
+    loaded = load_in_child(file, config_id, strict=strict)
+    if loaded.error:
+        echo(f"relevo: {loaded.error}", err=True)
+        if loaded.hint:
+            echo(f"  hint: {loaded.hint}", err=True)
         sys.exit(EXIT_NO_CONFIGURATION)
-    for finding in reading.rendered:
-        echo(finding, err=True)
-    if reading.blocking:
-        echo(f"relevo: not started: {reading.blocking}", err=True)
-        sys.exit(reading.status)
+    for diagnostic in loaded.rendered:
+        echo(diagnostic, err=True)
+    if loaded.blocking:
+        echo(f"relevo: not started: {loaded.blocking}", err=True)
+        sys.exit(loaded.status)
     runtime = runtime_directory(run_dir)
     options = Options(
         file,
         runtime,
         state_directory(state_dir, runtime),
-        console=log_console or sys.stderr.isatty(),  # somebody watches
+        console=log_console or sys.stderr.isatty(),  # started interactively
         strict=strict,
-        left_out=reading.left_out,
+        ignored_errors=loaded.ignored_errors,
         config_id=config_id,
-        notes=passed_over(state_dir),
+        notes=fallback_warnings(state_dir),
     )
-    hand_over(Start(options, reading.configuration, texts=reading.texts))
+    send_to_daemon(Start(options, loaded.configuration, texts=loaded.texts))

@@ -1,34 +1,361 @@
-"""``relevo status``: its options. ``quick.status`` does the work."""
+"""``relevo status``: the node's health, followed by the state of all instances and services.
+
+::
+
+    1 problem: 1 warning
+    WARNING TCP 192.0.2.80:80 is degraded: …
+      relevo explain 192.0.2.80:80
+
+    Relevo 0.2.0 [lb1] pid 812, up 1 min 40 s, /etc/keepalived/keepalived.conf
+
+    VI_1: MASTER for 1 min 0 s (last transition: started)
+      eth0 vrid 51 VRRPv2 priority 150 advert_int 1 s; local address 192.0.2.1
+    …
+
+This text is for people and may change. Programs should use ``--json`` and the exit status.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import sys
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Final
 
 import click
+from msgspec.structs import replace
 
+from relevo.api import schema
+from relevo.api.client import request_daemon
 from relevo.cli import completion
+from relevo.cli.colours import state_text
+from relevo.cli.nagios_plugin import exit_unknown, report
 from relevo.cli.options import run_dir_option
-from relevo.cli.quick.status import status as show
+from relevo.cli.output import echo, json_of
+from relevo.cli.status_summary import EXIT_STATUS, MAX_PROBLEMS, health_lines, summary_lines
+from relevo.errors import ControlError
+from relevo.host.files.run_dir import directory_of_daemon
+from relevo.model.process import process_label
+from relevo.model.service_table import ShieldState
+from relevo.observe.drop_reasons import DESCRIPTIONS
+from relevo.observe.explain import MAX_LISTED, explain, format_duration, remarks, state_of_server
+from relevo.observe.health import health_of
+from relevo.observe.plan_text import pluralise
+from relevo.observe.service_names import all_names, similar, title
+from relevo.observe.snapshot import (
+    BalancerSnapshot,
+    BgpSnapshot,
+    CheckSnapshot,
+    InstanceSnapshot,
+    ServerSnapshot,
+    ServiceSnapshot,
+    Snapshot,
+    SourceSnapshot,
+    TrackerSnapshot,
+)
+from relevo.observe.snapshot_filter import select
+
+CHECK_DELAY_THRESHOLD_S: Final = 0.1
+"""Health check start delay, in seconds, above which a line is printed."""
+MIN_RANGE: Final = 4
+"""Minimum number of consecutive ports of a group that are shown as one service."""
+NO_PREEMPT_REASONS: Final = {
+    "nopreempt": "nopreempt",
+    "handed_over": "planned failover; clear it with relevo failover --back",
+    "data_plane": "the data plane is not ready",
+    "connections": "connections are not in sync with the master",
+    "preempt_delay": "preempt_delay",
+}
+"""Reasons why a backup does not preempt a lower-priority master, by ``InstanceSnapshot.waiting``."""
 
 
 @click.command()
-@click.option("-j", "--json", "as_json", is_flag=True, help="The whole snapshot as JSON.")
-@click.option("-L", "--listing", is_flag=True, help="The table of services as ipvsadm -L -n prints it.")
-@click.option("-p", "--problems", is_flag=True, help="Only what is wrong.")
-@click.option("-a", "--all", "everything", is_flag=True, help="Everything, also where it does not fit the terminal.")
-@click.option(
-    "--plugin", is_flag=True, help="For Nagios, Icinga and their kin: a line with performance data, and their statuses."
-)
-@click.argument("name", nargs=-1, shell_complete=completion.everything)
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the full snapshot as JSON.")
+@click.option("-L", "--listing", is_flag=True, help="Print the virtual server table in the format of ipvsadm -L -n.")
+@click.option("-p", "--problems", is_flag=True, help="Show only the problems.")
+@click.option("-a", "--all", "everything", is_flag=True, help="Show all details, even if they do not fit in the terminal.")
+@click.option("--plugin", is_flag=True, help="Act as a Nagios or Icinga plugin, with performance data and plugin exit statuses.")
+@click.argument("name", nargs=-1, shell_complete=completion.any_name)
 @run_dir_option
-def status(name: tuple[str, ...], **options: Any) -> None:
-    """Say whether all is well, then show every VRRP instance with its state, and every service with its servers.
+def status(
+    name: tuple[str, ...],
+    *,
+    as_json: bool,
+    listing: bool,
+    problems: bool,
+    everything: bool,
+    plugin: bool,
+    run_dir: str | None,
+) -> None:
+    """Show the node's health, VRRP instances and servers.
 
-    NAME is that of an instance, a virtual server or a real server, or a part of it: only that is shown.
+    With NAME, which is all or part of the name of a VRRP instance, virtual server or real server, show only the matching objects.
 
-    Exit 0 if all is well, 3 with warnings, 4 when clients feel it, and 1 if the daemon does not answer, or has nothing of that
-    name. With --json or --listing exit 0 whenever it answers.
+    Exit 0 if all is well, 3 on warnings, 4 on critical problems that affect clients, and 1 if the daemon does not respond or NAME
+    is unknown. With --json or --listing, exit 0 whenever the daemon responds; use --json for a liveness probe.
 
-    With --plugin exit 0 if all is well, 1 with warnings, 2 when clients feel it, and 3 whenever that is not known.
+    With --plugin, exit 0 for OK, 1 for WARNING, 2 for CRITICAL and 3 for UNKNOWN.
     """
-    show(*name, **options)
+    subject = " ".join(name) if name else None  # names such as "mark 7" and "TCP 192.0.2.80:80" are usually not quoted
+    if plugin:
+        if as_json or listing:
+            exit_unknown("--plugin cannot be combined with --json or --listing")
+        report(lambda: _selected(request_daemon(run_dir, schema.Status()), subject))
+    if listing:
+        from relevo.compat.ipvsadm.program import listing_of  # imports netlink, subprocess and the data planes
+
+        echo(listing_of(directory_of_daemon(run_dir)), nl=False)
+        return
+    whole = request_daemon(run_dir, schema.Status())
+    snapshot = _selected(whole, subject)
+    if as_json:
+        echo(json_of(snapshot))
+        return  # --json always exits 0; the caller evaluates the health fields
+    health = health_of(snapshot)
+    lines = health_lines(health, snapshot.taken_at, None if problems else MAX_PROBLEMS)
+    if name and not health.problems and (others := len(health_of(whole).problems)):
+        lines = [f"no problems with {subject}, but {others} elsewhere; see relevo status --problems"]
+    if not problems:
+        details = _node_lines(snapshot, len(lines), everything) if subject is None else _subject_lines(snapshot, subject)
+        lines += ["", *details] if details and details[0] else details  # exactly one blank line; the details may begin with one
+    echo("\n".join(lines), styled=True)
+    sys.exit(EXIT_STATUS[health.level])
+
+
+def _selected(snapshot: Snapshot, subject: str | None) -> Snapshot:
+    selected = snapshot if subject is None else select(snapshot, subject)
+    if selected is None:
+        near = similar(str(subject), all_names(snapshot))
+        raise ControlError(f"no instance or server matches '{subject}'", hint=f"did you mean {', '.join(near)}?" if near else "")
+    return selected
+
+
+def _node_lines(snapshot: Snapshot, health_height: int, everything: bool) -> list[str]:
+    """Format the whole node, or only a summary if the health lines would scroll out of the terminal."""
+    lines = _daemon_lines(snapshot) + _state_lines(snapshot)
+    if everything or not sys.stdout.isatty():
+        return lines
+    from shutil import get_terminal_size  # shutil imports three compression libraries
+
+    free_lines = get_terminal_size().lines - health_height - 2  # a blank line, and the shell's prompt
+    return lines if len(lines) <= free_lines else summary_lines(snapshot)
+
+
+def _subject_lines(snapshot: Snapshot, subject: str) -> list[str]:
+    """Format a selection. Objects without status lines, such as a peer, get the lines of ``relevo explain``."""
+    if lines := _state_lines(snapshot):
+        return lines
+    return [f"{heading}: {sentence}" for heading, sentences in explain(snapshot, subject) for sentence in sentences]
+
+
+def _daemon_lines(snapshot: Snapshot) -> list[str]:
+    now = snapshot.taken_at
+    lines = [
+        f"Relevo {snapshot.version} [{snapshot.router_id}] pid {snapshot.pid}, "
+        f"up {format_duration(now - snapshot.started_at)}, {snapshot.file}"
+    ]
+    if snapshot.reload_error:
+        lines.append(f"  last reload rejected: {snapshot.reload_error}")
+    for worker in snapshot.workers:
+        if not worker.answered:
+            lines.append(f"  {process_label(worker.role)} (pid {worker.pid}) is not responding")
+        elif worker.restarts:
+            ago = format_duration(now - worker.since_at)
+            lines.append(f"  {process_label(worker.role)} was restarted {worker.restarts} times, last {ago} ago")
+    if snapshot.mail.waiting or snapshot.mail.last_error:
+        lines.append(f"  {snapshot.mail.waiting} emails queued: {snapshot.mail.last_error}")
+    if snapshot.webhook.waiting or snapshot.webhook.last_error:
+        lines.append(f"  {snapshot.webhook.waiting} webhook alerts queued: {snapshot.webhook.last_error}")
+    return lines
+
+
+def _state_lines(snapshot: Snapshot) -> list[str]:
+    """Format the instances, routes, sources and services, each with a blank line before it."""
+    now = snapshot.taken_at
+    lines: list[str] = []
+    for instance in snapshot.director.instances:
+        lines += ["", *_instance_lines(instance, now)]
+    for group in snapshot.director.groups:
+        lines.append(f"group {group.name}: {state_text(group.state)} ({' '.join(group.members)})")
+    for session in snapshot.director.sessions:
+        since = f"{state_text(session.state)} for {format_duration(now - session.since_at)}: {session.reason}"
+        lines.append(f"bfd {session.name}: {session.neighbour} {since}; detection time {session.detection_s:.3g} s")
+    lines += [*_bgp_lines(snapshot.bgp, now), *_source_lines(snapshot.sources, now)]
+    if snapshot.balancer.services and snapshot.balancer.plane:
+        lines += _plane_lines(snapshot.balancer)
+    for service, last_port in _ranges(snapshot.balancer.services):
+        lines += ["", *_service_lines(service, last_port, now)]
+    if others := snapshot.balancer.other_services:
+        more = f" and {len(others) - MAX_LISTED} more" if len(others) > MAX_LISTED else ""
+        lines += ["", f"{', '.join(others[:MAX_LISTED])}{more}: in the data plane but not configured; see relevo ipvsadm -L -n"]
+    return lines
+
+
+def _instance_lines(instance: InstanceSnapshot, now: float) -> list[str]:
+    if instance.state == "MASTER":
+        master = f"local address {instance.own_address}"
+    elif instance.master_address:
+        mac = f", {instance.master_hardware_address}" if instance.master_hardware_address else ""
+        master = f"master is {instance.master_address} (priority {instance.master_priority}{mac})"
+    else:
+        master = "no master known yet"
+    lines = [
+        f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
+        f"transition: {instance.reason})",
+        f"  {instance.interface or '-'} vrid {instance.virtual_router_id} VRRPv{instance.version} priority {instance.priority}"
+        f" advert_int {instance.advert_interval_s:g} s; {master}",
+        f"  VIPs {' '.join(instance.addresses) or '-'}; "
+        f"adverts sent {instance.adverts_sent}, received {instance.adverts_received}",
+    ]
+    if instance.took_over_at is not None and instance.took_over != instance.why:
+        lines.append(f"  last takeover {format_duration(now - instance.took_over_at)} ago: {instance.took_over}")
+    lines += _tracker_lines(instance)
+    if instance.waiting:
+        lines.append(f"  not preempting: {NO_PREEMPT_REASONS.get(instance.waiting, instance.waiting)}")
+    if instance.refused:
+        lines.append("  adverts dropped: " + ", ".join(f"{count} {reason}" for reason, count in instance.refused.items()))
+    return lines
+
+
+def _tracker_lines(instance: InstanceSnapshot) -> list[str]:
+    """Format the effective priority as a sum, and each tracker."""
+    parts = [f"{tracker.contribution:+d} {tracker.name}" for tracker in instance.trackers if tracker.contribution]
+    lines = [f"  priority {instance.priority} = {' '.join([str(instance.base_priority), *parts])}"] if parts else []
+    if instance.is_last_resort:
+        lines = [f"  priority {instance.priority} instead of {instance.base_priority} because of a local failure"]
+    for tracker in instance.trackers:
+        weight = f" weight {tracker.weight}" if tracker.weight else ""
+        reverse = " reverse" if tracker.reverse else ""
+        state = _tracker_state(tracker) + (": FAULT" if tracker.fault else "")
+        lines.append(f"  track_{tracker.kind} {tracker.name}{weight}{reverse}: {state}")
+    return lines
+
+
+def _tracker_state(tracker: TrackerSnapshot) -> str:
+    if tracker.value is None:
+        return "unknown, ignored"
+    if tracker.kind == "file":
+        return f"value {tracker.value}"
+    return "up" if tracker.value else "down"
+
+
+def _bgp_lines(bgp: BgpSnapshot, now: float) -> list[str]:
+    if not bgp.routes:
+        return []
+    connected = sum(bgp.neighbours.values())
+    lines = ["", f"bgp via {bgp.daemon}: {connected} of {len(bgp.neighbours)} neighbours connected"]
+    if bgp.error:
+        lines.append(f"  {bgp.error}")
+    for route in bgp.routes:
+        state = state_text("ANNOUNCED" if route.announced else "WITHHELD")
+        detail = f"to {' '.join(route.neighbours) or 'no neighbour yet'}" if route.announced else route.detail
+        lines.append(f"  {route.prefix}: {state} for {format_duration(now - route.since_at)}: {detail}")
+    return lines
+
+
+def _source_lines(sources: Iterable[SourceSnapshot], now: float) -> Iterator[str]:
+    for source in sources:
+        since = f", unchanged for {format_duration(now - source.changed_at)}" if source.changed_at is not None else ""
+        problem = f"; {source.problem}" if source.problem else ""
+        yield f"{source.service}: {source.servers} servers from {source.source}{since}{problem}"
+
+
+def _plane_lines(balancer: BalancerSnapshot) -> list[str]:
+    lines = ["", f"data plane {balancer.plane} ({balancer.plane_reason})"]
+    if balancer.plane_error:
+        lines.append(f"  {balancer.plane_error}")
+    if balancer.check_lateness_s > CHECK_DELAY_THRESHOLD_S:
+        lines.append(f"  health checks start up to {balancer.check_lateness_s:.1f} s late: this host is overloaded")
+    lines += [f"  {attachment}" for attachment in balancer.plane_attachments]
+    lines += [f"  unavailable on this host: {message}" for message in balancer.plane_lacks]
+    if balancer.denied or balancer.allowed:
+        lines.append(f"  access: {balancer.denied} prefixes denied, {balancer.allowed} always allowed")
+    # Packets passed to the kernel are not lost, and most of them are unrelated to load balancing.
+    for reason, count in balancer.packets.items():
+        if not reason.startswith("pass_"):
+            description = f" ({DESCRIPTIONS[reason]})" if reason in DESCRIPTIONS else ""
+            lines.append(f"  {reason}: {pluralise(count, 'packet')}{description}")
+    return lines
+
+
+def _ranges(services: Iterable[ServiceSnapshot]) -> Iterator[tuple[ServiceSnapshot, int]]:
+    """Yield each service with its last port. Consecutive ports of a group with identical state are merged into one service."""
+    for _, numbered in groupby(enumerate(services), lambda pair: _range_key(*pair)):
+        run = [service for _, service in numbered]
+        if len(run) < MIN_RANGE:
+            yield from ((service, service.port) for service in run)
+        else:
+            by_server = zip(*(service.servers for service in run), strict=True)
+            yield replace(run[0], servers=tuple(map(_summed, by_server))), run[-1].port
+
+
+def _summed(ports: tuple[ServerSnapshot, ...]) -> ServerSnapshot:
+    """Return one real server with the connections of all ports of a range."""
+    first, last = ports[0], ports[-1]
+    active, total = sum(server.active for server in ports), sum(server.connections for server in ports)
+    return replace(first, port=first.port if first.port == last.port else 0, active=active, connections=total)
+
+
+def _range_key(index: int, service: ServiceSnapshot) -> tuple[object, ...]:
+    """Return the key shared by the services of a range. Port minus index is constant while the ports are consecutive."""
+    servers = [(server.address, server.in_plane, server.weight) for server in service.servers]
+    return service.name, service.address, service.port - index, service.listening, service.shield, servers
+
+
+def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list[str]:
+    persistent = f" persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
+    group = f" [{service.group}]" if service.group else ""
+    further = f"-{last_port}" if last_port != service.port else ""
+    head = f"{title(service)}{further}{group} {service.scheduler}{persistent}: "
+    without_quorum = "SORRY SERVER" if service.uses_sorry_server else "DOWN"
+    state = "UP" if service.up else without_quorum
+    servers = f"{sum(server.up for server in service.real_servers)}/{len(service.real_servers)} servers up"
+    head += f"{state_text(state)} for {format_duration(now - service.since_at)}, {servers}"
+    head += f" (weight {service.live_weight}, quorum {service.quorum})"
+    lines = [head]
+    if service.waits:
+        lines.append("  not accepting connections yet: waiting for the first health check results")
+    if service.listening:
+        lines.append(f"  not listening: {service.listening}")
+    if service.shield is not None:
+        lines += _flood_protection_lines(service.shield, now)
+    lines.append(f"  {'server':<24} {'state':<6} {'weight':>6} {'active':>7} {'total':>9}  last check")
+    return lines + [_server_line(server, now) for server in service.servers]
+
+
+def _flood_protection_lines(protection: ShieldState, now: float) -> Iterator[str]:
+    if protection.above is not None:
+        counts = (
+            f"{protection.strangers_per_s} SYNs/s from unverified clients; {protection.asked} challenged, "
+            f"{protection.proven} verified"
+        )
+        if protection.since_at is None:
+            yield f"  SYN challenge inactive (threshold {protection.above} SYNs/s): {counts}"
+        else:
+            yield f"  SYN challenge {state_text('ACTIVE')} for {format_duration(now - protection.since_at)}: {counts}"
+    if protection.refused_at is not None:
+        refused = f"{protection.refused} connections refused, the last one {format_duration(now - protection.refused_at)} ago"
+        offenders = ", ".join(f"{offender.source} {offender.refused}" for offender in protection.offenders)
+        yield f"  per-source limits: {refused}" + (f": {offenders}" if offenders else "")
+
+
+def _server_line(server: ServerSnapshot, now: float) -> str:
+    state = state_of_server(server)
+    padded = state_text(state) + " " * (6 - len(state))  # padded manually: a format width would count the colour codes
+    notes = [str(remark) for remark in remarks(server, now)]
+    if server.order:
+        notes.append(f"configured weight {server.declared_weight}")
+    if server.grows:
+        notes.append("slow start")
+    if server.kept:
+        notes.append("failing, but kept in service because too many servers are failing")
+    notes += [_check_text(check, now) for check in server.checks] or ["none"]
+    return f"  {server.endpoint:<24} {padded} {server.weight:>6} {server.active:>7} {server.connections:>9}  {'; '.join(notes)}"
+
+
+def _check_text(check: CheckSnapshot, now: float) -> str:
+    if check.cannot_run:
+        return f"{check.kind} {check.last_result}"
+    if check.last_at is None:
+        return f"{check.kind} not run yet"
+    return f"{check.kind} {check.last_result}, {format_duration(now - check.last_at)} ago"

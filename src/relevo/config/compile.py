@@ -3,8 +3,8 @@
 ::
 
     compiled = compile_text(path.read_text(), "relevo.conf")
-    for finding in compiled.findings.in_order():
-        print(render(finding, compiled.sources))
+    for diagnostic in compiled.diagnostics.in_order():
+        print(render(diagnostic, compiled.sources))
     start(compiled.configuration)
 """
 
@@ -16,34 +16,34 @@ from contextlib import contextmanager
 
 import msgspec
 
-from relevo.config.assembly import configuration
-from relevo.config.language.cursor import Cursor
-from relevo.config.language.fields import Fields
-from relevo.config.language.reading import evaluate, grammar_of
-from relevo.config.root import ROOT
-from relevo.config.text.definitions import NOWHERE, Surroundings
-from relevo.config.text.diagnostics import Findings
+from relevo.config.build_model import configuration
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.block_values import Fields
+from relevo.config.language.evaluate import evaluate, grammar_of
+from relevo.config.root_block import ROOT
+from relevo.config.text.diagnostics import Diagnostics
 from relevo.config.text.includes import Reader
-from relevo.config.text.place import Places
-from relevo.config.text.source import Line
-from relevo.config.text.tree import Statement, parse
+from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
+from relevo.config.text.parse_tree import Statement, parse
+from relevo.config.text.position import PositionIndex
+from relevo.config.text.tokenizer import Line
 from relevo.model import Configuration
 
 
 class Compiled(msgspec.Struct, frozen=True):
-    """The model of a configuration, and its findings.
+    """The model of a configuration, and its diagnostics.
 
     ``tree`` holds the evaluated blocks only to keep them alive: freeing them takes a while, and a command exits before that.
     """
 
     configuration: Configuration
-    findings: Findings
+    diagnostics: Diagnostics
     tree: Fields
 
     @property
     def sources(self) -> dict[str, list[str]]:
-        """Return the lines of every file, for displaying the findings."""
-        return self.findings.sources
+        """The lines of every file, for displaying the diagnostics."""
+        return self.diagnostics.sources
 
 
 def compile_text(
@@ -51,30 +51,30 @@ def compile_text(
     file: str,
     reader: Reader = lambda pattern, including: [],
     *,
-    places: Places | None = None,
-    surroundings: Surroundings = NOWHERE,
+    positions: PositionIndex | None = None,
+    environment: HostEnvironment = EMPTY_ENVIRONMENT,
 ) -> Compiled:
-    """Compile ``text``, known as ``file`` in findings. It never raises: what cannot be used is left out and reported.
+    """Compile ``text``; ``file`` is its name in diagnostics. Never raises: invalid parts are reported and ignored.
 
-    ``places`` gets the positions of all declarations; ``surroundings`` is what the file can ask about the machine.
+    ``positions`` receives the positions of all declarations. ``environment`` provides the host information that the file may use.
     """
-    with _without_collector():
-        findings = Findings()
-        tree = parse(text, file, reader, findings, surroundings, lambda: grammar_of(ROOT))
+    with _gc_paused():
+        diagnostics = Diagnostics()
+        tree = parse(text, file, reader, diagnostics, environment, lambda: grammar_of(ROOT))
         first = tree.sources[file][0]
         top = Statement("", [], Line(file, 1, first), 0)
         top.block = tree.statements
-        root = Fields(Cursor(top, findings), ROOT)
+        root = Fields(Cursor(top, diagnostics), ROOT)
         evaluate(tree.statements, root)
-        model = configuration(root, places or Places(), surroundings)
-        findings.count_the_rest()
-        findings.hide_secrets()
-    return Compiled(model, findings, root)
+        model = configuration(root, positions or PositionIndex(), environment)
+        diagnostics.summarise_omitted()
+        diagnostics.hide_secrets()
+    return Compiled(model, diagnostics, root)
 
 
 @contextmanager
-def _without_collector() -> Iterator[None]:
-    """Pause the garbage collector: what the compiler makes has no cycles, and walking it is a third of the time."""
+def _gc_paused() -> Iterator[None]:
+    """Pause the garbage collector: the compiler creates no cycles, and collection would take a third of the time."""
     enabled = gc.isenabled()
     gc.disable()
     try:

@@ -1,4 +1,4 @@
-"""The lab's client: asks which server answers, holds connections, and measures gaps."""
+"""The lab's client: identifies the server that answers, keeps connections open, and measures service interruptions."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from itertools import pairwise
 
 import msgspec
 
-from relevo.lab.stages import Stage
-from relevo.lab.topology import Host, kind_of
+from relevo.lab.backends import Backend
+from relevo.lab.topology import Host, service_kind
 from relevo.model import Endpoint, Protocol
 
 TIMEOUT_S = 2.0
 PROBE_S = 0.005
-"""Seconds between two probes: the resolution with which gaps are measured."""
-HOLDING = 1000
-"""Number of the first client that holds a connection."""
-PROBING = range(2000, 5000)
-"""Numbers of the clients that probe, in turn."""
+"""Seconds between two probes, which is the resolution of the measured interruptions."""
+FIRST_LONG_LIVED_CLIENT = 1000
+"""Number of the first client that keeps a connection open."""
+PROBE_CLIENTS = range(2000, 5000)
+"""Numbers of the clients that send probes, used in rotation."""
 _BIND_ADDRESS_NO_PORT = 24
 """ip(7): the port is chosen by connect(2), so that connections to several services may share one."""
 _NO_LINGER = struct.pack("ii", 1, 0)
@@ -33,53 +33,54 @@ _REQUEST = b"GET / HTTP/1.1\r\nHost: lab\r\nConnection: %s\r\n\r\n"
 
 
 class Client:
-    """Opens connections on the client's machine; ``number`` chooses one of its source addresses.
+    """Opens connections from the client host; ``number`` selects one of its source addresses.
 
-    With ``abrupt`` it resets a connection after the answer, so that no closing connection keeps a persistence template.
+    With ``reset_on_close``, a connection is reset after the response, so that closing connections do not pin a persistence
+    template.
     """
 
-    def __init__(self, stage: Stage, host: Host, *, abrupt: bool = False) -> None:
-        self._stage = stage
+    def __init__(self, backend: Backend, host: Host, *, reset_on_close: bool = False) -> None:
+        self._backend = backend
         self._host = host
-        self._abrupt = abrupt
+        self._reset_on_close = reset_on_close
 
     def open(self, number: int = 0) -> socket.socket:
         """Return a TCP socket bound to a client address."""
-        with self._stage.inside(self._host):
+        with self._backend.inside(self._host):
             sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
-        sock.bind((self._stage.client_address(number), 0))
+        sock.bind((self._backend.client_address(number), 0))
         sock.settimeout(TIMEOUT_S)
         return sock
 
-    def who(self, service: Endpoint, number: int = 0) -> str:
-        """Connect to a service and return the name of the server that answers, empty when none does."""
+    def identify_server(self, service: Endpoint, number: int = 0) -> str:
+        """Connect to a service and return the name of the server that answers, or an empty string on failure."""
         with self.open(number) as sock:
-            if self._abrupt:
+            if self._reset_on_close:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
             try:
                 sock.connect((service.address, service.port))
-                return greet(sock, service)
+                return read_server_name(sock, service)
             except OSError:
                 return ""
 
-    def hold(self, service: Endpoint, count: int) -> list[socket.socket]:
-        """Open connections and return those that have been answered once; they stay open."""
-        held = []
-        for number in range(HOLDING, HOLDING + count):
+    def open_connections(self, service: Endpoint, count: int) -> list[socket.socket]:
+        """Open ``count`` connections and return those that received a response. They stay open."""
+        connections = []
+        for number in range(FIRST_LONG_LIVED_CLIENT, FIRST_LONG_LIVED_CLIENT + count):
             sock = self.open(number)
             with contextlib.suppress(OSError):
                 sock.connect((service.address, service.port))
-                if greet(sock, service, close=False):
-                    held.append(sock)
-            if sock not in held:
+                if read_server_name(sock, service, close=False):
+                    connections.append(sock)
+            if sock not in connections:
                 sock.close()
-        return held
+        return connections
 
 
-def greet(sock: socket.socket, service: Endpoint, *, close: bool = True) -> str:
+def read_server_name(sock: socket.socket, service: Endpoint, *, close: bool = True) -> str:
     """Return the name of the server at the other end of an open connection."""
-    if kind_of(service.port, Protocol.TCP) == "smtp":
+    if service_kind(service.port, Protocol.TCP) == "smtp":
         with sock.makefile("rb") as lines:
             words = lines.readline(512).decode("ascii", "replace").split()
         return words[1] if len(words) > 1 and words[0] == "220" else ""
@@ -93,54 +94,52 @@ def greet(sock: socket.socket, service: Endpoint, *, close: bool = True) -> str:
 
 
 def still_alive(sock: socket.socket, service: Endpoint) -> bool:
-    """Whether a held connection still answers."""
     try:
-        if kind_of(service.port, Protocol.TCP) == "smtp":
+        if service_kind(service.port, Protocol.TCP) == "smtp":
             sock.sendall(b"NOOP\r\n")
             return bool(sock.recv(512))
-        return bool(greet(sock, service, close=False))
+        return bool(read_server_name(sock, service, close=False))
     except OSError:
         return False
 
 
-class Probes(msgspec.Struct):
-    """Results of a prober: times of answers, number of probes, and how many were refused, reset or never answered."""
+class ProbeResults(msgspec.Struct):
+    """Results of a prober: response times, the number of probes sent, and the number that were refused, reset or timed out."""
 
     interval_s: float
-    begun_at: float = 0.0
+    started_at: float = 0.0
     ended_at: float = 0.0
-    answers: list[float] = []
+    responses: list[float] = []
     sent: int = 0
     failed: int = 0
 
     def longest_gap_s(self) -> float:
-        """Longest time without an answer, after the last one too: a service that never comes back has a gap as well."""
-        return max(later - earlier for earlier, later in pairwise((self.begun_at, *self.answers, self.ended_at)))
+        """Return the longest time without a response, including that after the last one: the service may never recover."""
+        return max(later - earlier for earlier, later in pairwise((self.started_at, *self.responses, self.ended_at)))
 
 
 _PROBE_TIMEOUT_S = 1.0
-Waiting = dict[int, tuple[socket.socket, float]]
-"""Connections without an answer yet, by descriptor, and when they were begun."""
+PendingProbes = dict[int, tuple[socket.socket, float]]
+"""Pending connections and their start times, by file descriptor."""
 
 
 class Prober:
-    """Opens a connection every ``interval_s``, each from its own client address, and records when the service answered.
+    """Opens a connection every ``interval_s``, each from a different client address, and records when the service responds.
 
-    Probes do not wait for each other: a probe that is lost in a gap does not delay the first answer after it.
+    Probes run concurrently, so a probe that is lost during an outage does not delay the first response after it.
     """
 
     def __init__(self, client: Client, service: Endpoint, interval_s: float) -> None:
         self._client = client
         self._service = service
-        self._http = kind_of(service.port, Protocol.TCP) == "http"
-        self.probes = Probes(interval_s)
+        self._http = service_kind(service.port, Protocol.TCP) == "http"
+        self.probes = ProbeResults(interval_s)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="prober", daemon=True)
 
     @contextlib.contextmanager
-    def running(self) -> Iterator[Probes]:
-        """Probe while the context lasts."""
-        self.probes.begun_at = time.monotonic()
+    def running(self) -> Iterator[ProbeResults]:
+        self.probes.started_at = time.monotonic()
         self._thread.start()
         try:
             yield self.probes
@@ -150,29 +149,29 @@ class Prober:
             self._thread.join()
 
     def _run(self) -> None:
-        """Body of the prober's thread. It enters the client's network namespace alone: each thread has its own (setns(2))."""
+        """Run the probe loop. Only this thread enters the client's network namespace, as setns(2) applies per thread."""
         poll = select.epoll()
-        waiting: Waiting = {}
+        waiting: PendingProbes = {}
         due = time.monotonic()
         while not self._stop.is_set():
             now = time.monotonic()
             if now >= due:
-                due = max(due + self.probes.interval_s, now)  # after a pause of this process, probes are not sent in a heap
-                sock = self._client.open(PROBING[self.probes.sent % len(PROBING)])
+                due = max(due + self.probes.interval_s, now)  # avoid a burst of probes after this process was stalled
+                sock = self._client.open(PROBE_CLIENTS[self.probes.sent % len(PROBE_CLIENTS)])
                 sock.setblocking(False)
                 self.probes.sent += 1
                 sock.connect_ex((self._service.address, self._service.port))
                 waiting[sock.fileno()] = (sock, now)
-                poll.register(sock.fileno(), select.EPOLLOUT if self._http else select.EPOLLIN)  # a mail server speaks first
+                poll.register(sock.fileno(), select.EPOLLOUT if self._http else select.EPOLLIN)  # in SMTP the server sends first
             for descriptor, mask in poll.poll(max(0.0, due - time.monotonic())):
                 self._on_event(poll, waiting, descriptor, mask)
-            for descriptor in [number for number, (_, begun) in waiting.items() if begun + _PROBE_TIMEOUT_S < now]:
+            for descriptor in [number for number, (_, started) in waiting.items() if started + _PROBE_TIMEOUT_S < now]:
                 self._end(poll, waiting, descriptor, failed=True)
-        for descriptor in list(waiting):  # they had no time to answer, and count as neither
+        for descriptor in list(waiting):  # still pending: neither answered nor failed
             self._end(poll, waiting, descriptor, failed=False)
         poll.close()
 
-    def _on_event(self, poll: select.epoll, waiting: Waiting, descriptor: int, mask: int) -> None:
+    def _on_event(self, poll: select.epoll, waiting: PendingProbes, descriptor: int, mask: int) -> None:
         sock, _ = waiting[descriptor]
         try:
             if mask & select.EPOLLOUT and not mask & (select.EPOLLERR | select.EPOLLHUP):
@@ -183,10 +182,10 @@ class Prober:
         except OSError:
             answered = False
         if answered:
-            self.probes.answers.append(time.monotonic())
+            self.probes.responses.append(time.monotonic())
         self._end(poll, waiting, descriptor, failed=not answered)
 
-    def _end(self, poll: select.epoll, waiting: Waiting, descriptor: int, *, failed: bool) -> None:
+    def _end(self, poll: select.epoll, waiting: PendingProbes, descriptor: int, *, failed: bool) -> None:
         sock, _ = waiting.pop(descriptor)
         poll.unregister(descriptor)
         sock.close()

@@ -1,4 +1,4 @@
-"""The dashboards of a cluster's directors, from this machine: the directors may be in namespaces, which no browser can reach."""
+"""Makes the directors' dashboards reachable from the local host, as a browser cannot connect into their namespaces."""
 
 from __future__ import annotations
 
@@ -9,29 +9,29 @@ import time
 from functools import partial
 from typing import Final
 
-from relevo.lab.stages import LOCALHOST, Stage
+from relevo.lab.backends import LOCALHOST, Backend
 from relevo.lab.topology import Host
 from relevo.model.web import DEFAULT_PORT
 
 READ_SIZE: Final = 1 << 16
-START_S: Final = 10.0
-"""Seconds for which a browser waits for a director that is starting."""
+START_TIMEOUT_S: Final = 10.0
+"""Seconds for which a browser's connection waits for a director that is still starting."""
 
 
-def block(stage: Stage, director: Host) -> str:
-    """Return the ``web`` block for a director: it listens where only its own machine can ask."""
-    return f"\nweb {{\n    listen {_address(stage, director)}\n}}\n"
+def web_block(backend: Backend, director: Host) -> str:
+    """Return the ``web`` block for a director. It listens on an address that only the director's own host can reach."""
+    return f"\nweb {{\n    listen {_address(backend, director)}\n}}\n"
 
 
-def _address(stage: Stage, director: Host) -> str:
-    return director.address if stage.name == "loopback" else LOCALHOST
+def _address(backend: Backend, director: Host) -> str:
+    return director.address if backend.name == "loopback" else LOCALHOST
 
 
 class Dashboards:
-    """Relays connections from ports of this machine to the directors; ``addresses`` are what a browser opens, by director."""
+    """Relays connections from local ports to the directors. ``addresses`` maps each director's name to its dashboard URL."""
 
-    def __init__(self, stage: Stage, directors: list[Host]) -> None:
-        self._stage = stage
+    def __init__(self, backend: Backend, directors: list[Host]) -> None:
+        self._backend = backend
         self.addresses: dict[str, str] = {}
         self._listeners: list[tuple[socket.socket, Host]] = []
         for director in directors:
@@ -42,7 +42,7 @@ class Dashboards:
 
     @staticmethod
     def _listen() -> socket.socket:
-        """Listen at the first free port from the usual one on."""
+        """Listen on the first free port, starting at the default port."""
         for port in range(DEFAULT_PORT, DEFAULT_PORT + 100):
             try:
                 return socket.create_server((LOCALHOST, port))
@@ -65,18 +65,18 @@ class Dashboards:
             writer.close()
 
     async def _connect(self, director: Host) -> socket.socket:
-        """Connect to a director's dashboard, which may still be starting; ``OSError`` if it does not come."""
-        ends = time.monotonic() + START_S
+        """Connect to a director's dashboard, which may still be starting; raise ``OSError`` on timeout."""
+        deadline = time.monotonic() + START_TIMEOUT_S
         while True:
-            with self._stage.inside(director):  # the socket stays there, and this thread comes back
+            with self._backend.inside(director):  # the socket stays in the namespace after this thread leaves it
                 sock = socket.socket()
             sock.setblocking(False)
             try:
-                await asyncio.get_running_loop().sock_connect(sock, (_address(self._stage, director), DEFAULT_PORT))
+                await asyncio.get_running_loop().sock_connect(sock, (_address(self._backend, director), DEFAULT_PORT))
                 return sock
             except OSError:
                 sock.close()
-                if time.monotonic() > ends:
+                if time.monotonic() > deadline:
                     raise
             await asyncio.sleep(0.1)
 

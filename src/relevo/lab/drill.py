@@ -1,10 +1,10 @@
-"""The drill: an administrator's checks of a cluster, each with what was measured.
+"""The drill: an acceptance test of a cluster, with a measurement for each step.
 
     for outcome in Drill(cluster, report).run():
-        print(outcome.name, outcome.measured)        "web: a server stops", "web-4 removed after 3.1 s; 2 of 190 requests failed"
+        print(outcome.name, outcome.measured)    # "web: stop one real server", "web-4 removed after 3.1 s; …"
 
-This module has the order of the steps; the steps themselves are in ``relevo.lab.steps``. They take every expectation from the
-configuration files, so that the drill works on any cluster that the lab can build.
+This module defines the order of the steps, which are implemented in ``relevo.lab.steps``. They derive every expectation from
+the configuration files, so the drill works on any cluster that the lab can build.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ import msgspec
 
 from relevo.errors import ControlError
 from relevo.lab.cluster import Cluster
-from relevo.lab.steps.balance import BalanceSteps
-from relevo.lab.steps.context import Context, Detailed, Step, StepFailed
+from relevo.lab.steps.context import Context, DetailedResult, Step, StepFailed
+from relevo.lab.steps.ecmp import EcmpSteps
 from relevo.lab.steps.failover import FailoverSteps
-from relevo.lab.steps.outages import OutageSteps
-from relevo.lab.steps.records import RecordSteps
-from relevo.lab.steps.spread import SpreadSteps
+from relevo.lab.steps.scheduling import BalanceSteps
+from relevo.lab.steps.server_failures import ServerFailureSteps
 from relevo.lab.steps.start import StartSteps
+from relevo.lab.steps.verify_mail_and_logs import MailAndLogSteps
 
 
-class Outcome(msgspec.Struct, frozen=True):
-    """What a step found; ``measured`` is a line, ``detail`` may have several."""
+class StepResult(msgspec.Struct, frozen=True):
+    """The result of a step. ``measured`` is one line; ``detail`` may have several."""
 
     name: str
     passed: bool
@@ -36,41 +36,41 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class Drill:
-    """Runs the steps on a cluster that is not started yet. ``report`` receives a line of progress now and then."""
+    """Runs the steps on a cluster that has not been started yet. ``report`` is called with progress messages."""
 
     def __init__(self, cluster: Cluster, report: Callable[[str], None]) -> None:
         self.cluster = cluster
         self.context = Context(cluster, report)
         self.start = StartSteps(self.context)
         self.balance = BalanceSteps(self.context)
-        self.outages = OutageSteps(self.context)
+        self.server_failures = ServerFailureSteps(self.context)
         self.failover = FailoverSteps(self.context)
-        self.spread = SpreadSteps(self.context)
-        self.records = RecordSteps(self.context)
+        self.ecmp = EcmpSteps(self.context)
+        self.mail_and_logs = MailAndLogSteps(self.context)
 
     def steps(self) -> list[Step]:
         """Return the steps for this cluster. A step that stops something is followed by one that starts it again."""
         return [
             *self.start.steps(),
-            *self.spread.first_steps(),
+            *self.ecmp.first_steps(),
             *self.balance.steps(),
-            *self.outages.steps(),
-            *self.balance.expiry_steps(),  # the outages take up most of the persistence timeout
+            *self.server_failures.steps(),
+            *self.balance.expiry_steps(),  # most of the persistence timeout passes during the server failures
             *self.failover.steps(),
-            *self.spread.steps(),
-            *self.records.steps(),
+            *self.ecmp.steps(),
+            *self.mail_and_logs.steps(),
         ]
 
-    def run(self) -> Iterator[Outcome]:
-        """Run every step, and yield its outcome. The drill goes on after a failed step."""
+    def run(self) -> Iterator[StepResult]:
+        """Run every step and yield its result. The drill continues after a failed step."""
         for step in self.steps():
             self.context.report(step.name)
-            begun = time.monotonic()
+            started = time.monotonic()
             try:
                 result, passed = step.run(), True
             except StepFailed as failure:
                 result, passed = str(failure), False
             except (OSError, ControlError) as error:
                 result, passed = f"{type(error).__name__}: {error}", False
-            measured, detail = result if isinstance(result, Detailed) else (result, "")
-            yield Outcome(step.name, passed, measured, time.monotonic() - begun, detail)
+            measured, detail = result if isinstance(result, DetailedResult) else (result, "")
+            yield StepResult(step.name, passed, measured, time.monotonic() - started, detail)

@@ -1,6 +1,6 @@
-"""What runs on the lab's machines: web servers that answer with their name, mail servers, UDP echo. Each is its own process.
+"""The lab's servers, one process each: web servers that respond with their host name, mail servers, and UDP echo servers.
 
-The web server is nginx where it is installed, else a small one of ours.
+The web server is nginx if it is installed, otherwise a small built-in one.
 """
 
 from __future__ import annotations
@@ -20,37 +20,36 @@ import h11
 
 from relevo.host import libc
 
-# One process, in the foreground: it is the one that the lab has forked, and ends when the lab ends that.
+# nginx runs as a single foreground process, so the lab can stop it by the PID that it forked.
 _NGINX = """
-{user} daemon off; master_process off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/error.log crit;
+{user} daemon off; master_process off; worker_processes 1; pid {directory}/nginx.pid; error_log {directory}/error.log crit;
 events {{ worker_connections 4096; }}
 http {{
   access_log off; keepalive_requests 1000000; default_type text/plain;
-  client_body_temp_path {folder}/body; proxy_temp_path {folder}/proxy; fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi; scgi_temp_path {folder}/scgi;
+  client_body_temp_path {directory}/body; proxy_temp_path {directory}/proxy; fastcgi_temp_path {directory}/fastcgi;
+  uwsgi_temp_path {directory}/uwsgi; scgi_temp_path {directory}/scgi;
   server {{ listen {address}:{port}; location / {{ return 200 "{name}\\n"; }} }}
 }}
 """
 
 
 def nginx() -> str | None:
-    """Path of nginx, if it is installed."""
     return shutil.which("nginx", path=os.environ.get("PATH", "") + ":/usr/sbin")
 
 
-def serve(kind: str, name: str, address: str, port: int, folder: Path) -> NoReturn:
-    """Run the server in a forked child inside its machine; never returns. ``folder`` is for its files alone."""
+def serve(kind: str, name: str, address: str, port: int, directory: Path) -> NoReturn:
+    """Run a server in a forked child on its host; never return. ``directory`` is the server's private directory."""
     libc.die_with_parent()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, and is for the lab to act on
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, but only the lab handles it
     binary = nginx() if kind == "http" else None
     if binary is not None:
-        file = folder / "nginx.conf"
+        file = directory / "nginx.conf"
         user = "user root;" if os.geteuid() == 0 else ""  # a user namespace has no other user
-        file.write_text(_NGINX.format(user=user, folder=folder, address=address, port=port, name=name))
-        os.execv(binary, [binary, "-e", str(folder / "error.log"), "-c", str(file)])
-    work = {"http": _web, "smtp": _mail, "inbox": _mail, "udp": _echo}[kind]
-    asyncio.run(work(name, address, port, folder))
-    os._exit(0)  # not ``sys.exit``: a forked child must run none of the lab's clean-up
+        file.write_text(_NGINX.format(user=user, directory=directory, address=address, port=port, name=name))
+        os.execv(binary, [binary, "-e", str(directory / "error.log"), "-c", str(file)])
+    work = {"http": _serve_http, "smtp": _serve_smtp, "inbox": _serve_smtp, "udp": _serve_udp_echo}[kind]
+    asyncio.run(work(name, address, port, directory))
+    os._exit(0)  # not ``sys.exit``: a forked child must not run the lab's clean-up
 
 
 def _listener(address: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
@@ -61,8 +60,8 @@ def _listener(address: str, port: int, kind: socket.SocketKind = socket.SOCK_STR
     return sock
 
 
-async def _web(name: str, address: str, port: int, folder: Path) -> None:
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _serve_http(name: str, address: str, port: int, directory: Path) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         body = f"{name}\n".encode()
         connection = h11.Connection(h11.SERVER)
         try:
@@ -75,7 +74,7 @@ async def _web(name: str, address: str, port: int, folder: Path) -> None:
                     parts = (h11.Response(status_code=200, headers=headers), h11.Data(data=body), h11.EndOfMessage())
                     writer.write(b"".join(connection.send(part) or b"" for part in parts))
                     await writer.drain()
-                    if connection.our_state is h11.MUST_CLOSE:  # the client has asked for it
+                    if connection.our_state is h11.MUST_CLOSE:  # the client sent "Connection: close"
                         return
                     connection.start_next_cycle()
                 elif isinstance(event, h11.ConnectionClosed):
@@ -85,12 +84,12 @@ async def _web(name: str, address: str, port: int, folder: Path) -> None:
         finally:
             writer.close()
 
-    server = await asyncio.start_server(answer, sock=_listener(address, port), backlog=1024)
+    server = await asyncio.start_server(handle_connection, sock=_listener(address, port), backlog=1024)
     await server.serve_forever()
 
 
 class _Inbox:
-    """Writes each received mail as a line of JSON."""
+    """Writes each received email as a line of JSON."""
 
     def __init__(self, file: Path, name: str) -> None:
         self._file = file
@@ -109,17 +108,17 @@ class _Inbox:
         return "250 Message accepted for delivery"
 
 
-async def _mail(name: str, address: str, port: int, folder: Path) -> None:
+async def _serve_smtp(name: str, address: str, port: int, directory: Path) -> None:
     from aiosmtpd.smtp import SMTP
 
     logging.disable()  # aiosmtpd logs every unusual command, and health checks send some
-    inbox = _Inbox(folder / "inbox.jsonl", name)
+    inbox = _Inbox(directory / "inbox.jsonl", name)
     loop = asyncio.get_running_loop()
     server = await loop.create_server(lambda: SMTP(inbox, hostname=name, ident="Relevo lab"), sock=_listener(address, port))
     await server.serve_forever()
 
 
-async def _echo(name: str, address: str, port: int, folder: Path) -> None:
+async def _serve_udp_echo(name: str, address: str, port: int, directory: Path) -> None:
     sock = _listener(address, port, socket.SOCK_DGRAM)
     loop = asyncio.get_running_loop()
     while True:
@@ -127,10 +126,10 @@ async def _echo(name: str, address: str, port: int, folder: Path) -> None:
         await loop.sock_sendto(sock, f"{name} ".encode() + data, client)
 
 
-def inbox_records(folder: Path) -> list[dict[str, Any]]:
-    """Return the mails that the server with this ``folder`` received."""
+def inbox_records(directory: Path) -> list[dict[str, Any]]:
+    """Return the emails received by the server that uses ``directory``."""
     try:
-        with open(folder / "inbox.jsonl", encoding="utf-8") as file:
+        with open(directory / "inbox.jsonl", encoding="utf-8") as file:
             return [json.loads(line) for line in file]
     except FileNotFoundError:
         return []

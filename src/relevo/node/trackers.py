@@ -1,6 +1,7 @@
 """The trackers of a node: schedules each ``vrrp_script``, and turns results, files and process counts into observations.
 
-The driver runs the commands, reads the files and counts the processes. The director gets an ``Observation`` only for a change::
+The driver runs the commands, reads the files and counts the processes. The VRRP engine gets an ``Observation`` only for a
+change::
 
     expire(0.0)                                   → RunScript("chk", run=1, …)
     script_ended(1, "exited with status 1", 0.1)  → Observation(SCRIPT, 0, "chk")
@@ -15,23 +16,23 @@ from typing import Final
 
 import msgspec
 
-from relevo.machines.events import Log
-from relevo.machines.machine import earliest
-from relevo.machines.said import Hold, Incident, Release, Said, Symptom
-from relevo.machines.track_process import ProcessMachine
-from relevo.machines.track_script import ScriptMachine
+from relevo.fsm.base import earliest
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import ClearProblem, Incident, ProblemLog, RaiseProblem, Reportable
+from relevo.fsm.track_process import ProcessMachine
+from relevo.fsm.track_script import ScriptMachine
 from relevo.model import Configuration, Script, TrackerKind, TrackFile, TrackProcess, VrrpScript
-from relevo.model.problems import Kind, Mishap
-from relevo.node.director.observation import Observation
-from relevo.node.director.sources import SourceKey, declared_sources, tracked_services
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.node.vrrp.inputs import Observation
+from relevo.node.vrrp.tracker_values import SourceKey, declared_trackers, tracked_services
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31
-"""Range of a number in a tracked file; keepalived keeps the former one when it reads another."""
+"""Valid range of the number in a tracked file. keepalived keeps the previous value if it reads one outside this range."""
 
 
 class RunScript(msgspec.Struct, frozen=True):
-    """Run the command of a ``vrrp_script``; the answer is ``script_ended`` with the same ``run``."""
+    """Run the command of a ``vrrp_script``; the driver then calls ``script_ended`` with the same ``run``."""
 
     name: str
     run: int
@@ -40,7 +41,7 @@ class RunScript(msgspec.Struct, frozen=True):
 
 
 class StopScript(msgspec.Struct, frozen=True):
-    """End the command of this run; its result is not needed."""
+    """Terminate the command of this run; its result is not needed."""
 
     run: int
 
@@ -57,11 +58,11 @@ class WatchProcesses(msgspec.Struct, frozen=True):
     processes: tuple[TrackProcess, ...]
 
 
-Effect = Said | Observation | RunScript | StopScript | WatchFiles | WatchProcesses
+Effect = Reportable | Observation | RunScript | StopScript | WatchFiles | WatchProcesses
 
 
 class Trackers:
-    """The sources of a configuration. ``observed`` are their present values, for a director that starts later."""
+    """The trackers of a configuration. ``observed`` has their current values, for a VRRP process that starts later."""
 
     def __init__(self) -> None:
         self.scripts: dict[str, ScriptMachine] = {}
@@ -70,13 +71,13 @@ class Trackers:
         self._services: frozenset[str] = frozenset()
         self._files: tuple[TrackFile, ...] = ()
         self._unusable: set[str] = set()
-        # Scripts by run, and the other way round. The result of a run that was stopped finds no script any more.
+        # Scripts by run, and runs by script. The result of a stopped run matches no script and is ignored.
         self._runs: dict[int, str] = {}
         self._run_of: dict[str, int] = {}
         self._last_run = 0
 
     def configure(self, configuration: Configuration, unusable: Mapping[str, str], now: float) -> list[Effect]:
-        """Use a configuration. ``unusable`` says why a script of this name cannot run: it is not tracked, as in keepalived."""
+        """Apply a configuration. ``unusable`` maps scripts that cannot run to the reason; like keepalived, it ignores them."""
         declared = configuration.trackers
         effects = self._configure_scripts(declared.scripts, unusable, now)
         effects += self._configure_processes(declared.processes)
@@ -84,7 +85,7 @@ class Trackers:
             self._files = declared.files
             effects.append(WatchFiles(declared.files))
         self._services = tracked_services(configuration)
-        sources = declared_sources(configuration)
+        sources = declared_trackers(configuration)
         self.observed = {key: value for key, value in self.observed.items() if key in sources}
         return effects
 
@@ -104,12 +105,12 @@ class Trackers:
                 if machine.up is not None:
                     effects += self._observe(TrackerKind.SCRIPT, name, machine.up)
             else:
-                if machine.script.script != script.script:  # the result of the former command is of no use
+                if machine.script.script != script.script:  # the result of the previous command is obsolete
                     effects += self._stop(name)
                 machine.reconfigure(script, now)
-        effects += [Release(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
+        effects += [ClearProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}") for name in sorted(self._unusable - unusable.keys())]
         for name, reason in unusable.items():
-            effects.append(Hold(Kind.CHECK_NOT_RUN, f"vrrp_script {name}", reason, ask="relevo check"))
+            effects.append(RaiseProblem(Kind.CHECK_NOT_RUN, f"vrrp_script {name}", reason, ask="relevo check"))
             effects += self._observe(TrackerKind.SCRIPT, name, None)  # so that no instance waits for its first result
         self._unusable = set(unusable)
         return effects
@@ -122,41 +123,40 @@ class Trackers:
         return [StopScript(run)]
 
     def script_ended(self, run: int, reason: str, now: float) -> list[Effect]:
-        """Process the result of a run; ``reason`` says why it failed, empty after a success."""
+        """Process the result of a run; ``reason`` is the cause of its failure, or empty after a success."""
         name = self._runs.pop(run, None)
         if name is None:
             return []
         del self._run_of[name]
-        verdict = self.scripts[name].receive(reason, now)
-        if verdict is None:
+        status = self.scripts[name].receive(reason, now)
+        if status is None:
             return []
         line = Log(f"VRRP_Script({name}) succeeded")
-        if not verdict.up:
-            line = Symptom(f"VRRP_Script({name}) failed ({verdict.reason})", kind=Kind.TRACKER_FAILS)
-        return [line, *self._observe(TrackerKind.SCRIPT, name, verdict.up)]
+        if not status.up:
+            line = ProblemLog(f"VRRP_Script({name}) failed ({status.reason})", kind=Kind.TRACKER_FAILS)
+        return [line, *self._observe(TrackerKind.SCRIPT, name, status.up)]
 
     # -- files, processes and services -------------------------------------------------------------------------
 
     def file_read(self, name: str, number: int) -> list[Effect]:
-        """Process the number in a file. A missing file counts as 0."""
+        """Process the number in a file. A missing file is treated as 0."""
         if not MIN_NUMBER <= number <= MAX_NUMBER:
-            return [Incident(f"track_file {name}: the number is out of range: ignored", kind=Mishap.LEFT_OUT)]
+            return [Incident(f"track_file {name}: ignoring a value that is out of range", kind=IncidentKind.IGNORED)]
         return self._observe(TrackerKind.FILE, name, number)
 
     def _configure_processes(self, declared: tuple[TrackProcess, ...]) -> list[Effect]:
-        former = {name: machine.process for name, machine in self.processes.items()}
-        present = {process.name: process for process in declared}
-        for name in former.keys() - present.keys():
+        previous = {name: machine.process for name, machine in self.processes.items()}
+        current = {process.name: process for process in declared}
+        for name in previous.keys() - current.keys():
             del self.processes[name]
-        for name, process in present.items():
-            if name not in former:
+        for name, process in current.items():
+            if name not in previous:
                 self.processes[name] = ProcessMachine(process)
-            elif former[name] != process:
+            elif previous[name] != process:
                 self.processes[name].reconfigure(process)
-        return [WatchProcesses(declared)] if former != present else []
+        return [WatchProcesses(declared)] if previous != current else []
 
     def processes_counted(self, name: str, count: int, now: float) -> list[Effect]:
-        """Process the number of processes of a kind."""
         machine = self.processes.get(name)
         return self._report_processes(machine) if machine is not None and machine.receive(count, now) else []
 
@@ -164,13 +164,13 @@ class Trackers:
         name, up = machine.process.name, bool(machine.up)
         lines: list[Effect] = []
         if not up:
-            lines.append(Symptom(f"Quorum lost for tracked process {name}: {machine.count} running", kind=Kind.TRACKER_FAILS))
-        elif (TrackerKind.PROCESS, name) in self.observed:  # processes that run from the start are no news
+            lines.append(ProblemLog(f"Quorum lost for tracked process {name}: {machine.count} running", kind=Kind.TRACKER_FAILS))
+        elif (TrackerKind.PROCESS, name) in self.observed:  # processes that already run at startup are not logged
             lines.append(Log(f"Quorum gained for tracked process {name}: {machine.count} running"))
         return lines + self._observe(TrackerKind.PROCESS, name, up)
 
     def service_changed(self, name: str, up: bool) -> list[Effect]:
-        """Process whether a virtual server has its quorum; one that nothing tracks is ignored."""
+        """Process the quorum state of a virtual server; an untracked one is ignored."""
         return self._observe(TrackerKind.SERVICE, name, up) if name in self._services else []
 
     def _observe(self, kind: TrackerKind, name: str, value: int | None) -> list[Effect]:
@@ -183,7 +183,6 @@ class Trackers:
     # -- time --------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
-        """Return when ``expire`` must be called next."""
         scripts = (script.deadline() for script in self.scripts.values())
         processes = (process.deadline() for process in self.processes.values())
         return earliest((*scripts, *processes))

@@ -1,7 +1,7 @@
-"""The certificates of a node, and which of them somebody has to replace.
+"""Finds the TLS certificates that must be replaced.
 
-They are the dashboard's, those of the ``SSL`` block, and those that real servers show to checks. A check verifies none unless the
-file says so. So a server whose certificate has expired stays in service, while clients refuse it: that is why they are watched.
+This covers the certificates of the dashboard, of the ``SSL`` block, and those that real servers present to health checks. Checks
+verify certificates only if configured to, so a server with an expired certificate stays in service while clients reject it.
 """
 
 from __future__ import annotations
@@ -17,84 +17,82 @@ from relevo.model.reason import Reason, Why
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 
 NOTICE_S: Final = 14 * 86400.0
-NOTICE_SHARE: Final = 0.25
-"""A certificate has to be replaced when less than ``NOTICE_S`` and less than this share of its life are left.
+NOTICE_FRACTION: Final = 0.25
+"""A certificate must be replaced when its remaining validity is below both ``NOTICE_S`` and this fraction of its lifetime.
 
-Programs that renew certificates do so with a third left. With a quarter they have failed, be it one of 90 days or of six hours.
+Renewal tools act when a third is left, so a quarter means that renewal has failed, whether the lifetime is 90 days or 6 hours.
 """
 
 
-class Unfit(msgspec.Struct, frozen=True):
-    """A certificate that has to be replaced, why, and since when it is too late. ``felt``: clients get it, and it is not valid.
+class CertificateProblem(msgspec.Struct, frozen=True):
+    """A certificate that must be replaced. ``affects_clients`` is set if it is invalid and served to clients.
 
-    ``shown_by`` are real servers, none for a file of this node. ``ask`` is the command that says more, or reads a new file.
+    ``presented_by`` lists real servers; it is empty for a local file. ``command`` shows details or loads a new file.
     """
 
     name: str
     why: Reason
     since_at: float | None
-    ask: str
-    shown_by: tuple[str, ...] = ()
-    felt: bool = False
+    command: str
+    presented_by: tuple[str, ...] = ()
+    affects_clients: bool = False
 
 
-class Sighting(NamedTuple):
-    """A certificate that a server has shown to one of its checks."""
-
+class PresentedCertificate(NamedTuple):
     certificate: Certificate
     server: ServerSnapshot
     check: CheckSnapshot
 
     @property
     def reaches_clients(self) -> bool:
-        """Whether clients get it too: the server is in service, and was checked at the port to which they are sent."""
+        """Whether clients also get this certificate: the server is in service and was checked on its service port."""
         return self.server.gets_connections and self.check.target == self.server.endpoint
 
 
-def date(at: float) -> str:
-    """Format a time in UTC, in which certificates state theirs."""
+def format_date(at: float) -> str:
+    """Format a time in UTC, the time zone that certificates use."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
 
 
-def fault(certificate: Certificate, now: float) -> Why | None:
-    """Return why a certificate has to be replaced, ``None`` if it is well."""
+def why_replace(certificate: Certificate, now: float) -> Why | None:
     if now >= certificate.ends_at:
-        return Why.CERTIFICATE_ENDED
+        return Why.CERTIFICATE_EXPIRED
     if now < certificate.begins_at:
         return Why.CERTIFICATE_EARLY
-    notice_s = min(NOTICE_S, NOTICE_SHARE * (certificate.ends_at - certificate.begins_at))
-    return Why.CERTIFICATE_ENDS if now >= certificate.ends_at - notice_s else None
+    notice_s = min(NOTICE_S, NOTICE_FRACTION * (certificate.ends_at - certificate.begins_at))
+    return Why.CERTIFICATE_EXPIRES if now >= certificate.ends_at - notice_s else None
 
 
-def of_servers(snapshot: Snapshot) -> Iterator[Sighting]:
-    """Yield the certificates that checks have met."""
+def server_certificates(snapshot: Snapshot) -> Iterator[PresentedCertificate]:
     for service in snapshot.balancer.services:
         for server in service.servers:
             for check in server.checks:
                 if check.certificate is not None:
-                    yield Sighting(check.certificate, server, check)
+                    yield PresentedCertificate(check.certificate, server, check)
 
 
-def unfit(snapshot: Snapshot) -> Iterator[Unfit]:
-    """Yield the certificates that have to be replaced. Servers with one of the same name are one problem."""
+def to_replace(snapshot: Snapshot) -> Iterator[CertificateProblem]:
+    """Yield the certificates that must be replaced. Servers whose certificates have the same name are grouped."""
     now = snapshot.taken_at
     for certificate in (snapshot.web_certificate, *snapshot.balancer.certificates):
-        if certificate is not None and (why := fault(certificate, now)) is not None:
-            yield _unfit(certificate, why, "relevo reload")
-    # By the reason too: one server that was forgotten at the last renewal must not hide behind those that end soon.
-    alike: dict[tuple[str, Why], list[Sighting]] = {}
-    for sighting in of_servers(snapshot):
-        if (why := fault(sighting.certificate, now)) is not None:
-            alike.setdefault((sighting.certificate.name, why), []).append(sighting)
-    for (_, why), sightings in alike.items():
-        soonest = min((sighting.certificate for sighting in sightings), key=lambda certificate: certificate.ends_at)
-        servers = tuple(dict.fromkeys(sighting.server.endpoint for sighting in sightings))
-        is_valid = why is Why.CERTIFICATE_ENDS  # it ends soon, and has not yet
-        felt = not is_valid and any(sighting.reaches_clients for sighting in sightings)
-        yield _unfit(soonest, why, f"relevo explain {servers[0]}", servers, felt=felt)
+        if certificate is not None and (why := why_replace(certificate, now)) is not None:
+            yield _problem(certificate, why, "relevo reload")
+    # Also group by reason, so that one expired certificate is not hidden among those that expire soon.
+    groups: dict[tuple[str, Why], list[PresentedCertificate]] = {}
+    for presented in server_certificates(snapshot):
+        if (why := why_replace(presented.certificate, now)) is not None:
+            groups.setdefault((presented.certificate.name, why), []).append(presented)
+    for (_, why), group in groups.items():
+        soonest = min((presented.certificate for presented in group), key=lambda certificate: certificate.ends_at)
+        servers = tuple(dict.fromkeys(presented.server.endpoint for presented in group))
+        is_valid = why is Why.CERTIFICATE_EXPIRES  # expires soon, but has not expired yet
+        affects_clients = not is_valid and any(presented.reaches_clients for presented in group)
+        yield _problem(soonest, why, f"relevo explain {servers[0]}", servers, affects_clients=affects_clients)
 
 
-def _unfit(certificate: Certificate, why: Why, ask: str, shown_by: tuple[str, ...] = (), *, felt: bool = False) -> Unfit:
+def _problem(
+    certificate: Certificate, why: Why, command: str, presented_by: tuple[str, ...] = (), *, affects_clients: bool = False
+) -> CertificateProblem:
     at = certificate.begins_at if why is Why.CERTIFICATE_EARLY else certificate.ends_at
-    since_at = at if why is Why.CERTIFICATE_ENDED else None
-    return Unfit(certificate.name, Reason(why, (date(at),)), since_at, ask, shown_by, felt)
+    since_at = at if why is Why.CERTIFICATE_EXPIRED else None
+    return CertificateProblem(certificate.name, Reason(why, (format_date(at),)), since_at, command, presented_by, affects_clients)

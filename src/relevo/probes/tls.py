@@ -1,7 +1,8 @@
 """TLS for health probes.
 
-``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured authorities and client certificate. ``Tls``
-is one connection. It works on memory buffers, so the caller keeps its non-blocking socket and moves the bytes itself.
+``TlsContexts`` builds the OpenSSL contexts that all probes share, with the configured CAs and client certificate.
+``TlsConnection`` is one connection. It works on memory buffers, so the caller keeps its non-blocking socket and moves the bytes
+itself.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from relevo.host.files.tls_files import TlsFiles
-from relevo.host.sockets.openssl import policy_of_checks
+from relevo.host.sockets.openssl_policy import health_check_policy
 from relevo.model.certificate import Certificate
-from relevo.probes.exchange import READ_SIZE
+from relevo.probes.probe_protocol import READ_SIZE
 from relevo.wire.certificate import decode
 
 MAX_PIPED: Final = 65_536
-"""Longest certificate or key in bytes: what a pipe takes at once (pipe(7))."""
+"""Maximum size of a certificate or key in bytes: the capacity of a pipe (pipe(7))."""
 
 NO_FILES: Final = TlsFiles()
 
@@ -27,43 +28,43 @@ NO_FILES: Final = TlsFiles()
 class TlsContexts:
     """A cache of client contexts, made from the certificates in ``files``.
 
-    An unusable certificate is left out and listed in ``problems``: a bad file must not take every server out of service.
+    An unusable certificate is skipped and listed in ``problems``: a bad file must not take every server out of service.
     """
 
     def __init__(self, files: TlsFiles = NO_FILES) -> None:
         self.problems = list(files.problems)
         self._files = files
-        self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, named)
-        self._can_verify = bool(files.authorities)
+        self._contexts: dict[tuple[bool, bool], ssl.SSLContext] = {}  # by (verify, check_name)
+        self._can_verify = bool(files.ca_certificates)
         if files != NO_FILES:
-            self.context(verify=True, named=True)  # so that problems are known before a check needs it
+            self.context(verify=True, check_name=True)  # so that problems are known before a check needs it
 
-    def context(self, *, verify: bool, named: bool) -> ssl.SSLContext:
-        """Return a context. With ``verify`` it checks the server's certificate, and with ``named`` also the name in it."""
+    def context(self, *, verify: bool, check_name: bool) -> ssl.SSLContext:
+        """Return a context. With ``verify`` it checks the server's certificate, and with ``check_name`` also the name in it."""
         verify = verify and self._can_verify
-        named = named and verify
-        if (verify, named) not in self._contexts:
-            self._contexts[verify, named] = self._make(verify, named)
-        return self._contexts[verify, named]
+        check_name = check_name and verify
+        if (verify, check_name) not in self._contexts:
+            self._contexts[verify, check_name] = self._make(verify, check_name)
+        return self._contexts[verify, check_name]
 
-    def _make(self, verify: bool, named: bool) -> ssl.SSLContext:
-        # Not `create_default_context`: since Python 3.13 it refuses authorities without key identifiers, which curl takes.
+    def _make(self, verify: bool, check_name: bool) -> ssl.SSLContext:
+        # Not `create_default_context`: since Python 3.13 it rejects CAs without key identifiers, which curl accepts.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        policy_of_checks().apply(context)
-        context.check_hostname = named  # before `verify_mode`: Python refuses to compare names that nothing verifies
+        health_check_policy().apply(context)
+        context.check_hostname = check_name  # before `verify_mode`: Python rejects CERT_NONE while host names are checked
         context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
         if self._files.certificate:
             self._load_client_certificate(context)
         if verify:
-            self._load_authorities(context)
+            self._load_cas(context)
         return context
 
-    def _load_authorities(self, context: ssl.SSLContext) -> None:
+    def _load_cas(self, context: ssl.SSLContext) -> None:
         try:
-            # As text, because bytes are taken for DER. It must be ASCII, and comments between certificates are in any script.
-            context.load_verify_locations(cadata=self._files.authorities.decode("ascii", "ignore"))
+            # Passed as text, because bytes are parsed as DER. It must be ASCII, but comments between certificates may not be.
+            context.load_verify_locations(cadata=self._files.ca_certificates.decode("ascii", "ignore"))
         except (ssl.SSLError, ValueError, TypeError) as error:
-            self._note(f"ca: {_reason(error)}; certificates are not verified")
+            self._add_problem(f"cannot load ca: {_reason(error)}; server certificates are not verified")
             self._can_verify = context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
 
@@ -75,24 +76,24 @@ class TlsContexts:
                 reader, writer = os.pipe()
                 readers.append(reader)
                 with open(writer, "wb", buffering=0) as pipe:
-                    os.set_blocking(writer, False)  # nobody reads yet, so a write that does not fit would block for ever
+                    os.set_blocking(writer, False)  # there is no reader yet, so an oversized write would block forever
                     if pipe.write(content) != len(content):
                         raise ValueError(f"more than {MAX_PIPED} bytes")
             certificate, key = (f"/proc/self/fd/{reader}" for reader in readers)
             context.load_cert_chain(certificate, key, password=self._files.password)
         except (OSError, ValueError) as error:  # an SSLError is an OSError
-            self._note(f"certificate: {_reason(error)}; checks show none")
+            self._add_problem(f"cannot load certificate: {_reason(error)}; checks send no client certificate")
         finally:
             for reader in readers:
                 os.close(reader)
 
-    def _note(self, problem: str) -> None:
+    def _add_problem(self, problem: str) -> None:
         if problem not in self.problems:
             self.problems.append(problem)
 
 
 def _reason(error: Exception) -> str:
-    """Return OpenSSL's reason in words, or the system's."""
+    """Return the OpenSSL or system error as lower-case text."""
     reason = getattr(error, "reason", "") or getattr(error, "strerror", "") or str(error)
     return str(reason).replace("_", " ").lower()
 
@@ -101,7 +102,7 @@ _certificates: WeakValueDictionary[bytes, Certificate] = WeakValueDictionary()
 """Parsed certificates by their digests. An entry lives as long as the result of some check refers to it."""
 
 
-def read_once(data: bytes) -> Certificate | None:
+def parse_certificate(data: bytes) -> Certificate | None:
     """Parse a DER certificate; ``None`` if it is malformed. It is cached: a thousand servers may send it every second."""
     digest = sha256(data).digest()
     certificate = _certificates.get(digest)
@@ -113,8 +114,8 @@ def read_once(data: bytes) -> Certificate | None:
     return certificate
 
 
-class Tls:
-    """One TLS connection. ``feed`` it what the socket receives, and send what ``write`` returns, also during the handshake."""
+class TlsConnection:
+    """One TLS connection. Pass received bytes to ``feed``, and send the result of ``write``, also during the handshake."""
 
     def __init__(self, context: ssl.SSLContext, server_name: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -129,8 +130,8 @@ class Tls:
         else:
             self._incoming.write_eof()
 
-    def shake_hands(self) -> bool:
-        """Go on with the handshake; return whether it is done. ``SSLError`` if it fails."""
+    def handshake(self) -> bool:
+        """Continue the handshake; return whether it is complete. Raises ``SSLError`` if it fails."""
         try:
             self._object.do_handshake()
             self.ready = True
@@ -140,9 +141,9 @@ class Tls:
 
     @property
     def certificate(self) -> Certificate | None:
-        """The certificate that the server has shown, whether it is valid or not."""
-        shown = self._object.getpeercert(binary_form=True)
-        return read_once(shown) if shown else None
+        """The certificate that the server presented, whether it is valid or not."""
+        der = self._object.getpeercert(binary_form=True)
+        return parse_certificate(der) if der else None
 
     def read(self) -> bytes:
         """Return the next decrypted bytes; empty if more must be fed, or if the connection has ``ended``."""

@@ -1,4 +1,4 @@
-"""mh: a client always reaches the same server, by a Maglev table (``maglev``)."""
+"""mh (Maglev hashing): a client always reaches the same server. ``maglev`` builds the table."""
 
 from __future__ import annotations
 
@@ -21,29 +21,27 @@ class MaglevHash(Scheduler):
         self._table: list[int] = []
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Fill the table again, if servers or weights have changed."""
-        staying = [server for server in servers if server is not removed]
-        weights = {id(server): server.weight or self._last_weights.get(id(server), 0) for server in staying}
-        if staying == self._servers and weights == self._last_weights:
-            return  # to fill the table takes a tenth of a second
-        self._servers, self._last_weights = staying, weights
-        self._table = maglev.fill([server.place for server in staying], list(weights.values()), self.size)
+        remaining = [server for server in servers if server is not removed]
+        weights = {id(server): server.weight or self._last_weights.get(id(server), 0) for server in remaining}
+        if remaining == self._servers and weights == self._last_weights:
+            return  # building the table takes 0.1 s
+        self._servers, self._last_weights = remaining, weights
+        self._table = maglev.fill([server.hash_key for server in remaining], list(weights.values()), self.size)
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        """Look up the client's slot."""
         if not self._servers or self._table[0] < 0:
             return None
         size = len(self._table)
         value = client + (port if "mh-port" in self.flags else 0)
-        first = maglev.hashed(maglev.KEY_1, value) % size
+        first = maglev.kernel_hash(maglev.KEY_1, value) % size
         server = self._servers[self._table[first]]
         if eligible(server):
             return server
         # With no eligible server the search would try every slot in vain, which takes half a second for each connection.
         if "mh-fallback" not in self.flags or not any(map(eligible, self._servers)):
             return None
-        for tried in range(size):  # as the kernel: with another number added each time
-            slot = maglev.hashed(maglev.KEY_1, value + (tried + first) % size) % size
+        for tried in range(size):  # as in the kernel, each attempt adds a different offset
+            slot = maglev.kernel_hash(maglev.KEY_1, value + (tried + first) % size) % size
             server = self._servers[self._table[slot]]
             if eligible(server):
                 return server

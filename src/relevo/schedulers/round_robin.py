@@ -1,4 +1,4 @@
-"""rr: the next eligible server after the last pick."""
+"""rr (round robin): the next eligible server after the last pick."""
 
 from __future__ import annotations
 
@@ -15,16 +15,15 @@ class RoundRobin(Scheduler):
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._last: Candidate | None = None
-        self._index = -1  # where it was in the list then, which saves a search unless the list has changed
+        self._index = -1  # its list index at that time, which saves a search unless the list has changed
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Step back when the last pick is removed: the one behind it is next, as if nothing had happened."""
+        """Step back if the last pick is removed, so that its successor is still picked next."""
         if removed is not None and removed is self._last:
             index = _index(servers, removed)
             self._last = servers[index - 1] if index > 0 else None
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
-        """Walk the list once, from the server after the last pick."""
         index, count = self._index, len(servers)
         if not 0 <= index < count or servers[index] is not self._last:
             index = _index(servers, self._last)
@@ -37,5 +36,5 @@ class RoundRobin(Scheduler):
         return None
 
 
-def _index(servers: Sequence[Candidate], sought: Candidate | None) -> int:
-    return next((index for index, server in enumerate(servers) if server is sought), -1)
+def _index(servers: Sequence[Candidate], target: Candidate | None) -> int:
+    return next((index for index, server in enumerate(servers) if server is target), -1)

@@ -1,17 +1,17 @@
-"""The links, addresses and routes of one simulated host: a stand-in for the kernel behind rtnetlink.
+"""The links, addresses and routes of one simulated host: a fake of the kernel behind rtnetlink.
 
     kernel = Kernel()
     eth0 = kernel.add_link("eth0")
-    kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "": success
-    kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "File exists": an error is its strerror(3) text, not an exception
+    kernel.add(InterfaceAddress(eth0.index, "10.0.0.1", 24))  # "": success
+    kernel.add(InterfaceAddress(eth0.index, "10.0.0.1", 24))  # "File exists": an error is its strerror(3) text, not an exception
 
-It models only the rules of Linux that a director can get wrong:
+It models only the Linux behaviour that the VRRP engine could handle incorrectly:
 
 - The first IPv4 address of a subnet on a link is the primary address. Removing it removes the secondary addresses too.
-- A link that is deleted and created again has a new index, and none of its former addresses.
+- A link that is deleted and created again has a new index, and none of its previous addresses.
 - A route disappears with its interface or its source address, without a notification.
 
-This class notifies nobody. A test that changes it, as another program would, must call ``Host.observe`` afterwards.
+This class sends no notifications. A test that changes it, as another program would, must call ``Host.observe`` afterwards.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from msgspec.structs import replace
 from relevo.model import LinkKind, VirtualLink
 from relevo.model.link import Link
 from relevo.model.routes import Route, Rule
-from relevo.node.director.observation import ObservedAddress, SetAddress, World
-from relevo.node.director.routes import is_possible, is_same
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, ObservedAddress
+from relevo.node.vrrp.reconcile_routes import can_install, is_same
 from relevo.wire import rtnetlink
 
 
@@ -35,27 +35,26 @@ class Kernel:
         self.links: dict[str, Link] = {}
         self.addresses: list[ObservedAddress] = []
         self.entries: list[Route | Rule] = []
-        self._index = 0  # of the newest link: as in Linux, an index is not used again
+        self._index = 0  # of the newest link; as in Linux, indices are not reused
 
-    def world(self) -> World:
-        """Return the present state, as the director sees it."""
+    def network_state(self) -> NetworkState:
         routes = tuple(entry for entry in self.entries if isinstance(entry, Route))
         rules = tuple(entry for entry in self.entries if isinstance(entry, Rule))
-        return World(dict(self.links), tuple(self.addresses), routes, rules)
+        return NetworkState(dict(self.links), tuple(self.addresses), routes, rules)
 
-    def skip_to(self, other: Kernel) -> None:
-        """Give new links indices that no link of ``other`` has had."""
+    def skip_indices_of(self, other: Kernel) -> None:
+        """Make sure that new links get indices that ``other`` has never used."""
         self._index = max(self._index, other._index)
 
     # -- links --------------------------------------------------------------------------------------------------
 
     def add_link(self, name: str, *, up: bool = True) -> Link:
-        """Add a link with a new index and hardware address."""
+        """Add a link with a new index and MAC address."""
         self._index += 1
         link = self.links[name] = Link(name, self._index, up, bytes((2, 0, 0, 0, 0, self._index & 0xFF)))
         return link
 
-    def make(self, virtual: VirtualLink, base: int) -> str:
+    def add_virtual_link(self, virtual: VirtualLink, base: int) -> str:
         """Create a macvlan or ipvlan on the link with the index ``base``, down; return the error, or an empty string."""
         if virtual.name in self.links:
             return "File exists"
@@ -76,7 +75,7 @@ class Kernel:
         )
         return ""
 
-    def raise_link(self, name: str, *, up: bool) -> str:
+    def set_admin_state(self, name: str, *, up: bool) -> str:
         """Set a macvlan or ipvlan administratively up or down; return the error, or an empty string."""
         link = self.links.get(name)
         if link is None:
@@ -88,7 +87,7 @@ class Kernel:
         return ""
 
     def _is_address_in_use(self, link: Link) -> bool:
-        """Macvlans on one base may share a hardware address, but only one of them can be up (``macvlan_open``)."""
+        """Macvlans on one base may share a MAC address, but only one of them can be up (``macvlan_open``)."""
         if not link.base or link.hardware_address == bytes(6):
             return False
         siblings = [sibling for sibling in self._links_on(link.base) if sibling.index != link.index]
@@ -110,17 +109,14 @@ class Kernel:
                 self.links[upper.name] = replace(upper, up=up and upper.raised)
 
     def rename(self, name: str, new: str) -> None:
-        """Give a link another name."""
         if name in self.links and new not in self.links:
             self.links[new] = replace(self.links.pop(name), name=new)
 
-    def set_hardware_address(self, name: str, address: bytes) -> None:
-        """Give a link another hardware address."""
+    def set_mac_address(self, name: str, address: bytes) -> None:
         if name in self.links:
             self.links[name] = replace(self.links[name], hardware_address=address)
 
     def link_at(self, index: int) -> Link | None:
-        """Return the link with an index."""
         return next((link for link in self.links.values() if link.index == index), None)
 
     def _links_on(self, base: int) -> list[Link]:
@@ -128,7 +124,7 @@ class Kernel:
 
     # -- addresses ----------------------------------------------------------------------------------------------
 
-    def add(self, address: SetAddress, *, marked: bool = False) -> str:
+    def add(self, address: InterfaceAddress, *, marked: bool = False) -> str:
         """Add an address; return the error, or an empty string."""
         if self.link_at(address.index) is None:
             return "No such device"
@@ -138,10 +134,10 @@ class Kernel:
         self.addresses.append(ObservedAddress(address, secondary, marked=marked))
         return ""
 
-    def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> str:
+    def remove(self, address: InterfaceAddress, survivors: tuple[InterfaceAddress, ...] = ()) -> str:
         """Remove an address; return the error, or an empty string.
 
-        A primary address takes its secondary addresses with it, except the ``survivors``, of which the first becomes primary.
+        The secondary addresses of a primary one are removed too, except the ``survivors``. The first survivor becomes primary.
         """
         removed = next((present for present in self.addresses if present.set.key == address.key), None)
         if removed is None:
@@ -169,22 +165,21 @@ class Kernel:
         """Add a route or rule; return the error, or an empty string."""
         if any(is_same(entry, present) for present in self.entries):
             return "File exists"
-        if isinstance(entry, Route) and not is_possible(entry, self.world()):
+        if isinstance(entry, Route) and not can_install(entry, self.network_state()):
             return "Network is unreachable"
         self.entries.append(entry)
         return ""
 
     def remove_route(self, entry: Route | Rule) -> None:
-        """Remove a route or rule."""
         self.entries = [present for present in self.entries if not is_same(entry, present)]
 
     def drop_routes(self) -> None:
         """Remove the routes whose interface is down, or whose source address is gone."""
-        world = self.world()
-        self.entries = [entry for entry in self.entries if is_possible(entry, world)]
+        network = self.network_state()
+        self.entries = [entry for entry in self.entries if can_install(entry, network)]
 
 
-def _in_same_subnet(first: SetAddress, second: SetAddress) -> bool:
+def _in_same_subnet(first: InterfaceAddress, second: InterfaceAddress) -> bool:
     """Whether one address would be secondary to the other: both are IPv4, on one link, with the same prefix."""
     if first.index != second.index or ":" in first.address or ":" in second.address:
         return False

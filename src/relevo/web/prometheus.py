@@ -1,11 +1,11 @@
-"""Writes Prometheus's text format ("Exposition formats")::
+"""Writes the Prometheus text exposition format::
 
-    # HELP relevo_service_up Whether a virtual server has its quorum.
+    # HELP relevo_service_up Whether the virtual server has quorum.
     # TYPE relevo_service_up gauge
     relevo_service_up{local_address="192.0.2.80",local_port="80",proto="TCP",local_mark=""} 1
 
-No library does this here: ten thousand servers have a hundred thousand lines, so the labels of a server are formatted once, and
-that string is used for all of its metrics.
+A client library is not used, for speed: ten thousand servers produce a hundred thousand lines, so the labels of a server are
+formatted once and reused for all of its metrics.
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 Subject = TypeVar("Subject")
 Series = Iterable[tuple[str, float]]
-"""The series of one metric: the labels of each as ``labels`` formats them, and its value."""
+"""The series of one metric, as pairs of formatted labels and value."""
 
 
 def labels(**values: object) -> str:
-    """Return labels as the text format has them."""
     return ",".join(f'{name}="{_escape(str(value))}"' for name, value in values.items())
 
 
@@ -34,22 +33,21 @@ def unlabelled(value: float) -> Series:
     return [("", value)]
 
 
-class Text:
-    """The answer to one scrape. Metrics appear in the order in which they are added."""
+class MetricsWriter:
+    """The response to one scrape. Metrics appear in the order in which they are added."""
 
     def __init__(self) -> None:
         self._lines: list[str] = []
 
     def gauge(self, name: str, description: str, series: Series) -> None:
-        """Add a value that goes up and down."""
         self._add(name, description, "gauge", series)
 
     def counter(self, name: str, description: str, series: Series) -> None:
-        """Add a value that only grows: the name gets ``_total``."""
+        """Add a counter. ``_total`` is appended to the name."""
         self._add(f"{name}_total", description, "counter", series)
 
-    def about(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
-        """Begin metrics that have a series for each of these pairs of labels and subject."""
+    def for_each(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
+        """Return a builder for metrics that have one series for each of these (labels, subject) pairs."""
         return Subjects(self, list(subjects))
 
     def encode(self) -> bytes:
@@ -62,17 +60,17 @@ class Text:
 
 
 class Subjects(Generic[Subject]):
-    """Things of one kind, such as all real servers, with their labels. ``read`` returns the value of a metric for one thing."""
+    """Objects of one type, such as all real servers, with their labels. ``read`` returns a metric's value for one object."""
 
-    def __init__(self, text: Text, subjects: list[tuple[str, Subject]]) -> None:
-        self._text = text
+    def __init__(self, writer: MetricsWriter, subjects: list[tuple[str, Subject]]) -> None:
+        self._writer = writer
         self._subjects = subjects
 
     def gauge(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
-        self._text.gauge(name, description, self._series(read))
+        self._writer.gauge(name, description, self._series(read))
 
     def counter(self, name: str, description: str, read: Callable[[Subject], float]) -> None:
-        self._text.counter(name, description, self._series(read))
+        self._writer.counter(name, description, self._series(read))
 
     def _series(self, read: Callable[[Subject], float]) -> Series:
         return [(labelled, read(subject)) for labelled, subject in self._subjects]

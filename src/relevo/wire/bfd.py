@@ -1,4 +1,4 @@
-"""Control packets of BFD (RFC 5880 §4.1), and which of them are none (§6.8.6).
+"""Encodes, decodes and validates BFD (Bidirectional Forwarding Detection) control packets (RFC 5880 §4.1, §6.8.6).
 
 All numbers are in network order, and intervals in microseconds:
 
@@ -20,14 +20,12 @@ from typing import Final
 import msgspec
 
 VERSION: Final = 1
-_FORM: Final = struct.Struct("!BBBBIIIII")
+_PACKET: Final = struct.Struct("!BBBBIIIII")
 _POLL, _FINAL, _AUTHENTICATED, _MULTIPOINT = 0x20, 0x10, 0x04, 0x01
 _MICROSECONDS: Final = 1_000_000
 
 
 class SessionState(enum.IntEnum):
-    """State of a session, as packets have it."""
-
     ADMIN_DOWN = 0
     DOWN = 1
     INIT = 2
@@ -43,30 +41,28 @@ class Diagnostic(enum.IntEnum):
     ADMIN_DOWN = 7
 
 
-class BfdRefusal(enum.StrEnum):
-    """Why a packet is dropped."""
-
+class BfdDropReason(enum.StrEnum):
     TRUNCATED = "truncated"
     VERSION = "version"
     LENGTH = "length"
     AUTHENTICATION = "authentication"
-    """It is authenticated, and sessions here are not."""
+    """The packet is authenticated, and Relevo's sessions are not."""
     MULTIPLIER = "multiplier"
     MULTIPOINT = "multipoint"
     DISCRIMINATOR = "discriminator"
-    """It has none of its own, or none of ours in a state that needs one."""
+    """My Discriminator is 0, or Your Discriminator is 0 in a state that requires one."""
     HOPS = "hops"
-    """It has made more hops than the session allows."""
+    """The packet crossed more hops than the session allows."""
     UNKNOWN = "unknown_session"
 
 
 class ControlPacket(msgspec.Struct, frozen=True):
-    """A packet. ``own`` and ``yours`` are the discriminators of its sender and of the receiver, 0 while that is unknown."""
+    """A control packet. "My" is the sender's discriminator and "your" the receiver's, which is 0 while unknown."""
 
     state: SessionState
     multiplier: int
-    own: int
-    yours: int
+    my_discriminator: int
+    your_discriminator: int
     desired_min_tx_s: float
     required_min_rx_s: float
     diagnostic: int = Diagnostic.NONE
@@ -75,39 +71,40 @@ class ControlPacket(msgspec.Struct, frozen=True):
 
 
 def encode(packet: ControlPacket) -> bytes:
-    """Return the bytes of a packet."""
     flags = packet.state << 6 | (_POLL if packet.poll else 0) | (_FINAL if packet.final else 0)
     intervals = _microseconds(packet.desired_min_tx_s), _microseconds(packet.required_min_rx_s)
     head = VERSION << 5 | packet.diagnostic
-    return _FORM.pack(head, flags, packet.multiplier, _FORM.size, packet.own, packet.yours, *intervals, 0)
+    return _PACKET.pack(
+        head, flags, packet.multiplier, _PACKET.size, packet.my_discriminator, packet.your_discriminator, *intervals, 0
+    )
 
 
 def _microseconds(seconds: float) -> int:
-    return min(2**32 - 1, round(seconds * _MICROSECONDS))  # the field ends at 71 minutes
+    return min(2**32 - 1, round(seconds * _MICROSECONDS))  # the field's maximum is 71 minutes
 
 
-def decode(data: bytes) -> ControlPacket | BfdRefusal:
-    """Return the packet, or why it is none."""
-    if len(data) < _FORM.size:
-        return BfdRefusal.TRUNCATED
-    head, flags, multiplier, length, own, yours, tx, rx, _ = _FORM.unpack_from(data)
+def decode(data: bytes) -> ControlPacket | BfdDropReason:
+    if len(data) < _PACKET.size:
+        return BfdDropReason.TRUNCATED
+    head, flags, multiplier, length, my_discriminator, your_discriminator, tx, rx, _ = _PACKET.unpack_from(data)
     state = SessionState(flags >> 6)
+    is_down = state in (SessionState.DOWN, SessionState.ADMIN_DOWN)
     checks = (  # in the order of §6.8.6
-        (head >> 5 != VERSION, BfdRefusal.VERSION),
-        (not _FORM.size <= length <= len(data), BfdRefusal.LENGTH),
-        (flags & _AUTHENTICATED, BfdRefusal.AUTHENTICATION),
-        (multiplier == 0, BfdRefusal.MULTIPLIER),
-        (flags & _MULTIPOINT, BfdRefusal.MULTIPOINT),
-        (own == 0 or (yours == 0 and state not in (SessionState.DOWN, SessionState.ADMIN_DOWN)), BfdRefusal.DISCRIMINATOR),
+        (head >> 5 != VERSION, BfdDropReason.VERSION),
+        (not _PACKET.size <= length <= len(data), BfdDropReason.LENGTH),
+        (flags & _AUTHENTICATED, BfdDropReason.AUTHENTICATION),
+        (multiplier == 0, BfdDropReason.MULTIPLIER),
+        (flags & _MULTIPOINT, BfdDropReason.MULTIPOINT),
+        (my_discriminator == 0 or (your_discriminator == 0 and not is_down), BfdDropReason.DISCRIMINATOR),
     )
-    for is_wrong, refusal in checks:
+    for is_wrong, reason in checks:
         if is_wrong:
-            return refusal
+            return reason
     return ControlPacket(
         state=state,
         multiplier=multiplier,
-        own=own,
-        yours=yours,
+        my_discriminator=my_discriminator,
+        your_discriminator=your_discriminator,
         desired_min_tx_s=tx / _MICROSECONDS,
         required_min_rx_s=rx / _MICROSECONDS,
         diagnostic=head & 0x1F,

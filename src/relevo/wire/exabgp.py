@@ -1,6 +1,6 @@
-"""Builds the commands of ExaBGP's text API, and parses its answers (ExaBGP wiki, "Controlling ExaBGP: possible commands").
+"""Builds the commands of ExaBGP's text API, and parses its replies (ExaBGP wiki, "Controlling ExaBGP: possible commands").
 
-A command is a line, and is answered by lines of which the last is ``done`` or ``error``:
+A command is one line. The last line of its reply is ``done`` or ``error``:
 
     announce route 192.0.2.80/32 next-hop self med 20 community [ 64500:80 ]
     done
@@ -18,10 +18,9 @@ from typing import Final
 from relevo.model.bgp import BgpRoute
 from relevo.wire.communities import communities_of
 
-DONE: Final = frozenset(("done", "error"))
-"""Last lines of an answer."""
-SHOW: Final = "show adj-rib out extensive"
-PEERS: Final = "show neighbor summary"
+REPLY_ENDS: Final = frozenset(("done", "error"))
+SHOW_ROUTES: Final = "show adj-rib out extensive"
+SHOW_NEIGHBOURS: Final = "show neighbor summary"
 MAX_LINES: Final = 100_000
 
 _ROUTE_LINE: Final = re.compile(r"neighbor (\S+) .*?unicast (\S+/[0-9]+)(?: path-information \S+)? next-hop \S+(.*)")
@@ -46,11 +45,10 @@ def announce(route: BgpRoute) -> str:
 
 
 def withdraw(prefix: str) -> str:
-    """Return the command that withdraws a route."""
     return f"withdraw route {prefix} next-hop self"
 
 
-def remember(command: str, announced: set[str]) -> None:
+def track_command(command: str, announced: set[str]) -> None:
     """Update the set of ``announced`` prefixes with the effect of a command."""
     match command.split():
         case ["announce", "route", prefix, *_]:
@@ -59,13 +57,13 @@ def remember(command: str, announced: set[str]) -> None:
             announced.discard(prefix)
 
 
-def routes_of(answer: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
-    """Parse the answer to ``SHOW``; yield a neighbour and a route for each route that the neighbour is sent."""
-    for line in answer:
-        shown = _ROUTE_LINE.match(line)
-        if shown is None:
+def routes_of(reply: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
+    """Parse the reply to ``SHOW_ROUTES``. Yield (neighbour, route) for each route that is exported to a neighbour."""
+    for line in reply:
+        matched = _ROUTE_LINE.match(line)
+        if matched is None:
             continue
-        neighbour, prefix, rest = shown.groups()
+        neighbour, prefix, rest = matched.groups()
         attributes = _attributes(rest)
         med = next(iter(attributes.get("med", ())), "")
         communities = [*attributes.get("community", ()), *attributes.get("large-community", ())]
@@ -74,9 +72,9 @@ def routes_of(answer: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
         yield neighbour, BgpRoute(prefix, communities_of(communities), int(med) if med.isdecimal() else None, prepended)
 
 
-def odd_in(answer: Iterable[str]) -> set[str]:
-    """Return the lines of an answer to ``SHOW`` that describe a route in a form that ``routes_of`` cannot parse."""
-    return {line for line in answer if line.startswith("neighbor ") and " unicast " in line and not _ROUTE_LINE.match(line)}
+def unparsed_lines_in(reply: Iterable[str]) -> set[str]:
+    """Return the lines of a reply to ``SHOW_ROUTES`` that describe a route in a form that ``routes_of`` cannot parse."""
+    return {line for line in reply if line.startswith("neighbor ") and " unicast " in line and not _ROUTE_LINE.match(line)}
 
 
 def _attributes(text: str) -> dict[str, list[str]]:
@@ -87,7 +85,7 @@ def _attributes(text: str) -> dict[str, list[str]]:
     """
     attributes: dict[str, list[str]] = {}
     name = ""
-    depth = 0  # of open brackets
+    depth = 0  # the number of open brackets
     expects_name = True
     for word in text.split():
         opened = sum(map(word.count, _OPENING))
@@ -103,8 +101,8 @@ def _attributes(text: str) -> dict[str, list[str]]:
     return attributes
 
 
-def peers_of(answer: Iterable[str]) -> dict[str, bool]:
-    """Parse the answer to ``PEERS``; return whether each neighbour is connected."""
-    rows = (line.split() for line in answer)
+def peers_of(reply: Iterable[str]) -> dict[str, bool]:
+    """Parse the reply to ``SHOW_NEIGHBOURS``; return whether each neighbour is connected."""
+    rows = (line.split() for line in reply)
     # The state has no fixed column: the uptime before it grows to three words after a day (reactor/api/command/neighbor.py).
     return {row[0]: "established" in row[3:] for row in rows if len(row) > 3 and row[0] != "Peer"}

@@ -1,7 +1,7 @@
 """Builds the commands that give FRR our routes, and parses its replies. ``speakers.frr`` sends them to the vty sockets.
 
 Each route is a static route with a tag. Each distinct set of BGP attributes is an entry of the route-map ``relevo`` that matches
-this tag. They exist only in FRR's running configuration, so FRR forgets them when it ends:
+this tag. They exist only in FRR's running configuration, so they are lost when FRR exits:
 
     ip route 192.0.2.80/32 relevo-3fa2c1 tag 4210001
     !
@@ -26,41 +26,39 @@ from relevo.model.bgp import BgpRoute, Community
 from relevo.wire.communities import communities_of
 
 ROUTE_MAP: Final = "relevo"
-"""With ``redistribute static route-map relevo``, bgpd takes our static routes and no others."""
+"""With ``redistribute static route-map relevo``, bgpd redistributes our static routes and no others."""
 FIRST_TAG: Final = 4_210_000
 """The routes of route-map entry n have the tag ``FIRST_TAG + n``, for n from 1 to ``MAX_TAGS``."""
 MAX_TAGS: Final = 60_000
-MAX_ANSWER: Final = 4 << 20
-"""Bytes of a reply that are read."""
+MAX_REPLY: Final = 4 << 20
+"""Maximum size of a reply in bytes."""
 _STATIC: Final = re.compile(r"ip(?:v6)? route (\S+) (\S+) tag ([0-9]+)")
 _ENTRY: Final = re.compile(rf"route-map {ROUTE_MAP} permit ([0-9]{{1,5}})")
 _SET: Final = re.compile(r" set (community|large-community|metric|as-path prepend) (.+)")
 _SEQUENCE: Final = re.compile(r"(?:permit|deny), sequence ([0-9]+)")
 _WARNING: Final = 1
 
-LAST_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
-"""Permanent entries that keep the route-map in existence. bgpd takes seconds to notice a new route-map (``bgp route-map
-delay-timer``), but notices a new entry at once. frr-reload.py removes entries one by one, with a vtysh for each: while it works
-on these three, Relevo has time to put its own entries back."""
+PERMANENT_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
+"""Permanent entries that keep the route-map in existence. bgpd takes seconds to detect a new route-map (``bgp route-map
+delay-timer``), but detects a new entry at once. frr-reload.py removes entries one by one, with a vtysh for each: while it works
+on these three, Relevo has time to restore its own entries."""
 
 Attributes = tuple[tuple[Community, ...], int | None, tuple[int, ...]]
 """The BGP attributes of a route: its communities, its MED, and the AS numbers that are prepended."""
 
 
 def attributes_of(route: BgpRoute) -> Attributes:
-    """Return the BGP attributes of a route."""
     return route.communities, route.med, route.prepended
 
 
 # -- framing -----------------------------------------------------------------------------------------------------------
 
 
-def framed(command: str) -> bytes:
-    """Return the bytes of a command."""
+def encode_command(command: str) -> bytes:
     return command.encode() + b"\0"
 
 
-def answer_of(data: bytes) -> tuple[str, bool] | None:
+def parse_reply(data: bytes) -> tuple[str, bool] | None:
     """Return the text of a reply and whether the command has succeeded; ``None`` while the reply is incomplete."""
     if len(data) < 4 or data[-4:-1] != b"\0\0\0":
         return None
@@ -70,7 +68,7 @@ def answer_of(data: bytes) -> tuple[str, bool] | None:
 # -- static routes, in staticd -----------------------------------------------------------------------------------------
 
 
-def static(prefix: str, interface: str, number: int) -> str:
+def add_static_route(prefix: str, interface: str, number: int) -> str:
     """Return the command that adds a static route with the tag of route-map entry ``number``."""
     return f"{_ip(prefix)} route {prefix} {interface or 'blackhole'} tag {FIRST_TAG + number}"
 
@@ -89,17 +87,19 @@ def statics_in(running: str) -> dict[str, set[tuple[str, int]]]:
     return routes
 
 
-def changes(present: Mapping[str, set[tuple[str, int]]], desired: Mapping[str, tuple[str, int]]) -> tuple[list[str], list[str]]:
-    """Return the commands that remove surplus routes, and those that add missing ones. ``present`` is from ``statics_in``."""
+def static_route_changes(
+    current: Mapping[str, set[tuple[str, int]]], desired: Mapping[str, tuple[str, int]]
+) -> tuple[list[str], list[str]]:
+    """Return the commands that remove surplus routes, and those that add missing ones. ``current`` is from ``statics_in``."""
     removals, additions = [], []
-    for prefix, routes in present.items():
+    for prefix, routes in current.items():
         for interface, number in sorted(routes):
             # On the same interface a new tag replaces the old one: removing the old route would remove the new one.
             if prefix not in desired or desired[prefix][0] != interface:
-                removals.append(f"no {static(prefix, interface, number)}")
+                removals.append(f"no {add_static_route(prefix, interface, number)}")
     for prefix, (interface, number) in desired.items():
-        if (interface, number) not in present.get(prefix, ()):
-            additions.append(static(prefix, interface, number))
+        if (interface, number) not in current.get(prefix, ()):
+            additions.append(add_static_route(prefix, interface, number))
     return removals, additions
 
 
@@ -110,7 +110,7 @@ def _ip(prefix: str) -> str:
 # -- the route-map, in bgpd --------------------------------------------------------------------------------------------
 
 
-def entry_of(number: int, attributes: Attributes) -> list[str]:
+def add_entry(number: int, attributes: Attributes) -> list[str]:
     """Return the commands that create entry ``number`` of the route-map, which sets these attributes."""
     communities, med, prepended = attributes
     commands = [f"route-map {ROUTE_MAP} permit {number}", f"match tag {FIRST_TAG + number}"]
@@ -125,15 +125,14 @@ def entry_of(number: int, attributes: Attributes) -> list[str]:
     return [*commands, "exit"]
 
 
-def without_entry(number: int) -> str:
-    """Return the command that removes an entry of the route-map."""
+def remove_entry(number: int) -> str:
     return f"no route-map {ROUTE_MAP} permit {number}"
 
 
 def entries_in(running: str) -> dict[int, Attributes]:
     """Parse bgpd's running configuration; return the attributes that each entry of our route-map sets."""
     entries: dict[int, dict[str, str]] = {}
-    clauses: dict[str, str] | None = None  # of the entry being read; ``None`` inside another route-map
+    clauses: dict[str, str] | None = None  # those of the current entry; ``None`` inside another route-map
     for line in running.splitlines():
         if line.startswith("route-map "):
             header = _ENTRY.fullmatch(line)
@@ -171,7 +170,6 @@ def spot_check_result(replies: Iterable[str]) -> frozenset[str]:
 
 
 def show_bgp_route(route: BgpRoute) -> str:
-    """Return the command that shows a route in bgpd."""
     return f"show bgp {'ipv6' if route.is_ipv6 else 'ipv4'} unicast {route.prefix} json"
 
 
@@ -181,18 +179,17 @@ def advertised_to(reply: str) -> tuple[str, ...]:
 
 
 def show_zebra_routes(prefix: str) -> str:
-    """Return the command that shows zebra's routes to a prefix."""
     return f"show {_ip(prefix)} route {prefix} json"
 
 
 def is_own_address(reply: str) -> bool:
-    """Parse the reply to ``show_zebra_routes``: whether an address of this host hides our static route. ``ValueError``."""
+    """Whether a local address hides our static route in the reply to ``show_zebra_routes``; ``ValueError`` if malformed."""
     prefixes = msgspec.json.decode(reply or "{}", type=dict[str, list[_RibEntry]])
     return any(entry.selected and entry.protocol in ("connected", "local") for entries in prefixes.values() for entry in entries)
 
 
 def peers_of(reply: str) -> dict[str, bool]:
-    """Parse the reply to ``show bgp summary json``; return whether each neighbour is connected. ``ValueError``."""
+    """Return whether each neighbour in the reply to ``show bgp summary json`` is connected; ``ValueError`` if malformed."""
     summary = msgspec.json.decode(reply or "{}", type=dict[str, Any])
     families = [msgspec.convert(family, _Family) for family in summary.values() if isinstance(family, dict)]
     return {name: peer.get("state") == "Established" for family in families for name, peer in family.peers.items()}

@@ -1,6 +1,6 @@
-"""Netlink requests that list the chains and rules of nftables, and decoders of the answers (linux/netfilter/nf_tables.h).
+"""Netlink requests that list the chains and rules of nftables, and decoders of the replies (linux/netfilter/nf_tables.h).
 
-``hooks_in_use`` tells from the chains where packets meet a firewall. ``source_of`` tells which senders a rule applies to.
+``hooks_in_use`` returns the netfilter hooks that have firewall rules. ``source_of`` returns the sources that a rule matches.
 A message is a ``struct nfgenmsg`` followed by attributes, whose numbers are in network order.
 """
 
@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 from relevo.wire.netlink import LIST, Message, attribute, attributes, message, read_text
 
 CHANGES: Final = 1 << 6
-"""The multicast group that tells of changes (NFNLGRP_NFTABLES), as a bit of a socket's address."""
+"""The multicast group for change notifications (NFNLGRP_NFTABLES), as a bit in the socket address."""
 
-_NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the part of netfilter
+_NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the netfilter subsystem
 _NFT_MSG_NEWCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 3
 _NFT_MSG_GETCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 4
 _NFT_MSG_GETRULE: Final = _NFNL_SUBSYS_NFTABLES | 7
@@ -28,7 +28,7 @@ _EMPTY: Final = memoryview(b"")
 
 PREROUTING, INPUT, FORWARD, POSTROUTING = 0, 1, 2, 4
 """The hooks of IP packets (NF_INET_…)."""
-_NF_INET_INGRESS, _NF_NETDEV_INGRESS = 5, 0  # each family numbers its hooks itself
+_NF_INET_INGRESS, _NF_NETDEV_INGRESS = 5, 0  # each family has its own hook numbers
 _NF_DROP: Final = 0
 _NFTA_CHAIN_TABLE, _NFTA_CHAIN_NAME, _NFTA_CHAIN_HOOK = 1, 3, 4
 _NFTA_CHAIN_POLICY, _NFTA_CHAIN_USE, _NFTA_CHAIN_TYPE = 5, 6, 7
@@ -36,23 +36,22 @@ _NFTA_HOOK_HOOKNUM: Final = 1
 
 
 def list_chains(sequence: int) -> bytes:
-    """Return the request for the chains of all tables."""
     return message(_NFT_MSG_GETCHAIN, LIST, sequence, _NFGENMSG.pack(_NFPROTO_UNSPEC))
 
 
-def hooks_in_use(answers: Iterable[Message]) -> Iterator[int]:
-    """Yield the hooks at which IP packets meet rules, from the answers to ``list_chains``.
+def hooks_in_use(replies: Iterable[Message]) -> Iterator[int]:
+    """Yield the hooks that have rules for IP packets, from the replies to ``list_chains``.
 
-    Ingress counts as ``PREROUTING``. At ``POSTROUTING`` only source NAT counts. Chains of bridges and of ARP are ignored.
+    Ingress is reported as ``PREROUTING``. At ``POSTROUTING`` only source NAT is reported. Bridge and ARP chains are ignored.
     """
-    for answer in answers:
-        if answer.type != _NFT_MSG_NEWCHAIN:
+    for reply in replies:
+        if reply.type != _NFT_MSG_NEWCHAIN:
             continue
-        chain = _attributes_of(answer)
+        chain = _attributes_of(reply)
         hook_number = attributes(chain.get(_NFTA_CHAIN_HOOK, _EMPTY)).get(_NFTA_HOOK_HOOKNUM)
         if hook_number is None or not _has_effect(chain):  # a chain without a hook is only the target of jumps
             continue
-        family, hook = _family_of(answer), _number(hook_number)
+        family, hook = _family_of(reply), _number(hook_number)
         is_nat = read_text(chain.get(_NFTA_CHAIN_TYPE)) == "nat"
         if (family, hook) in ((_NFPROTO_INET, _NF_INET_INGRESS), (_NFPROTO_NETDEV, _NF_NETDEV_INGRESS)):
             yield PREROUTING
@@ -61,7 +60,7 @@ def hooks_in_use(answers: Iterable[Message]) -> Iterator[int]:
 
 
 def _has_effect(chain: dict[int, memoryview]) -> bool:
-    """Whether a chain with a hook has rules, which its use count tells, or drops packets by its policy."""
+    """Whether a base chain has rules, according to its use count, or has a drop policy."""
     drops = _NFTA_CHAIN_POLICY in chain and _number(chain[_NFTA_CHAIN_POLICY]) == _NF_DROP
     return drops or _number(chain.get(_NFTA_CHAIN_USE)) > 0
 
@@ -81,14 +80,14 @@ _SOURCE_SIZE_AT_OFFSET: Final = {12: 4, 8: 16}  # in the headers of IPv4 and of 
 
 
 class Source(NamedTuple):
-    """The senders that a firewall rule applies to. Both fields have 4 bytes, or both have 16."""
+    """The source prefix that a firewall rule matches. Both fields have 4 bytes, or both have 16."""
 
     address: bytes
     mask: bytes
 
 
 def list_rules(chain: Message, sequence: int) -> bytes:
-    """Return the request for the rules of a chain, which is an answer to ``list_chains``."""
+    """Return the request for the rules of a chain. ``chain`` is a reply to ``list_chains``."""
     names = _attributes_of(chain)
     body = _NFGENMSG.pack(_family_of(chain))
     body += attribute(_NFTA_RULE_TABLE, bytes(names[_NFTA_CHAIN_TABLE]))
@@ -97,7 +96,7 @@ def list_rules(chain: Message, sequence: int) -> bytes:
 
 
 def source_of(rule: Message) -> Source | None:
-    """Return the senders that a rule is limited to; ``None`` unless it has these expressions, as nft and iptables write them:
+    """Return the source prefix that a rule matches; ``None`` unless it has these expressions, as nft and iptables write them:
 
     * ``payload`` loads the source address, or only as many bytes as the prefix has;
     * ``bitwise`` masks it, if necessary;
@@ -114,15 +113,14 @@ def source_of(rule: Message) -> Source | None:
         elif name == "cmp" and address_size and _number(fields.get(_NFTA_CMP_OP)) == _NFT_CMP_EQ:
             address = _constant(fields.get(_NFTA_CMP_DATA))
             mask = mask or b"\xff" * len(address)
-            return Source(_fitted(address, address_size), _fitted(mask, address_size))
+            return Source(_pad_or_truncate(address, address_size), _pad_or_truncate(mask, address_size))
         else:
             address_size = 0
     return None
 
 
 def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
-    """Yield the name and the attributes of each expression of a rule."""
-    # The items of the list all have one type, and ``attributes`` would keep only the last of them.
+    # All items of the list have the same type, so ``attributes`` would keep only the last one.
     items = _attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)
     while items:
         length = max(_NLA_HDRLEN, int.from_bytes(items[:2], sys.byteorder))
@@ -134,12 +132,12 @@ def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
 # -- values -----------------------------------------------------------------------------------------------------------
 
 
-def _family_of(answer: Message) -> int:
-    return answer.payload[0]
+def _family_of(reply: Message) -> int:
+    return reply.payload[0]
 
 
-def _attributes_of(answer: Message) -> dict[int, memoryview]:
-    return attributes(answer.payload[_NFGENMSG.size :])
+def _attributes_of(reply: Message) -> dict[int, memoryview]:
+    return attributes(reply.payload[_NFGENMSG.size :])
 
 
 def _constant(operand: memoryview | None) -> bytes:
@@ -150,5 +148,5 @@ def _number(value: memoryview | None) -> int:
     return int.from_bytes(value or b"", "big")
 
 
-def _fitted(value: bytes, size: int) -> bytes:
+def _pad_or_truncate(value: bytes, size: int) -> bytes:
     return value.ljust(size, b"\0")[:size]

@@ -1,9 +1,9 @@
-"""Addresses and links over rtnetlink: requests and answers (rtnetlink(7), linux/if_addr.h, linux/if_link.h).
+"""Addresses and links over rtnetlink: requests and replies (rtnetlink(7), linux/if_addr.h, linux/if_link.h).
 
-Only the operations of a director are here: list links and addresses, add and remove an address, make, change and remove a macvlan
-or ipvlan, and the settings of links that belong to these. The lab uses pyroute2.
+This covers only what a node needs: listing links and addresses, adding and removing addresses, managing macvlan and ipvlan
+interfaces, and the related link settings. The lab uses pyroute2.
 
-A message has a header with the numbers that every kernel knows, and attributes with the rest:
+A message has a fixed header with the fields that every kernel supports, followed by attributes:
 
     RTM_NEWADDR   family │ prefix length │ flags │ scope │ link       struct ifaddrmsg
                   IFA_LOCAL=10.0.0.9  IFA_ADDRESS=10.0.0.9  IFA_LABEL="eth0:v"  …
@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from relevo.wire.netlink import (
+    ACKED_REQUEST,
     ADD,
-    ASK,
     LIST,
     REPLACE,
     Fault,
@@ -56,7 +56,7 @@ NODAD: Final = 0x02
 TENTATIVE: Final = 0x40 | 0x08
 """``IFA_F_TENTATIVE`` and ``IFA_F_DADFAILED``: nothing can be bound to the address."""
 OPTIMISTIC: Final = 0x04
-"""A tentative address that can be used all the same (RFC 4429)."""
+"""A tentative address that can already be used (RFC 4429)."""
 DEPRECATED: Final = 0x20
 """The address is not chosen as the source of new connections."""
 HOME: Final = 0x10
@@ -64,7 +64,7 @@ MANAGE_TEMPORARY: Final = 0x100
 NO_PREFIX_ROUTE: Final = 0x200
 AUTO_JOIN: Final = 0x400
 OPTIONS: Final = DEPRECATED | HOME | MANAGE_TEMPORARY | NO_PREFIX_ROUTE | AUTO_JOIN
-"""What a configuration can ask for (ip-address(8))."""
+"""The flags that a configuration can set (ip-address(8))."""
 
 _ADDRESS = struct.Struct("=BBBBI")
 """``ifaddrmsg``: family, prefix length, flags, scope, link."""
@@ -109,7 +109,7 @@ class Ipv4Setting(enum.IntEnum):
 
 
 class Address(msgspec.Struct, frozen=True):
-    """One address as the kernel lists it. ``label`` and ``broadcast`` are empty for none."""
+    """One address as the kernel lists it. ``label`` and ``broadcast`` are empty if not set."""
 
     index: int
     address: str
@@ -121,31 +121,31 @@ class Address(msgspec.Struct, frozen=True):
     peer: str = ""
     """The other end of a point-to-point link."""
     protocol: int = 0
-    """Who has set it. Linux keeps that since 5.18, and passes over it before."""
+    """The originator of the address (IFA_PROTO). Linux stores it since 5.18; older kernels ignore it."""
 
 
 class Link(msgspec.Struct, frozen=True):
-    """One interface as the kernel lists it. ``kind`` is empty for hardware, ``port_of`` for an interface without a master."""
+    """One interface as the kernel lists it. ``kind`` is empty for hardware, ``master_kind`` for an interface without a master."""
 
     index: int
     name: str
     hardware_type: int
     flags: int
     kind: str
-    port_of: str
-    """Kind of the master: ``bridge``, ``bond``, ``vrf`` and so on; ``?`` where the kernel does not say."""
-    peer_elsewhere: bool
+    master_kind: str
+    """The type of the master: ``bridge``, ``bond``, ``vrf`` and so on; ``?`` if the kernel does not report it."""
+    peer_in_other_netns: bool
     """Whether its other end is in another network namespace."""
     xdp_program: int
     """Id of the XDP program, 0 for none."""
     base: int = 0
-    """Index of the interface that it is on, 0 for none."""
+    """Index of the parent interface, 0 for none."""
     mode: int = 0
     """Mode of a macvlan (``MACVLAN_VEPA``), else 0."""
     group: int = 0
     hardware_address: bytes = b""
     qdisc: str = ""
-    """Kind of the queue for what it sends."""
+    """The type of the egress queueing discipline."""
 
 
 # -- addresses --------------------------------------------------------------------------------------------------------
@@ -162,8 +162,8 @@ def add_address(sequence: int, address: Address) -> bytes:
 
 
 def renew_address(sequence: int, address: Address, lifetime_s: int | None) -> bytes:
-    """Return the request that an address lapses in so many seconds, or with ``None`` never. A missing one is added."""
-    return message(NEW_ADDRESS, ASK | REPLACE, sequence, _address(address, lifetime_s or _FOREVER))
+    """Return the request that sets the lifetime of an address in seconds (``None``: forever). A missing address is added."""
+    return message(NEW_ADDRESS, ACKED_REQUEST | REPLACE, sequence, _address(address, lifetime_s or _FOREVER))
 
 
 def _address(address: Address, lifetime_s: int) -> bytes:
@@ -174,34 +174,34 @@ def _address(address: Address, lifetime_s: int) -> bytes:
         body += attribute(_IFA_BROADCAST, ip_address(address.broadcast).packed)
     if address.protocol:
         body += attribute(_IFA_PROTO, bytes((address.protocol,)))
-    preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel sets this flag by the lifetimes alone
+    preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel derives this flag only from the lifetimes
     if preferred_s != _FOREVER:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_s, lifetime_s, 0, 0))
     if address.flags & ~DEPRECATED:
-        body += u32(_IFA_FLAGS, address.flags & ~DEPRECATED)  # the header has room for the lowest eight alone
+        body += u32(_IFA_FLAGS, address.flags & ~DEPRECATED)  # the header has room for only the lowest eight flags
     return body
 
 
 def delete_address(sequence: int, address: Address) -> bytes:
     """Return the request to remove an address; it fails with EADDRNOTAVAIL if there is no such address."""
-    return message(DELETE_ADDRESS, ASK, sequence, _address_key(address))
+    return message(DELETE_ADDRESS, ACKED_REQUEST, sequence, _address_key(address))
 
 
 def _address_key(address: Address) -> bytes:
-    """Return the header and the two attributes by which the kernel finds an address again."""
+    """Return the header and the two attributes that identify an address to the kernel."""
     family = INET6 if ":" in address.address else INET
     head = _ADDRESS.pack(family, address.prefix_length, address.flags & 0xFF, address.scope, address.index)
     local = ip_address(address.address).packed
     other = ip_address(address.peer).packed if address.peer else local
-    # A removal compares the prefix length only where IFA_ADDRESS is given: without it, 10.0.0.9/24 may go for 10.0.0.9/32.
+    # A removal compares the prefix length only if IFA_ADDRESS is given. Otherwise 10.0.0.9/32 could remove 10.0.0.9/24.
     return head + attribute(_IFA_LOCAL, local) + attribute(_IFA_ADDRESS, other)
 
 
-def decode_addresses(answers: list[Message]) -> Iterator[Address]:
-    """Decode the answers to ``list_addresses``; ``Malformed`` for a broken one. Other families are skipped."""
-    for answer in answers:
-        if answer.type == NEW_ADDRESS:
-            address = _decode_address(answer.payload)
+def decode_addresses(replies: list[Message]) -> Iterator[Address]:
+    """Decode the replies to ``list_addresses``; ``Malformed`` for an invalid one. Other families are skipped."""
+    for reply in replies:
+        if reply.type == NEW_ADDRESS:
+            address = _decode_address(reply.payload)
             if address is not None:
                 yield address
 
@@ -211,7 +211,7 @@ def _decode_address(payload: memoryview) -> Address | None:
     if family not in (INET, INET6):
         return None
     attrs = attributes(payload[_ADDRESS.size :])
-    local = attrs.get(_IFA_LOCAL, attrs.get(_IFA_ADDRESS))  # IPv6 has the first one with a peer alone
+    local = attrs.get(_IFA_LOCAL, attrs.get(_IFA_ADDRESS))  # IPv6 sends IFA_LOCAL only if there is a peer
     if local is None:
         raise Malformed(Fault.MISSING, "address")
     if length > (32 if family == INET else 128):
@@ -240,17 +240,15 @@ def _address_text(family: int, packed: memoryview) -> str:
 
 
 def list_links(sequence: int) -> bytes:
-    """Return the request for all links."""
     return message(GET_LINK, LIST, sequence, _link())
 
 
 def get_link(sequence: int, index: int) -> bytes:
-    """Return the request for one link, by index."""
-    return message(GET_LINK, ASK, sequence, _link(index))
+    return message(GET_LINK, ACKED_REQUEST, sequence, _link(index))
 
 
 def add_macvlan(sequence: int, name: str, base: int, hardware_address: bytes, group: int | None) -> bytes:
-    """Return the request for a macvlan on the link with index ``base``, in mode VEPA: two on one link do not hear each other."""
+    """Return the request for a macvlan on the link with index ``base``. VEPA mode isolates the macvlans on one link."""
     data = u32(_IFLA_MACVLAN_MODE, MACVLAN_VEPA)
     return _add_link(sequence, name, base, group, "macvlan", data, attribute(_IFLA_ADDRESS, hardware_address))
 
@@ -262,56 +260,52 @@ def add_ipvlan(sequence: int, name: str, base: int, mode: str, group: int | None
     return _add_link(sequence, name, base, group, "ipvlan", data)
 
 
-def _add_link(sequence: int, name: str, base: int, group: int | None, kind: str, data: bytes, more: bytes = b"") -> bytes:
+def _add_link(sequence: int, name: str, base: int, group: int | None, kind: str, data: bytes, extra: bytes = b"") -> bytes:
     body = _link() + text(_IFLA_IFNAME, name) + u32(_IFLA_LINK, base)
     if group is not None:
         body += u32(_IFLA_GROUP, group)
-    body += more + nested(_IFLA_LINKINFO, text(_IFLA_INFO_KIND, kind) + nested(_IFLA_INFO_DATA, data))
+    body += extra + nested(_IFLA_LINKINFO, text(_IFLA_INFO_KIND, kind) + nested(_IFLA_INFO_DATA, data))
     return message(NEW_LINK, ADD, sequence, body)
 
 
-def make_no_addresses(sequence: int, index: int) -> bytes:
-    """Return the request that a link makes no IPv6 addresses by itself (ip-link(8), "addrgenmode none")."""
+def disable_address_generation(sequence: int, index: int) -> bytes:
+    """Return the request that disables automatic IPv6 addresses on a link (ip-link(8), "addrgenmode none")."""
     return _change_link(sequence, index, INET6, attribute(_IFLA_INET6_ADDR_GEN_MODE, bytes([_GEN_MODE_NONE])))
 
 
 def set_ipv4(sequence: int, index: int, settings: Mapping[Ipv4Setting, int]) -> bytes:
-    """Return the request to change settings of a link (sysctls ``net.ipv4.conf.IF``).
-
-    By netlink, so that no file below /proc/sys must be writable.
-    """
+    """Return the request to change ``net.ipv4.conf.IF`` settings of a link. It works even if /proc/sys is read-only."""
     values = b"".join(u32(setting, value) for setting, value in settings.items())
     return _change_link(sequence, index, INET, nested(_IFLA_INET_CONF, values))
 
 
 def _change_link(sequence: int, index: int, family: int, settings: bytes) -> bytes:
-    """Return the request to change what a link has for an address family. NEW_LINK without CREATE changes one that is there."""
-    return message(NEW_LINK, ASK, sequence, _link(index) + nested(_IFLA_AF_SPEC, nested(family, settings)))
+    """Return the request to change a link's settings for an address family. NEW_LINK without CREATE modifies an existing link."""
+    return message(NEW_LINK, ACKED_REQUEST, sequence, _link(index) + nested(_IFLA_AF_SPEC, nested(family, settings)))
 
 
-def raise_link(sequence: int, index: int, *, up: bool) -> bytes:
+def set_link_state(sequence: int, index: int, *, up: bool) -> bytes:
     """Return the request to set a link administratively up or down."""
-    return message(NEW_LINK, ASK, sequence, _LINK.pack(0, 0, index, _IFF_UP if up else 0, _IFF_UP))
+    return message(NEW_LINK, ACKED_REQUEST, sequence, _LINK.pack(0, 0, index, _IFF_UP if up else 0, _IFF_UP))
 
 
 def delete_link(sequence: int, index: int) -> bytes:
-    """Return the request to remove a link."""
-    return message(DELETE_LINK, ASK, sequence, _link(index))
+    return message(DELETE_LINK, ACKED_REQUEST, sequence, _link(index))
 
 
 def _link(index: int = 0) -> bytes:
     return _LINK.pack(0, 0, index, 0, 0)
 
 
-def decode_links(answers: list[Message]) -> Iterator[Link]:
-    """Decode the answers to ``list_links``; ``Malformed`` for a broken one."""
-    for answer in answers:
-        if answer.type != NEW_LINK:
+def decode_links(replies: list[Message]) -> Iterator[Link]:
+    """Decode the replies to ``list_links``; ``Malformed`` for an invalid one."""
+    for reply in replies:
+        if reply.type != NEW_LINK:
             continue
-        _, hardware_type, index, flags, _ = unpack(_LINK, answer.payload, "link")
-        attrs = attributes(answer.payload[_LINK.size :])
+        _, hardware_type, index, flags, _ = unpack(_LINK, reply.payload, "link")
+        attrs = attributes(reply.payload[_LINK.size :])
         if _IFLA_IFNAME not in attrs:
-            raise Malformed(Fault.MISSING, "name of a link")
+            raise Malformed(Fault.MISSING, "link name")
         info = attributes(attrs.get(_IFLA_LINKINFO, memoryview(b"")))
         kind = read_text(info.get(_IFLA_INFO_KIND))
         xdp = attributes(attrs.get(_IFLA_XDP, memoryview(b"")))
@@ -321,12 +315,12 @@ def decode_links(answers: list[Message]) -> Iterator[Link]:
             hardware_type,
             flags,
             kind=kind,
-            port_of=(read_text(info.get(_IFLA_INFO_SLAVE_KIND)) or "?") if _IFLA_MASTER in attrs else "",
-            peer_elsewhere=_IFLA_LINK_NETNSID in attrs,
+            master_kind=(read_text(info.get(_IFLA_INFO_SLAVE_KIND)) or "?") if _IFLA_MASTER in attrs else "",
+            peer_in_other_netns=_IFLA_LINK_NETNSID in attrs,
             xdp_program=read_u32(xdp.get(_IFLA_XDP_PROG_ID), "XDP program"),
-            base=read_u32(attrs.get(_IFLA_LINK), "base of a link"),
-            mode=_macvlan_mode(info) if kind == "macvlan" else 0,  # each kind numbers the attributes of its data anew
-            group=read_u32(attrs.get(_IFLA_GROUP), "group of a link"),
+            base=read_u32(attrs.get(_IFLA_LINK), "parent link"),
+            mode=_macvlan_mode(info) if kind == "macvlan" else 0,  # each link type has its own attribute numbers
+            group=read_u32(attrs.get(_IFLA_GROUP), "link group"),
             hardware_address=bytes(attrs.get(_IFLA_ADDRESS, b"")),
             qdisc=read_text(attrs.get(_IFLA_QDISC)),
         )
@@ -334,41 +328,41 @@ def decode_links(answers: list[Message]) -> Iterator[Link]:
 
 def _macvlan_mode(info: Mapping[int, memoryview]) -> int:
     data = attributes(info.get(_IFLA_INFO_DATA, memoryview(b"")))
-    return read_u32(data.get(_IFLA_MACVLAN_MODE), "mode of a macvlan")
+    return read_u32(data.get(_IFLA_MACVLAN_MODE), "macvlan mode")
 
 
 # -- settings of links ------------------------------------------------------------------------------------------------
 
 
-def get_general_ipv4(sequence: int) -> bytes:
+def get_ipv4_conf_all(sequence: int) -> bytes:
     """Return the request for the settings in ``net.ipv4.conf.all``."""
     body = _NETCONF.pack(INET) + attribute(_NETCONFA_IFINDEX, _NETCONFA_IFINDEX_ALL)
-    return message(GET_NETCONF, ASK, sequence, body)
+    return message(GET_NETCONF, ACKED_REQUEST, sequence, body)
 
 
-def general_rp_filter(answer: Message) -> int:
-    """Read ``net.ipv4.conf.all.rp_filter`` from the answer to ``get_general_ipv4``."""
-    if len(answer.payload) < _NETCONF.size:
-        raise Malformed(Fault.TRUNCATED, "general settings")
-    return read_u32(attributes(answer.payload[_NETCONF.size :]).get(_NETCONFA_RP_FILTER), "rp_filter")
+def rp_filter_all(reply: Message) -> int:
+    """Read ``net.ipv4.conf.all.rp_filter`` from the reply to ``get_ipv4_conf_all``."""
+    if len(reply.payload) < _NETCONF.size:
+        raise Malformed(Fault.TRUNCATED, "net.ipv4.conf.all settings")
+    return read_u32(attributes(reply.payload[_NETCONF.size :]).get(_NETCONFA_RP_FILTER), "rp_filter")
 
 
-def ipv4_setting(answer: Message, setting: Ipv4Setting) -> int:
-    """Read a setting from the answer to ``get_link``."""
-    return _setting(answer, INET, _IFLA_INET_CONF, setting - 1)
+def ipv4_setting(reply: Message, setting: Ipv4Setting) -> int:
+    """Read a setting from the reply to ``get_link``."""
+    return _setting(reply, INET, _IFLA_INET_CONF, setting - 1)
 
 
-def forwards_ipv6(answer: Message) -> bool:
-    """Read from the answer to ``get_link`` whether the link forwards IPv6 packets (``net.ipv6.conf.IF.forwarding``)."""
-    return _setting(answer, INET6, _IFLA_INET6_CONF, _DEVCONF_FORWARDING) != 0
+def forwards_ipv6(reply: Message) -> bool:
+    """Read from the reply to ``get_link`` whether the link forwards IPv6 packets (``net.ipv6.conf.IF.forwarding``)."""
+    return _setting(reply, INET6, _IFLA_INET6_CONF, _DEVCONF_FORWARDING) != 0
 
 
-def _setting(answer: Message, family: int, settings: int, number: int) -> int:
-    """Return one of the settings that a link has for an address family: an array of numbers, three attributes deep."""
-    name = f"settings of IPv{4 if family == INET else 6}"
-    if len(answer.payload) < _LINK.size:
+def _setting(reply: Message, family: int, settings: int, number: int) -> int:
+    """Return one setting of a link for an address family. The settings are an array of numbers, three attributes deep."""
+    name = f"IPv{4 if family == INET else 6} settings"
+    if len(reply.payload) < _LINK.size:
         raise Malformed(Fault.TRUNCATED, "link")
-    value = answer.payload[_LINK.size :]
+    value = reply.payload[_LINK.size :]
     for kind in (_IFLA_AF_SPEC, family, settings):
         attrs = attributes(value)
         if kind not in attrs:

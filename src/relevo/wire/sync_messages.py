@@ -1,8 +1,8 @@
-"""Wire format of synchronisation between Relevo's own directors: authenticated messages.
+"""Wire format of authenticated connection sync between Relevo nodes.
 
 IPVS's protocol carries neither the sender's identity nor a sequence number. A message has both: a session (random, chosen when
-the sender starts), a sequence number that grows, and an authentication tag over all of it (HMAC-SHA-256, truncated to 128 bits,
-RFC 2104 §5). A message of entries contains the complete IPVS sync message that is sent without a key.
+the sender starts), an increasing sequence number, and an authentication tag over all of it (HMAC-SHA-256, truncated to 128 bits,
+RFC 2104 §5). An ``Entries`` message contains the complete IPVS sync message that is sent without a key.
 
       0          1          2          3
     |     R          L          V          1    |
@@ -12,7 +12,7 @@ RFC 2104 §5). A message of entries contains the complete IPVS sync message that
     |           body, by its kind …             |
     |           tag: 16 bytes                   |
 
-A kernel takes such a datagram for a malformed sync message, and drops it: where it expects the size of the datagram is "V1".
+The kernel drops such a datagram as a malformed sync message, because it finds "V1" where it expects the datagram's size.
 """
 
 from __future__ import annotations
@@ -31,56 +31,56 @@ TAG_BYTES: Final = 16
 _HEAD: Final = struct.Struct(f"!4sBBH{SESSION_BYTES}sQ")
 _NUMBER: Final = struct.Struct("!Q")
 _HELLO: Final = struct.Struct("!BBQ")
-"""Flags, number of sessions that follow, messages of entries sent."""
+"""Flags, number of sessions that follow, number of ``Entries`` messages sent."""
 _SEEN: Final = struct.Struct(f"!{SESSION_BYTES}sQ")
 _RESYNC_END: Final = struct.Struct("!QQB")
 OVERHEAD: Final = _HEAD.size + _NUMBER.size + TAG_BYTES
 """Bytes that a message adds to the IPVS sync message in it."""
 MAX_SEEN: Final = 32
-"""Sessions that a hello may list."""
+"""Maximum number of sessions in a hello."""
 MAX_MISSING: Final = 64
-"""Numbers in one ``Missing``. The answers come at once, and a socket's buffer may have room for hardly a hundred."""
+"""Maximum numbers in a ``RetransmitRequest``: the replies come in a burst, and a socket buffer may hold barely a hundred."""
 _MASTER, _SYNC_RUNNING, _RESENDS = 1, 2, 4
 
 
-class MessageRefusal(enum.StrEnum):
+class MessageDropReason(enum.StrEnum):
     """Why a datagram is not a valid message. The values appear in status and metrics, so they are stable."""
 
     UNAUTHENTICATED = "unauthenticated"
-    """No authentication tag: the datagram is a kernel's, or of a director without the key."""
+    """No authentication tag: the datagram comes from a kernel, or from a node without the key."""
     TAG = "bad_tag"
-    """The tag does not verify: the sender has another key, or forged the message."""
+    """The tag does not verify: the sender has a different key, or forged the message."""
     KIND = "message_kind"
     BODY = "message_body"
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Periodic sign of life, which also acknowledges what the sender has received."""
+    """A periodic keepalive, which also acknowledges the messages that the sender has received."""
 
     master: bool
     sent: int  # how many ``Entries`` the sender has sent
-    seen: tuple[tuple[bytes, int], ...] = ()  # sessions, each with the number up to which the sender has all its ``Entries``
+    seen: tuple[tuple[bytes, int], ...] = ()  # for each session, the number up to which the sender has all ``Entries``
     sync_running: bool = False  # the sender is answering a ``ResyncRequest``
-    resends: bool = False  # the sender answers ``Missing``; former releases do not, and ignore this flag
+    resends: bool = False  # the sender responds to ``RetransmitRequest``; older releases do not, and ignore this flag
 
 
 class Entries(msgspec.Struct, frozen=True):
-    """An IPVS sync message. ``number`` counts the messages of entries of this session, from 1."""
+    """An IPVS sync message. ``number`` counts the ``Entries`` messages of this session, from 1."""
 
     number: int
     ipvs_message: bytes
 
 
 class ResyncRequest(msgspec.Struct, frozen=True):
-    """Asks the director of ``session`` to send all its connections."""
+    """Requests all connections from the node with this ``session``."""
 
     session: bytes
 
 
 class ResyncEnd(msgspec.Struct, frozen=True):
-    """Ends a sync that consisted of the messages of entries ``first`` to ``last``; of none when ``first`` is above ``last``.
+    """Ends a resync that consisted of the ``Entries`` messages ``first`` to ``last``; it was empty if ``first`` > ``last``.
 
-    ``full`` is false when only connections that had not been sent before were in it, or when it failed.
+    ``full`` is false if the resync failed, or contained only connections that had not been sent before.
     """
 
     first: int
@@ -88,20 +88,20 @@ class ResyncEnd(msgspec.Struct, frozen=True):
     full: bool = True
 
 
-class Missing(msgspec.Struct, frozen=True):
-    """Asks the director of ``session`` to send the messages of entries with these ``numbers`` again."""
+class RetransmitRequest(msgspec.Struct, frozen=True):
+    """Requests a retransmission of the ``Entries`` messages with these ``numbers`` from the node with this ``session``."""
 
     session: bytes
     numbers: tuple[int, ...]
 
 
-Body = Hello | Entries | ResyncRequest | ResyncEnd | Missing
-_KINDS: Final[dict[type[Body], int]] = {Hello: 1, Entries: 2, ResyncRequest: 3, ResyncEnd: 4, Missing: 5}
+Body = Hello | Entries | ResyncRequest | ResyncEnd | RetransmitRequest
+_KINDS: Final[dict[type[Body], int]] = {Hello: 1, Entries: 2, ResyncRequest: 3, ResyncEnd: 4, RetransmitRequest: 5}
 _OF_KIND: Final = {number: kind for kind, number in _KINDS.items()}
 
 
 class Message(msgspec.Struct, frozen=True):
-    """One datagram. ``sequence`` grows with every message of a session."""
+    """One datagram. ``sequence`` increases with every message of a session."""
 
     session: bytes
     sync_id: int
@@ -116,20 +116,20 @@ def authenticate(message: Message, key: bytes) -> bytes:
     return data + _tag(data, key)
 
 
-def verify(data: bytes, key: bytes) -> Message | MessageRefusal:
-    """Return the message in a datagram if its tag verifies under ``key``, else why it is refused."""
+def verify(data: bytes, key: bytes) -> Message | MessageDropReason:
+    """Return the message in a datagram if its tag verifies under ``key``, otherwise the reason for rejecting it."""
     if data[: len(MAGIC)] != MAGIC or len(data) < _HEAD.size + TAG_BYTES:
-        return MessageRefusal.UNAUTHENTICATED
+        return MessageDropReason.UNAUTHENTICATED
     text, tag = data[:-TAG_BYTES], data[-TAG_BYTES:]
     if not hmac.compare_digest(tag, _tag(text, key)):
-        return MessageRefusal.TAG
-    # From here on the sender is a director with the key. It may still be a later release.
+        return MessageDropReason.TAG
+    # From here on, the sender is a node with the key. It may still run a later release.
     _, number, sync_id, _, session, sequence = _HEAD.unpack_from(text)
     kind = _OF_KIND.get(number)
     if kind is None:
-        return MessageRefusal.KIND
+        return MessageDropReason.KIND
     body = _decode_body(kind, text[_HEAD.size :])
-    return MessageRefusal.BODY if body is None else Message(session, sync_id, sequence, body)
+    return MessageDropReason.BODY if body is None else Message(session, sync_id, sequence, body)
 
 
 def _tag(data: bytes, key: bytes) -> bytes:
@@ -147,7 +147,7 @@ def _encode_body(body: Body) -> bytes:
             return session
         case ResyncEnd(first=first, last=last, full=full):
             return _RESYNC_END.pack(first, last, full)
-        case Missing(session=session, numbers=numbers):
+        case RetransmitRequest(session=session, numbers=numbers):
             return session + b"".join(map(_NUMBER.pack, numbers))
 
 
@@ -166,6 +166,6 @@ def _decode_body(kind: type[Body], data: bytes) -> Body | None:
     if kind is ResyncEnd and len(data) == _RESYNC_END.size:
         first, last, full = _RESYNC_END.unpack(data)
         return ResyncEnd(first, last, bool(full))
-    if kind is Missing and len(data) - SESSION_BYTES in range(0, (MAX_MISSING + 1) * _NUMBER.size, _NUMBER.size):
-        return Missing(data[:SESSION_BYTES], tuple(number for (number,) in _NUMBER.iter_unpack(data[SESSION_BYTES:])))
+    if kind is RetransmitRequest and len(data) - SESSION_BYTES in range(0, (MAX_MISSING + 1) * _NUMBER.size, _NUMBER.size):
+        return RetransmitRequest(data[:SESSION_BYTES], tuple(number for (number,) in _NUMBER.iter_unpack(data[SESSION_BYTES:])))
     return None

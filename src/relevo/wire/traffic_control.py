@@ -1,9 +1,9 @@
-"""Filters of traffic control (rtnetlink(7), linux/pkt_sched.h, linux/pkt_cls.h): a BPF program at the ingress of an interface.
+"""Traffic control (tc) filters that attach a BPF program to an interface's ingress (linux/pkt_sched.h, linux/pkt_cls.h).
 
-With tc(8) it would be:
+The rtnetlink(7) requests correspond to these tc(8) commands:
 
     tc qdisc add dev eth0 clsact                      add_clsact
-    tc filter replace dev eth0 ingress bpf da …       put_filter
+    tc filter replace dev eth0 ingress bpf da …       replace_filter
 """
 
 from __future__ import annotations
@@ -12,7 +12,21 @@ import struct
 import sys
 from typing import Final
 
-from relevo.wire.netlink import ADD, ASK, CREATE, LIST, REPLACE, Message, attributes, message, nested, read_u32, text, u32, unpack
+from relevo.wire.netlink import (
+    ACKED_REQUEST,
+    ADD,
+    CREATE,
+    LIST,
+    REPLACE,
+    Message,
+    attributes,
+    message,
+    nested,
+    read_u32,
+    text,
+    u32,
+    unpack,
+)
 
 NEW_QDISC: Final = 36
 NEW_FILTER: Final = 44
@@ -28,33 +42,32 @@ _ALL_PROTOCOLS: Final = int.from_bytes(b"\x00\x03", sys.byteorder)
 PRIORITY: Final = 0x7265
 """Priority of our filter, by which Relevo recognises its own: "re" in ASCII. Filters with lower numbers run before it."""
 _HANDLE: Final = 1
-"""Number of our filter in its priority, so that a second one replaces it."""
+"""The handle of our filter within its priority. It is fixed, so that a new filter replaces the old one."""
 
 _TCA_KIND, _TCA_OPTIONS = 1, 2
 _TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS, _TCA_BPF_ID = 3, 6, 7, 8, 11
 _DIRECT_ACTION: Final = 1
-"""What the program returns is the fate of the packet, not the number of a class."""
+"""The program's return value is the action for the packet, not a class id."""
 
 _HEAD = struct.Struct("=BxxxiIII")
-"""``tcmsg``: family, interface, handle, parent, information: of a filter, its priority and protocol."""
+"""``tcmsg``: family, interface, handle, parent, info (for a filter: its priority and protocol)."""
 
 
 def add_clsact(sequence: int, index: int) -> bytes:
-    """Return the request for a ``clsact`` qdisc at an interface; it fails with EEXIST if there is one."""
+    """Return the request for a ``clsact`` qdisc on an interface; it fails with EEXIST if there is one."""
     return message(NEW_QDISC, ADD, sequence, _HEAD.pack(0, index, _CLSACT, _CLSACT_PARENT, 0) + text(_TCA_KIND, "clsact"))
 
 
-def put_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
-    """Return the request to run the BPF program with the descriptor ``program`` on incoming packets, in place of a former one."""
+def replace_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
+    """Return the request that attaches the BPF program with the descriptor ``program`` at ingress, replacing a previous one."""
     options = u32(_TCA_BPF_CLASSID, 1) + u32(_TCA_BPF_FD, program)
     options += text(_TCA_BPF_NAME, name) + u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
     body = _head(index, priority, _HANDLE) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
-    return message(NEW_FILTER, ASK | CREATE | REPLACE, sequence, body)
+    return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
 def delete_filters(sequence: int, index: int, priority: int) -> bytes:
-    """Return the request to remove the filters of a priority."""
-    return message(DELETE_FILTER, ASK, sequence, _head(index, priority, 0) + text(_TCA_KIND, "bpf"))
+    return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0) + text(_TCA_KIND, "bpf"))
 
 
 def list_filters(sequence: int, index: int) -> bytes:
@@ -62,15 +75,15 @@ def list_filters(sequence: int, index: int) -> bytes:
     return message(GET_FILTER, LIST, sequence, _HEAD.pack(0, index, 0, INGRESS, 0))
 
 
-def priority_of(answer: Message) -> int:
-    """Return the priority of a filter in the answer to ``list_filters``."""
-    *_, information = unpack(_HEAD, answer.payload, "filter")
+def priority_of(reply: Message) -> int:
+    """Return the priority of a filter in the reply to ``list_filters``."""
+    *_, information = unpack(_HEAD, reply.payload, "filter")
     return int(information) >> 16
 
 
-def program_of(answer: Message) -> int:
-    """Return the number of the program of a ``bpf`` filter in the answer to ``list_filters``; 0 for any other."""
-    values = attributes(answer.payload[_HEAD.size :])
+def program_of(reply: Message) -> int:
+    """Return the program id of a ``bpf`` filter in the reply to ``list_filters``; 0 for any other filter."""
+    values = attributes(reply.payload[_HEAD.size :])
     if bytes(values.get(_TCA_KIND, b"")) != b"bpf\0" or _TCA_OPTIONS not in values:
         return 0
     return read_u32(attributes(values[_TCA_OPTIONS]).get(_TCA_BPF_ID))

@@ -1,4 +1,4 @@
-"""Mail servers for tests: aiosmtpd's, in the test's own loop, and ones that follow a script of the test's."""
+"""Mail servers for tests: aiosmtpd in the test's own event loop, and scripted servers."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from pathlib import Path
 
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
+from relevo.alerts.alert_texts import Alert
 from relevo.alerts.mail import MailOutbox
-from relevo.alerts.message import Alert
 from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.host.files.configuration_file import read_configuration
 from relevo.model import Endpoint, Mail
-from tests.unit.said import Heard
+from tests.unit.fake_reporter import FakeReporter
 
 ADDRESS = "127.0.0.1"
 
 
 class Inbox:
-    """Accepts mails; ``refuse`` has the answers to the next ones, by subject or for any mail."""
+    """Accepts emails. ``answers``, ``by_subject``, ``at_rcpt`` and ``at_mail`` hold the error replies to send instead."""
 
     def __init__(self) -> None:
         self.subjects: list[str] = []
@@ -65,7 +65,7 @@ class Inbox:
 
 @contextlib.asynccontextmanager
 async def mail_server(inbox: Inbox, port: int = 0, **options: object) -> AsyncIterator[Endpoint]:
-    """aiosmtpd with ``inbox`` behind it."""
+    """Run aiosmtpd with ``inbox`` as its handler."""
     loop = asyncio.get_running_loop()
     server = await loop.create_server(
         lambda: SMTP(inbox, hostname="mail.test", loop=loop, **options),  # type: ignore[arg-type]
@@ -83,7 +83,7 @@ async def mail_server(inbox: Inbox, port: int = 0, **options: object) -> AsyncIt
 async def scripted_server(
     serve: Callable[[asyncio.StreamReader, asyncio.StreamWriter], object],
 ) -> AsyncIterator[Endpoint]:
-    """A server that does what ``serve`` does with every connection."""
+    """Run a server that handles every connection with ``serve``."""
     tasks = set()
 
     async def run(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -112,29 +112,29 @@ def server_tls(certificate: str, key: str) -> ssl.SSLContext:
     return context
 
 
-class Log(Heard):
-    """What the outbox says."""
+class Log(FakeReporter):
+    """The reports of an outbox."""
 
     @property
     def text(self) -> str:
         return "\n".join(self)
 
 
-def outbox(folder: Path, server: Endpoint | None, **mail: object) -> tuple[MailOutbox, Log]:
-    """An outbox to ``server`` with a patience of seconds."""
+def outbox(directory: Path, server: Endpoint | None, **mail: object) -> tuple[MailOutbox, Log]:
+    """Return an outbox for ``server`` with short timeouts, and its log."""
     log = Log()
 
     async def password() -> str:
         return read_configuration(file).rstrip("\r\n") if (file := str(mail.get("password_file", ""))) else ""
 
-    made = MailOutbox(Spool(folder), log, password)
-    made.spool.recover()
-    made.configure(settings(server, **mail), "LVS_1")
-    return made, log
+    box = MailOutbox(Spool(directory), log, password)
+    box.spool.recover()
+    box.configure(settings(server, **mail), "LVS_1")
+    return box, log
 
 
 def queue(box: Outbox, alert: Alert, at: float | None = None) -> None:
-    """Queue an alert, by default one of now."""
+    """Queue an alert, by default with the current time."""
     box.send([(alert, time.time() if at is None else at)])
 
 

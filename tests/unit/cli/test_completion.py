@@ -1,4 +1,4 @@
-"""The shell completes names that the daemon has, and a misprint has a suggestion."""
+"""Shell completion of the daemon's names, and suggestions for mistyped commands."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from click.shell_completion import ShellComplete
 from relevo.cli import completion
 from relevo.cli.commands import relevo
 from relevo.errors import ControlError
-from tests.unit.observe.test_verdict import node, server, service
+from tests.unit.observe.test_health import node, server, service
 
 SHOWN = node(service(server(1), server(2)), service(server(3), address="192.0.2.81"))
 
 
-def completed(*words: str, begun: str = "") -> list[str]:
-    return [item.value for item in ShellComplete(relevo, {}, "relevo", "_X").get_completions(list(words), begun)]
+def completed(*words: str, incomplete: str = "") -> list[str]:
+    return [item.value for item in ShellComplete(relevo, {}, "relevo", "_X").get_completions(list(words), incomplete)]
 
 
 def test_names_of_the_daemon_are_completed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completion, "directory_of_daemon", lambda run_dir: run_dir)
-    monkeypatch.setattr(completion, "ask", lambda *_: SHOWN)
+    monkeypatch.setattr(completion, "send_request", lambda *_: SHOWN)
     assert completed("failover") == ["VI_1"]
-    assert completed("server", begun="192") == ["192.0.2.80:80", "192.0.2.81:80"]
+    assert completed("server", incomplete="192") == ["192.0.2.80:80", "192.0.2.81:80"]
     assert completed("server", "192.0.2.81:80") == ["10.0.0.3:80"]
-    assert completed("server", "192.0.2.80:80", begun="10.0.0.2:80,") == ["10.0.0.2:80,10.0.0.1:80"]
-    assert completed("status", begun="V") == ["VI_1"]
+    assert completed("server", "192.0.2.80:80", incomplete="10.0.0.2:80,") == ["10.0.0.2:80,10.0.0.1:80"]
+    assert completed("status", incomplete="V") == ["VI_1"]
 
 
 def test_without_a_daemon_nothing_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,11 +36,11 @@ def test_without_a_daemon_nothing_is_completed(monkeypatch: pytest.MonkeyPatch) 
     assert completed("failover") == []
 
 
-def test_every_parameter_that_is_a_file_or_a_folder_has_the_shell_complete_those() -> None:
+def test_every_path_parameter_has_file_completion() -> None:
     context = click.Context(relevo)
     commands = [relevo.get_command(context, name) for name in relevo.list_commands(context)]
     commands += [inner for command in commands for inner in getattr(command, "commands", {}).values()]
-    names = ("file", "files", "former", "latter", "other", "path", "run_dir", "state_dir", "keep_logs")
+    names = ("file", "files", "old_file", "new_file", "other", "path", "run_dir", "state_dir", "keep_logs")
     paths = [(command.name, param) for command in commands if command for param in command.params if param.name in names]
     texts = [(name, param.name) for name, param in paths if param.type is click.STRING]
     assert len(paths) > 20

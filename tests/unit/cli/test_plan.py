@@ -1,4 +1,4 @@
-"""What ``relevo plan`` and ``relevo reload`` print, also of a daemon of a former release."""
+"""The output of ``relevo plan`` and ``relevo reload``, including replies from an older daemon."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from click.testing import CliRunner
 from relevo.api import schema
 from relevo.cli import plan, reload
 from relevo.errors import ControlError
-from relevo.model.plan import Certainty, Consequence, Do, Step
 from relevo.model.reason import Reason, Why
-from relevo.observe.difference import Difference
+from relevo.model.reload_plan import Certainty, Consequence, Step, StepAction
+from relevo.observe.config_diff import Difference
 
 CHANGE = Difference(("global_defs", "router_id"), "a", "b")
 
@@ -21,57 +21,72 @@ def run(monkeypatch, module, answer, *words):
             raise answer
         return answer
 
-    monkeypatch.setattr(module, "ask_daemon", ask)
+    monkeypatch.setattr(module, "request_daemon", ask)
     return CliRunner().invoke(getattr(module, module.__name__.rpartition(".")[2]), words)
 
 
-def knowing(*certainties, **more):
-    consequences = [Consequence(certainty, tuple("abcde"), Reason(Why.NOT_FORESEEN)) for certainty in certainties]
+def plan_with(*certainties, **more):
+    consequences = [Consequence(certainty, tuple("abcde"), Reason(Why.IMPACT_UNKNOWN)) for certainty in certainties]
     return schema.ReloadPlan(changes=[CHANGE], consequences=consequences, **more)
 
 
+DISRUPTIVE = Step(StepAction.DELETE_SERVER, "s", "", "5 connections")
+
+
 @pytest.mark.parametrize(
-    ("planned", "ends"),
+    ("planned", "expected"),
     [
-        (knowing(Certainty.HARMLESS), "none of which clients notice"),
-        (knowing(Certainty.HARMLESS, Certainty.NOT_KNOWN), "not known whether clients notice it"),
-        (knowing(Certainty.HARMLESS, problems=["the balancer died"]), "not known whether clients notice it"),
-        (knowing(Certainty.HAPPENS, Certainty.NOT_KNOWN), ": clients notice it"),
-        (knowing(steps=[Step(Do.DELETE_SERVER, "s", "", "5 connections")]), ": clients notice it"),
-        (schema.ReloadPlan(changes=[CHANGE]), "former release does not know whether clients notice it"),
+        (plan_with(Certainty.HARMLESS), "0 operations. No client impact."),
+        (plan_with(Certainty.HARMLESS, Certainty.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
+        (plan_with(Certainty.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
+        (plan_with(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients would be affected."),
+        (plan_with(steps=[DISRUPTIVE]), "1 operation. Clients would be affected."),
+        (schema.ReloadPlan(changes=[CHANGE]), "0 operations. Client impact unknown: the daemon is an older release."),
     ],
 )
-def test_the_last_line_promises_only_what_is_known(monkeypatch, planned, ends):
-    assert run(monkeypatch, plan, planned).output.endswith(f"{ends}\n")
+def test_first_line_of_a_plan_has_the_counts_and_only_the_known_impact(monkeypatch, planned, expected):
+    assert run(monkeypatch, plan, planned).output.splitlines()[0] == f"1 change, {expected}"
 
 
-def test_findings_come_first_also_of_a_file_that_is_refused(monkeypatch):
-    lines = run(monkeypatch, plan, knowing(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
-    assert (lines[0], lines[-1].endswith("the file has 1 finding")) == ("f:3: error: x", True)
-    assert lines[3:5] == ["Not known from here:", "  a, b, c and 2 more: whether clients notice it is not known"]
+def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch):
+    lines = run(monkeypatch, plan, plan_with(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
+    assert (lines[0].endswith("The file has 1 issue."), lines[1]) == (True, "f:3: error: x")
+    assert lines[4:] == ["Impact unknown:", "  a, b, c and 2 more: the client impact cannot be predicted"]
     refused = run(monkeypatch, plan, schema.ReloadPlan(refused="no", findings=["f:3: error: x"]))
-    assert (refused.exit_code, refused.output.splitlines()[0]) == (1, "f:3: error: x")
+    assert (refused.exit_code, refused.output) == (1, "relevo: the reload would be rejected: no\nf:3: error: x\n")
 
 
 @pytest.mark.parametrize(
-    ("reloaded", "says"),
+    ("reloaded", "expected"),
     [
         (schema.Reloaded(changes=[]), "nothing to do"),
-        (schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"]), "f:3: error: x\n~ global_defs router_id: a → b"),
-        (schema.Reloaded(), "reloaded; a daemon of a former release says neither findings nor which settings changed"),
+        (
+            schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"]),
+            "Reloaded: 1 change, 0 operations. No disruptive operations. The file has 1 issue.\n"
+            "f:3: error: x\n~ global_defs router_id: a → b",
+        ),
+        (
+            schema.Reloaded(changes=[], steps=[DISRUPTIVE]),
+            "Reloaded: 0 changes, 1 operation. 1 operation disrupted clients.\ndelete server s (5 connections)",
+        ),
+        (
+            schema.Reloaded(changes=[], problems=["a crash"]),
+            "Reloaded with 1 error: 0 changes, 0 operations. Client impact unknown.\nrelevo: a crash",
+        ),
+        (schema.Reloaded(), "reloaded; the daemon is an older release and reports neither warnings nor changed settings"),
     ],
 )
-def test_a_reload_says_nothing_to_do_only_if_it_knows_that(monkeypatch, reloaded, says):
-    assert run(monkeypatch, reload, reloaded).output == f"{says}\n"
+def test_reload_prints_its_result_first(monkeypatch, reloaded, expected):
+    assert run(monkeypatch, reload, reloaded).output == f"{expected}\n"
 
 
-def test_going_back_says_what_the_next_reload_will_read(monkeypatch):
-    back = schema.Reloaded(changes=[CHANGE], went_back=schema.WentBack(0.0, "/state/copy", "/etc/file"))
-    assert "/etc/file is not changed: the next reload or restart reads it" in run(monkeypatch, reload, back, "--former").output
+def test_rollback_warns_that_the_next_reload_reads_the_file(monkeypatch):
+    back = schema.Reloaded(changes=[CHANGE], went_back=schema.RollbackResult(0.0, "/state/copy", "/etc/file"))
+    assert "/etc/file was not changed: fix it before the next reload" in run(monkeypatch, reload, back, "--rollback").output
 
 
 @pytest.mark.parametrize(
     ("module", "answer"), [(reload, ControlError("unknown command 'reloadformer'; known: reload")), (plan, schema.ReloadPlan())]
 )
-def test_a_daemon_of_a_former_release_has_no_way_back(monkeypatch, module, answer):
-    assert "keeps no former file" in str(run(monkeypatch, module, answer, "--former").exception)
+def test_rollback_with_an_older_daemon_is_an_error(monkeypatch, module, answer):
+    assert "does not keep the previous configuration" in str(run(monkeypatch, module, answer, "--rollback").exception)

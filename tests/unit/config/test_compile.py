@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.config import Compiled, Included, Severity, compile_text, exit_status, render
-from relevo.config.text.diagnostics import MAX_FINDINGS
-from relevo.config.text.source import words
-from relevo.config.text.tree import Statement
+from relevo.config.text.diagnostics import MAX_DIAGNOSTICS
+from relevo.config.text.parse_tree import Statement
+from relevo.config.text.tokenizer import words
 from relevo.model import Configuration, Endpoint, Protocol, SyncDaemon
-from tests.unit.config.compiling import (
+from tests.unit.config.compile_shortcuts import (
     CORPUS,
     INSTANCE,
     SECURED,
@@ -25,29 +25,29 @@ from tests.unit.config.compiling import (
     with_service,
 )
 
-ARTICLE = corpus_text(CORPUS / "article-master.conf")
-TOKENS = re.findall(r"[{}]|\n|[^\s{}]+", ARTICLE)
+EXAMPLE = corpus_text(CORPUS / "two-node-nat-master.conf")
+TOKENS = re.findall(r"[{}]|\n|[^\s{}]+", EXAMPLE)
 WORDS = sorted(
     {*TOKENS, '"', "#", "!", "\\", "-1", "99999", "0", "", "\0", "\r", "include x", "quorum", "version 3", "HTTP_GET", "url"}
 )
 
 
-def check_places(result: Compiled) -> None:
-    """Every finding lies inside the text, and can be shown."""
-    for finding in result.findings:
-        lines = result.sources[finding.place.file]
-        assert 1 <= finding.place.line <= len(lines)
-        assert 1 <= finding.place.column <= len(lines[finding.place.line - 1]) + 1
-        assert finding.place.length >= 1
-        assert finding.message
-        assert str(finding.place) in render(finding, result.sources)
+def check_positions(result: Compiled) -> None:
+    """Assert that every diagnostic points inside the text and can be rendered."""
+    for diagnostic in result.diagnostics:
+        lines = result.sources[diagnostic.position.file]
+        assert 1 <= diagnostic.position.line <= len(lines)
+        assert 1 <= diagnostic.position.column <= len(lines[diagnostic.position.line - 1]) + 1
+        assert diagnostic.position.length >= 1
+        assert diagnostic.message
+        assert str(diagnostic.position) in render(diagnostic, result.sources)
 
 
-# -- the article ------------------------------------------------------------------------------------------------------
+# -- the two-node NAT example -----------------------------------------------------------------------------------------
 
 
-def test_the_article_s_master_means_what_its_author_meant():
-    configuration = compile_corpus(CORPUS / "article-master.conf").configuration
+def test_example_master_compiles_to_the_expected_model():
+    configuration = compile_corpus(CORPUS / "two-node-nat-master.conf").configuration
     (instance,) = configuration.vrrp_instances
     web, mail = configuration.virtual_servers
     assert configuration.global_defs.router_id == "LVS_EXAMPLE_01"
@@ -61,8 +61,8 @@ def test_the_article_s_master_means_what_its_author_meant():
     assert {check.name for service in (web, mail) for server in service.real_servers for check in server.checks} == {"TCP_CHECK"}
 
 
-def test_the_article_s_backup_differs_in_three_directives():
-    master, backup = (compile_corpus(CORPUS / f"article-{name}.conf").configuration for name in ("master", "backup"))
+def test_example_backup_differs_in_three_directives():
+    master, backup = (compile_corpus(CORPUS / f"two-node-nat-{name}.conf").configuration for name in ("master", "backup"))
     (instance,) = backup.vrrp_instances
     assert (instance.priority, instance.starts_as_master, backup.global_defs.router_id) == (100, False, "LVS_EXAMPLE_02")
     assert instance == msgspec.structs.replace(master.vrrp_instances[0], priority=100, starts_as_master=False)
@@ -73,10 +73,10 @@ def test_the_article_s_backup_differs_in_three_directives():
 
 
 @pytest.mark.parametrize("text", ["", "\n\n", "# a\n", "global_defs {\n}"])
-def test_a_file_may_come_before_what_runs_from_it(text):
+def test_file_with_nothing_to_run_yet_is_only_a_note(text):
     result = compiled(text)
     assert messages(result) == ["note: nothing to run yet: no vrrp_instance and no virtual_server"]
-    assert exit_status(result.findings) == 0
+    assert exit_status(result.diagnostics) == 0
 
 
 @pytest.mark.parametrize(
@@ -88,26 +88,26 @@ def test_a_file_may_come_before_what_runs_from_it(text):
         (INSTANCE[: INSTANCE.rindex("}")], "test.conf:1:1: block 'vrrp_instance' is never closed"),
     ],
 )
-def test_a_file_without_its_end_is_known(text, torn):
-    assert compiled(text).findings.torn == torn
+def test_truncated_file_is_detected(text, torn):
+    assert compiled(text).diagnostics.truncation_reason == torn
 
 
 @pytest.mark.parametrize("text", ["vrrp_instance A {\n}", "\x7fELF", "\0\1"])
 def test_a_file_of_which_nothing_can_run_is_fatal(text):
     result = compiled(text)
     assert result.configuration.vrrp_instances == ()
-    assert result.findings.items[-1].severity is Severity.FATAL
-    assert exit_status(result.findings) == 4
+    assert result.diagnostics.items[-1].severity is Severity.FATAL
+    assert exit_status(result.diagnostics) == 4
 
 
-def test_a_clean_file_has_no_findings():
+def test_valid_file_has_no_diagnostics():
     result = with_instance("", "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nTCP_CHECK {\n}\n}\n}")
     assert messages(result) == []
-    assert exit_status(result.findings) == 0
+    assert exit_status(result.diagnostics) == 0
 
 
 @pytest.mark.parametrize("word", ["prioriti", "virtual_sever", "vrrp_instanse"])
-def test_a_typo_outside_any_block_is_named_as_such(word):
+def test_top_level_typo_is_reported_as_unknown_keyword(word):
     assert f"warning: unknown keyword '{word}' outside any block: ignored" in messages(compiled(f"{word} x\n{INSTANCE}"))
 
 
@@ -120,27 +120,27 @@ def test_a_typo_outside_any_block_is_named_as_such(word):
         ("no_preempt", "nopreempt"),
     ],
 )
-def test_a_typo_is_answered_with_the_word_meant(typo, meant):
-    (finding,) = with_instance(f"{typo} 1").findings
-    assert finding.hint == f"did you mean '{meant}'?"
+def test_typo_gets_a_suggestion(typo, meant):
+    (diagnostic,) = with_instance(f"{typo} 1").diagnostics
+    assert diagnostic.hint == f"did you mean '{meant}'?"
 
 
-def test_a_hint_prefers_a_word_that_works_here():
-    (finding,) = with_instance("virtual_router 1").findings
-    assert finding.hint == "did you mean 'virtual_router_id'?"
+def test_suggestion_prefers_a_supported_keyword():
+    (diagnostic,) = with_instance("virtual_router 1").diagnostics
+    assert diagnostic.hint == "did you mean 'virtual_router_id'?"
 
 
 def test_a_block_without_a_keyword_is_reported_once():
-    assert len(with_instance("{\npriority 3\n}").findings) == 1
+    assert len(with_instance("{\npriority 3\n}").diagnostics) == 1
 
 
-def test_a_missing_argument_is_graver_than_anything_but_fatal():
+def test_missing_argument_determines_the_exit_status():
     result = with_instance("priority\nbogus\nnotify /x")
-    assert {found.severity for found in result.findings} == {Severity.MISSING, Severity.WARNING, Severity.SECURITY}
-    assert exit_status(result.findings) == 2
+    assert {found.severity for found in result.diagnostics} == {Severity.MISSING, Severity.WARNING, Severity.SECURITY}
+    assert exit_status(result.diagnostics) == 2
 
 
-UNSAFE = "security: scripts run without enable_script_security: a user who can write to one becomes root"
+UNSAFE = "security: scripts run without enable_script_security: any user who can modify a script can gain root"
 
 
 @pytest.mark.parametrize(
@@ -154,20 +154,20 @@ UNSAFE = "security: scripts run without enable_script_security: a user who can w
         (with_service("", "global_defs {\nstartup_script /s\n}"), "test.conf:8:1"),
     ],
 )
-def test_scripts_without_script_security_are_named_once(result, place):
-    (unsafe,) = [found for found in result.findings.items if "has one member" not in found.message]
-    assert (f"security: {unsafe.message}", str(unsafe.place)) == (UNSAFE, place)
-    assert exit_status(result.findings) == 6
+def test_scripts_without_script_security_are_reported_once(result, place):
+    (unsafe,) = [found for found in result.diagnostics.items if "has only one member" not in found.message]
+    assert (f"security: {unsafe.message}", str(unsafe.position)) == (UNSAFE, place)
+    assert exit_status(result.diagnostics) == 6
 
 
-def test_script_security_may_stand_anywhere_in_the_file():
+def test_script_security_may_appear_anywhere_in_the_file():
     assert messages(with_instance("notify /n", SECURED)) == []
 
 
-def test_included_text_is_compiled_with_its_own_places():
+def test_diagnostics_of_included_text_point_into_its_file():
     reader = {"a.conf": "vrrp_instance A {\n  prioritty 5\n}\n", "b.conf": INSTANCE}
     result = compile_text("include a.conf\ninclude b.conf", "main", lambda name, by: [Included(name, reader[name])])
-    assert [str(found.place) for found in result.findings] == ["a.conf:2:3", "a.conf:1:15"]
+    assert [str(found.position) for found in result.diagnostics] == ["a.conf:2:3", "a.conf:1:15"]
     assert [found.name for found in result.configuration.vrrp_instances] == ["VI"]
     assert sorted(result.sources) == ["a.conf", "b.conf", "main"]
 
@@ -186,7 +186,7 @@ def test_a_file_of_a_hundred_thousand_lines_is_compiled_whole():
 
 
 def test_the_tree_is_freed_with_the_compiler():
-    """No cycle keeps the statements: a daemon would hold megabytes of them until its garbage collector comes by."""
+    """No reference cycle keeps the statements alive: a daemon would hold megabytes until the next garbage collection."""
     text = corpus_text(CORPUS / "every-service.conf") + corpus_text(CORPUS / "every-vrrp.conf")
     gc.collect()
     gc.disable()
@@ -199,10 +199,10 @@ def test_the_tree_is_freed_with_the_compiler():
     assert left == 0
 
 
-def test_a_hundred_thousand_comments_blanks_and_surplus_braces_are_survived():
+def test_hundred_thousand_comments_empty_lines_and_extra_braces_compile():
     result = compiled("# x\n\n}\n" * 33_334 + INSTANCE)
-    assert len(result.findings) == MAX_FINDINGS + 1
-    assert "32334 more" in list(result.findings)[-1].message
+    assert len(result.diagnostics) == MAX_DIAGNOSTICS + 1
+    assert "32334 more" in list(result.diagnostics)[-1].message
     assert len(result.configuration.vrrp_instances) == 1
 
 
@@ -210,18 +210,18 @@ def test_a_hundred_thousand_comments_blanks_and_surplus_braces_are_survived():
 
 
 @pytest.mark.parametrize("path", corpus_files(), ids=lambda path: path.stem)
-def test_findings_of_the_corpus_lie_in_the_text(path):
-    check_places(compile_corpus(path))
+def test_corpus_diagnostics_point_inside_the_text(path):
+    check_positions(compile_corpus(path))
 
 
 @given(st.text(max_size=300))
 def test_any_text_compiles(text):
-    check_places(compile_text(text, "f"))
+    check_positions(compile_text(text, "f"))
 
 
 @given(st.lists(st.sampled_from(WORDS), max_size=80))
 def test_any_words_of_the_language_compile(found):
-    check_places(compile_text(" ".join(found), "f"))
+    check_positions(compile_text(" ".join(found), "f"))
 
 
 def mutate(tokens: list[str], kind: str, at: int, other: int) -> list[str]:
@@ -252,15 +252,15 @@ def mutated(mutations: list[tuple[str, int, int]]) -> str:
 
 
 @given(MUTATIONS)
-def test_any_mutation_of_the_article_compiles(mutations):
+def test_any_mutation_of_the_example_compiles(mutations):
     result = compile_text(mutated(mutations), "f")
-    check_places(result)
+    check_positions(result)
     encoded = msgspec.json.encode(result.configuration, enc_hook=str)
     assert msgspec.json.decode(encoded, type=Configuration) == result.configuration
 
 
 @given(MUTATIONS)
-def test_what_is_left_of_a_mutation_is_in_range(mutations):
+def test_model_of_a_mutated_file_has_values_in_range(mutations):
     for instance in compile_text(mutated(mutations), "f").configuration.vrrp_instances:
         assert 1 <= instance.virtual_router_id <= 255
         assert 1 <= instance.priority <= 255
@@ -272,7 +272,7 @@ def test_what_is_left_of_a_mutation_is_in_range(mutations):
 
 
 CLEAN = (
-    "article-master",
+    "two-node-nat-master",
     "cross-checks",
     "every-global-defs",
     "every-service",
@@ -281,41 +281,41 @@ CLEAN = (
     "not-yet",
     "packaged-default",
 )
-BLANKS = st.sampled_from([" ", "  ", "\t", " \t "])
+WHITESPACE = st.sampled_from([" ", "  ", "\t", " \t "])
 
 
 @given(st.sampled_from(CLEAN), st.data())
 def test_white_space_does_not_change_the_model(name, data):
     path = CORPUS / f"{name}.conf"
-    blank, indent, end = (
-        data.draw(BLANKS),
+    space, indent, end = (
+        data.draw(WHITESPACE),
         data.draw(st.sampled_from(["", " ", "\t\t"])),
         data.draw(st.sampled_from(["\n", "\r\n", "\n\n", " \n"])),
     )
-    spaced = end.join(indent + respaced(line, blank) for line in corpus_text(path).split("\n"))
+    spaced = end.join(indent + respaced(line, space) for line in corpus_text(path).split("\n"))
     result = compile_text(spaced, path.name)
     assert result.configuration == compile_corpus(path).configuration
-    assert [found.message for found in result.findings] == [found.message for found in compile_corpus(path).findings]
+    assert [found.message for found in result.diagnostics] == [found.message for found in compile_corpus(path).diagnostics]
 
 
-def respaced(line: str, blank: str) -> str:
-    """``line`` with every run of blanks outside quotes replaced."""
-    return line if '"' in line else blank.join(words(line))
+def respaced(line: str, space: str) -> str:
+    """Return ``line`` with all whitespace outside quotes replaced."""
+    return line if '"' in line else space.join(words(line))
 
 
 @pytest.mark.parametrize("name", CLEAN)
-def test_braces_may_be_glued_or_stand_on_lines_of_their_own(name):
+def test_brace_placement_does_not_change_the_model(name):
     text, model = corpus_text(CORPUS / f"{name}.conf"), compile_corpus(CORPUS / f"{name}.conf").configuration
     for changed in (text.replace(" {\n", "{\n"), text.replace(" {\n", "\n{\n"), re.sub(r"\n\s*}(?=\n)", " }", text)):
         assert compile_text(changed, "f").configuration == model
 
 
 @given(st.dictionaries(st.sampled_from("abc"), st.sampled_from(["include a", "include b", "include c", "x", ""]), min_size=1))
-def test_includes_end_for_any_files(texts):
+def test_include_expansion_terminates_for_any_files(texts):
     def reader(name: str, including: str) -> list[Included]:
         return [Included(name, texts[name])] if name in texts else []
 
-    check_places(compile_text("include a", "a", reader))
+    check_positions(compile_text("include a", "a", reader))
 
 
 def test_text_with_lone_surrogates_compiles():

@@ -1,6 +1,6 @@
 """Hostile texts for the preprocessor, the lexer and the compiler: they report, and never raise, hang or fill memory.
 
-``RELEVO_FUZZ`` sets the number of texts, a few thousand by default; ``RELEVO_SEED`` where their numbers begin.
+``RELEVO_FUZZ`` sets the number of texts, a few thousand by default; ``RELEVO_SEED`` sets the first seed.
 """
 
 from __future__ import annotations
@@ -13,20 +13,21 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from relevo.config import Included, Surroundings, compile_text
+from relevo.config import HostEnvironment, Included, compile_text
 from relevo.config.language.registry import Block
-from relevo.config.root import ROOT
-from relevo.config.routes import route_lines, rule_lines, words
+from relevo.config.root_block import ROOT
+from relevo.config.routes import common_options as words
+from relevo.config.routes import parse_route, parse_rule
 from relevo.model import Configuration
-from relevo.wire.policy_rules import add_rule
-from relevo.wire.routes import add_route
-from tests.size import sized
+from relevo.wire.rtnetlink_routes import add_route
+from relevo.wire.rtnetlink_rules import add_rule
+from tests.scale import sized
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(4000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "0"))
 CORPUS = Path(__file__).parents[2] / "corpus"
 MAX_GROWTH = 64 << 20
-"""Bytes by which the process may grow: rows remember values, and the heap is fragmented."""
+"""The allowed memory growth in bytes: keywords cache values, and the heap fragments."""
 LINES = [
     line
     for file in sorted(CORPUS.glob("*.conf"))
@@ -58,10 +59,10 @@ NETWORK: Final = (
     "virtual_routes", "virtual_rules", "static_routes", "static_rules", "static_ipaddress", "virtual_ipaddress", "auth_hmac",
     "interface_up_down_delays",
 )  # fmt: skip
-"""Blocks whose lines have a language of their own."""
+"""Blocks whose lines have their own syntax."""
 NETWORK_WORDS: Final = (
-    *route_lines._OPTIONS, *route_lines._HOP_OPTIONS, *route_lines._METRICS, *route_lines._KINDS, *rule_lines._OPTIONS,
-    *rule_lines._FLAGS, *words.NO_EFFECT, "lock", "nexthop", "or", "default", "peer", "brd", "key", "active_key",
+    *parse_route._OPTIONS, *parse_route._HOP_OPTIONS, *parse_route._METRICS, *parse_route._KINDS, *parse_rule._OPTIONS,
+    *parse_rule._FLAGS, *words.NO_EFFECT, "lock", "nexthop", "or", "default", "peer", "brd", "key", "active_key",
 )  # fmt: skip
 
 
@@ -107,7 +108,7 @@ def excerpt(draw: random.Random) -> str:
 
 
 def encode_network(configuration: Configuration) -> None:
-    """Whatever the compiler lets through must fit into a message for the kernel: else it is the director that raises."""
+    """Everything that the compiler accepts must fit into a netlink message; otherwise the VRRP process would raise."""
     for holder in (configuration.static, *configuration.vrrp_instances):
         for rule in holder.rules:
             add_rule(1, rule)
@@ -119,17 +120,17 @@ KINDS: tuple[Callable[[random.Random], str], ...] = (noise, structured, excerpt,
 
 
 def test_no_text_raises_or_fills_memory() -> None:
-    around = Surroundings(config_id="a", folder="/etc", environment={"A": "$A"})
+    environment = HostEnvironment(config_id="a", directory="/etc", variables={"A": "$A"})
     slowest, worst = 0.0, ""
     text = ""
     for number in range(SEED, SEED + COUNT):
         draw = random.Random(number)
         text = draw.choice(KINDS)(draw)
         other = draw.choice(KINDS)(draw) if "include" in text else ""
-        begun = time.perf_counter()
-        made = compile_text(text, "f", lambda pattern, by, other=other: [Included("g", other)], surroundings=around)  # type: ignore[misc]
+        started = time.perf_counter()
+        made = compile_text(text, "f", lambda pattern, by, other=other: [Included("g", other)], environment=environment)  # type: ignore[misc]
         encode_network(made.configuration)
-        if (taken := time.perf_counter() - begun) > slowest:
+        if (taken := time.perf_counter() - started) > slowest:
             slowest, worst = taken, text
         if number == SEED + COUNT // 4:
             before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss

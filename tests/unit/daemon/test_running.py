@@ -1,4 +1,4 @@
-"""A whole daemon on loopback addresses, as any user may run it: what its parts do together."""
+"""A complete unprivileged daemon on loopback addresses: the components working together."""
 
 from __future__ import annotations
 
@@ -23,7 +23,19 @@ from relevo.observe.snapshot import Snapshot
 from tests.conftest import free_ports
 from tests.forked import errno_of
 from tests.unit.alerts.smtp import Inbox
-from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, instance, real_server, relevo, servers, service, until
+from tests.unit.in_process_daemon import (
+    FIRST,
+    SECOND,
+    VIRTUAL,
+    RunningDaemon,
+    connection,
+    instance,
+    real_server,
+    relevo,
+    servers,
+    service,
+    until,
+)
 
 
 @pytest.fixture
@@ -35,109 +47,113 @@ def workers(snapshot: Snapshot) -> dict[str, int]:
     return {worker.role: worker.pid for worker in snapshot.workers if worker.answered}
 
 
-def test_clients_get_the_servers_that_pass_their_checks_and_are_not_taken_out(tmp_path: Path, port: int) -> None:
+def test_clients_reach_only_healthy_servers_that_are_not_drained(tmp_path: Path, port: int) -> None:
     def served() -> set[str]:
         with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
             return {one, other}
 
-    with Running(tmp_path, service(port, FIRST, SECOND)) as daemon:
-        snapshot = daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False})
+    with RunningDaemon(tmp_path, service(port, FIRST, SECOND)) as daemon:
+        snapshot = daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False})
         assert (served(), snapshot.balancer.plane, snapshot.pid) == ({FIRST}, "proxy", daemon.pid)
         with real_server(SECOND, port):
-            daemon.shows(lambda snapshot: servers(snapshot)[SECOND])
+            daemon.wait_for(lambda snapshot: servers(snapshot)[SECOND])
             assert served() == {FIRST, SECOND}
-            daemon.ask(schema.Server(f"{VIRTUAL}:{port}", f"{FIRST}:{port}", ServerMode.DRAIN))
-            daemon.shows(lambda snapshot: snapshot.balancer.services[0].servers[0].weight == 0)
+            daemon.request(schema.Server(f"{VIRTUAL}:{port}", f"{FIRST}:{port}", ServerMode.DRAIN))
+            daemon.wait_for(lambda snapshot: snapshot.balancer.services[0].servers[0].weight == 0)
             assert served() == {SECOND}
-        events = daemon.ask(schema.Events()).events
+        events = daemon.request(schema.Events()).events
         assert [event.state for event in events if SECOND in event.server][:2] == ["DOWN", "UP"]
     assert not any(Path(f"/proc/{pid}").exists() for pid in workers(snapshot).values())
     assert not (daemon.run_dir / "control.sock").exists()
 
 
-def test_a_reload_does_what_its_plan_says_and_a_refused_one_nothing(tmp_path: Path, port: int) -> None:
-    with Running(tmp_path, instance(port) + service(port, FIRST, check="")) as daemon:
-        before = daemon.becomes("MASTER")
+def test_reload_matches_its_plan_and_a_rejected_reload_changes_nothing(tmp_path: Path, port: int) -> None:
+    with RunningDaemon(tmp_path, instance(port) + service(port, FIRST, check="")) as daemon:
+        before = daemon.wait_for_state("MASTER")
         with connection(VIRTUAL, port):
             for wrong in ("instance other\n", "global_defs {\ndata_plane memory\n}\n", "vrrp_instance W {\n"):
                 with pytest.raises(ControlError):
                     daemon.reload(instance(port) + service(port, SECOND) + wrong)
-                assert daemon.ask(schema.Plan()).refused == daemon.ask(schema.Status()).reload_error != ""
+                assert daemon.request(schema.Plan()).refused == daemon.request(schema.Status()).reload_error != ""
             daemon.file.write_text(
                 instance(port).replace("priority 151", "priority 152") + service(port, FIRST, SECOND, check="")
             )
-            plan = daemon.ask(schema.Plan())
-            assert servers(daemon.ask(schema.Status())) == {FIRST: True}
-            assert daemon.ask(schema.Reload()).steps == plan.steps != []
-            after = daemon.ask(schema.Status())
-            assert daemon.ask(schema.Connections()).total == 1
+            plan = daemon.request(schema.Plan())
+            assert servers(daemon.request(schema.Status())) == {FIRST: True}
+            assert daemon.request(schema.Reload()).steps == plan.steps != []
+            after = daemon.request(schema.Status())
+            assert daemon.request(schema.Connections()).total == 1
     assert (servers(after), after.director.instances[0].priority) == ({FIRST: True, SECOND: True}, 152)
     assert (workers(after), after.reload_error, after.reloaded_at > before.reloaded_at) == (workers(before), "", True)
 
 
-def test_the_plan_of_a_first_source_keeps_the_servers_as_its_reload_does(tmp_path: Path, port: int) -> None:
+def test_plan_matches_the_reload_that_adds_the_first_discovery_source(tmp_path: Path, port: int) -> None:
     (tmp_path / "servers").write_text(f"{FIRST}\n")
-    with Running(tmp_path, service(port, FIRST, check="")) as daemon:
-        daemon.shows(lambda snapshot: snapshot.balancer.services and servers(snapshot)[FIRST])
+    with RunningDaemon(tmp_path, service(port, FIRST, check="")) as daemon:
+        daemon.wait_for(lambda snapshot: snapshot.balancer.services and servers(snapshot)[FIRST])
         daemon.file.write_text(service(port, "*", check="").replace("lb_algo", f"discover file {tmp_path}/servers\nlb_algo"))
-        plan = daemon.ask(schema.Plan())
-        assert daemon.ask(schema.Reload()).steps == plan.steps != []
+        plan = daemon.request(schema.Plan())
+        assert daemon.request(schema.Reload()).steps == plan.steps != []
 
 
-def test_workers_come_and_go_with_what_the_file_needs_and_systemd_hears_of_each_step(
-    tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reloads_start_and_stop_workers_and_notify_systemd(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "systemd"))
         systemd.settimeout(5)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "systemd"))
 
-        def hears(*words: str) -> None:
+        def expect_notifications(*words: str) -> None:
             for word in words:
                 until(lambda word=word: systemd.recv(200).decode().startswith(word))
 
-        with Running(tmp_path, "") as daemon:
-            hears("READY=1")
+        with RunningDaemon(tmp_path, "") as daemon:
+            expect_notifications("READY=1")
             with pytest.raises(ControlError, match="no virtual server"):
-                daemon.ask(schema.Connections())
+                daemon.request(schema.Connections())
             for text, roles in ((service(port, FIRST), {"balancer", "proxy"}), (instance(port), {"director"})):
                 daemon.file.write_text(text)
                 os.kill(daemon.pid, signal.SIGHUP)
-                hears("RELOADING=1", "READY=1")
-                daemon.shows(lambda snapshot, roles=roles: {worker.role for worker in snapshot.workers} == roles)
-            daemon.ask(schema.Stop())
-            hears("STOPPING=1")
-            daemon.ended()
+                expect_notifications("RELOADING=1", "READY=1")
+                daemon.wait_for(lambda snapshot, roles=roles: {worker.role for worker in snapshot.workers} == roles)
+            daemon.request(schema.Stop())
+            expect_notifications("STOPPING=1")
+            daemon.wait_for_exit()
 
 
-def test_a_dead_worker_has_a_successor_that_goes_on_where_it_was(tmp_path: Path, port: int) -> None:
-    with Running(tmp_path, instance(port) + service(port, FIRST, SECOND)) as daemon:
-        daemon.becomes("MASTER")
-        former = workers(daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False}))
-        known = daemon.ask(schema.Events()).events[-1].number
-        for pid in former.values():
+def test_dead_workers_are_replaced_and_resume_their_state(tmp_path: Path, port: int) -> None:
+    with RunningDaemon(tmp_path, instance(port) + service(port, FIRST, SECOND)) as daemon:
+        daemon.wait_for_state("MASTER")
+        previous = workers(daemon.wait_for(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False}))
+        known = daemon.request(schema.Events()).events[-1].number
+        for pid in previous.values():
             os.kill(pid, signal.SIGKILL)
-        daemon.shows(lambda snapshot: len({*workers(snapshot).values()} - {*former.values()}) == 3 and servers(snapshot)[FIRST])
+        daemon.wait_for(
+            lambda snapshot: len({*workers(snapshot).values()} - {*previous.values()}) == 3 and servers(snapshot)[FIRST]
+        )
         with connection(VIRTUAL, port) as (_, server):
-            assert (server, daemon.becomes("MASTER").workers[0].restarts) == (FIRST, 1)
-        assert not {event.state for event in daemon.ask(schema.Events(after=known)).events} & {"BACKUP", "UP"}
+            assert (server, daemon.wait_for_state("MASTER").workers[0].restarts) == (FIRST, 1)
+        assert not {event.state for event in daemon.request(schema.Events(after=known)).events} & {"BACKUP", "UP"}
 
 
-def test_a_master_hands_over_takes_back_and_leaves_to_its_peer_at_its_end(tmp_path: Path, port: int) -> None:
-    with Running(tmp_path / "2", instance(port, node=2)) as second:
-        with Running(tmp_path / "1", instance(port)) as first:
-            first.becomes("MASTER")
-            second.shows(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
+def test_planned_failover_failback_and_takeover_at_stop(tmp_path: Path, port: int) -> None:
+    with RunningDaemon(tmp_path / "2", instance(port, node=2)) as second:
+        with RunningDaemon(tmp_path / "1", instance(port)) as first:
+            first.wait_for_state("MASTER")
+            second.wait_for(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
             assert [second.relevo("failover", name).status for name in ("V", "nonesuch")] == [1, 1]
-            assert first.relevo("failover", "V") == (0, "V is handed over\n", "")
-            first.becomes("BACKUP")
-            second.becomes("MASTER")
-            assert first.relevo("failover", "V", "--back") == (0, "priorities decide about V again\n", "")
-            second.becomes("BACKUP")
-        assert second.becomes("MASTER").director.instances[0].priority_zero_received
+            assert first.relevo("failover", "V") == (0, "planned failover of V completed\n", "")
+            first.wait_for_state("BACKUP")
+            second.wait_for_state("MASTER")
+            assert first.relevo("failover", "V", "--back") == (
+                0,
+                "planned failover of V cleared: the node with the highest priority becomes master\n",
+                "",
+            )
+            second.wait_for_state("BACKUP")
+        assert second.wait_for_state("MASTER").director.instances[0].priority_zero_received
 
 
-def test_trackers_and_scripts_of_checks_reach_those_that_depend_on_them(tmp_path: Path, port: int) -> None:
+def test_trackers_and_misc_checks_affect_priority_and_servers(tmp_path: Path, port: int) -> None:
     weight, well = tmp_path / "weight", tmp_path / "well"
     trackers = f"""
         global_defs {{
@@ -159,14 +175,16 @@ def test_trackers_and_scripts_of_checks_reach_those_that_depend_on_them(tmp_path
     """
     tracking = "track_file {\nweight\n}\ntrack_script {\nwell\n}\ntrack_process {\ntests\n}"
     check = f'MISC_CHECK {{\nmisc_path "/bin/test -e {well}"\n}}'
-    with Running(tmp_path, trackers + instance(port, tracking) + service(port, FIRST, check=check)) as daemon:
-        daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
+    with RunningDaemon(tmp_path, trackers + instance(port, tracking) + service(port, FIRST, check=check)) as daemon:
+        daemon.wait_for(lambda snapshot: snapshot.director.instances[0].priority == 151 + 2 + 20 and not servers(snapshot)[FIRST])
         weight.write_text("-5\n")
         well.touch()
-        daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST])
+        daemon.wait_for(
+            lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST]
+        )
 
 
-def test_scripts_run_before_and_after_all_else_and_signals_have_private_files_written(tmp_path: Path, port: int) -> None:
+def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_path: Path, port: int) -> None:
     settings = f"""
         global_defs {{
             script_user {pwd.getpwuid(os.getuid()).pw_name}
@@ -178,8 +196,8 @@ def test_scripts_run_before_and_after_all_else_and_signals_have_private_files_wr
             stats_dump_file {tmp_path}/counters
         }}
     """
-    with Running(tmp_path, settings + instance(port)) as daemon:
-        daemon.becomes("MASTER")
+    with RunningDaemon(tmp_path, settings + instance(port)) as daemon:
+        daemon.wait_for_state("MASTER")
         assert ((tmp_path / "started").exists(), (tmp_path / "stopped").exists()) == (True, False)
         assert {"Name:\tlb-main", "Umask:\t0027"} <= {*Path(f"/proc/{daemon.pid}/status").read_text().splitlines()}
         for number, name, content in (
@@ -195,7 +213,7 @@ def test_scripts_run_before_and_after_all_else_and_signals_have_private_files_wr
     assert (tmp_path / "stopped").exists()
 
 
-def test_the_web_worker_answers_who_has_the_token(tmp_path: Path, port: int) -> None:
+def test_web_process_requires_the_token(tmp_path: Path, port: int) -> None:
     (token := tmp_path / "token").write_text("sesame-sesame-sesame\n")
     token.chmod(0o600)
     (web,) = free_ports(1)
@@ -206,8 +224,8 @@ def test_the_web_worker_answers_who_has_the_token(tmp_path: Path, port: int) -> 
             answer = client.getresponse()
             return answer.status, answer.read()
 
-    with Running(tmp_path, f"web {{\nlisten 127.0.0.1 {web}\nread_token {token}\n}}\n" + instance(port)) as daemon:
-        daemon.becomes("MASTER")
+    with RunningDaemon(tmp_path, f"web {{\nlisten 127.0.0.1 {web}\nread_token {token}\n}}\n" + instance(port)) as daemon:
+        daemon.wait_for_state("MASTER")
         status, body = get("/api/v1/status", Authorization="Bearer sesame-sesame-sesame")
         assert (status, json.loads(body)["pid"], get("/api/v1/status")[0]) == (200, daemon.pid, 401)
         daemon.reload(instance(port))
@@ -215,46 +233,46 @@ def test_the_web_worker_answers_who_has_the_token(tmp_path: Path, port: int) -> 
 
 
 @pytest.mark.parametrize(
-    ("text", "options", "status", "said"),
+    ("text", "options", "status", "expected"),
     [
-        (None, (), 6, "hint: name the file with -f"),
+        (None, (), 6, "hint: specify the configuration file with -f"),
         (instance(1) + "nonsense\n", ("--strict",), 5, "not started"),
         ("net_namespace nonesuch\n", (), 1, "hint: ip netns add nonesuch"),
     ],
     ids=["no file", "strict", "no namespace"],
 )
-def test_a_daemon_that_does_not_start_says_why(
-    tmp_path: Path, text: str | None, options: tuple[str, ...], status: int, said: str
+def test_failed_start_reports_its_cause(
+    tmp_path: Path, text: str | None, options: tuple[str, ...], status: int, expected: str
 ) -> None:
     if text is not None:
         (tmp_path / "file").write_text(text)
     ran = relevo("run", "-l", "-f", tmp_path / "file", "--run-dir", tmp_path / "run", "--state-dir", tmp_path / "state", *options)
-    assert (ran.status, said in ran.err) == (status, True), ran.err
+    assert (ran.status, expected in ran.err) == (status, True), ran.err
 
 
-def test_mails_are_sent_by_a_worker_of_their_own_and_the_last_one_before_the_end(tmp_path: Path, port: int) -> None:
+def test_emails_are_sent_including_the_one_at_stop(tmp_path: Path, port: int) -> None:
     (smtp,) = free_ports(1)
     mailing = f"global_defs {{\nnotification_email {{\nroot@localhost\n}}\nsmtp_server 127.0.0.1 {smtp}\n}}\n"
     server = Controller(inbox := Inbox(), hostname="127.0.0.1", port=smtp, server_hostname="test")
     server.start()
     try:
-        with Running(tmp_path, mailing + instance(port, "smtp_alert")) as daemon:
+        with RunningDaemon(tmp_path, mailing + instance(port, "smtp_alert")) as daemon:
             until(lambda: any("MASTER" in subject for subject in inbox.subjects))
-            daemon.shows(lambda snapshot: snapshot.mail.delivered == len(inbox.subjects))
+            daemon.wait_for(lambda snapshot: snapshot.mail.delivered == len(inbox.subjects))
             assert daemon.relevo("alert", "test").status == 0
     finally:
         server.stop()
     assert [subject.split()[-1] for subject in inbox.subjects[-2:]] == ["Test", "Stopping"]
 
 
-def test_servers_of_a_file_are_discovered_and_what_was_decided_is_replayed(tmp_path: Path, port: int) -> None:
+def test_file_discovery_works_and_its_recording_replays(tmp_path: Path, port: int) -> None:
     with tempfile.NamedTemporaryFile("w", buffering=1) as listed:  # where the worker's user can read it
         os.fchmod(listed.fileno(), 0o644)
         listed.write(f"{SECOND}:{port}\n")
         text = service(port, FIRST).replace("lb_algo rr", f"discover file {listed.name}")
-        with Running(tmp_path, instance(port) + text) as daemon:
-            daemon.becomes("MASTER")
-            snapshot = daemon.shows(lambda snapshot: SECOND in servers(snapshot) and snapshot.sources[0].servers == 1)
+        with RunningDaemon(tmp_path, instance(port) + text) as daemon:
+            daemon.wait_for_state("MASTER")
+            snapshot = daemon.wait_for(lambda snapshot: SECOND in servers(snapshot) and snapshot.sources[0].servers == 1)
             assert daemon.relevo("record", tmp_path / "recording").status == 0
     assert [bool(server.source) for server in snapshot.balancer.services[0].servers] == [False, True]
     replayed = relevo("replay", "-j", tmp_path / "recording")
@@ -262,17 +280,17 @@ def test_servers_of_a_file_are_discovered_and_what_was_decided_is_replayed(tmp_p
     assert (replayed.status, events >= {("MASTER", ""), ("add server", f"{SECOND}:{port}")}) == (0, True), replayed
 
 
-def test_status_says_that_the_daemon_is_stopping_while_its_shutdown_script_runs(tmp_path: Path, port: int) -> None:
+def test_status_reports_stopping_during_the_shutdown_script(tmp_path: Path, port: int) -> None:
     script, begun, go = tmp_path / "shutdown", tmp_path / "begun", tmp_path / "go"
     script.write_text(f"#!/bin/sh\ntouch {begun}\nwhile ! test -e {go}; do sleep 0.01; done\n")
     script.chmod(0o755)
     user = pwd.getpwuid(os.geteuid()).pw_name
-    with Running(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
-        daemon.becomes("MASTER")
-        daemon.ask(schema.Stop())
+    with RunningDaemon(tmp_path, f"global_defs {{\n shutdown_script {script} {user}\n}}\n{instance(port)}") as daemon:
+        daemon.wait_for_state("MASTER")
+        daemon.request(schema.Stop())
         until(begun.exists, "the script")
         ran = daemon.relevo("status")
         go.touch()
-        daemon.ended()
-    assert "does not answer" not in ran.out + ran.err
+        daemon.wait_for_exit()
+    assert "is not responding" not in ran.out + ran.err
     assert (ran.status, "the daemon is stopping" in ran.err) == (1, True)

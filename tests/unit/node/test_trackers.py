@@ -2,8 +2,8 @@
 
 import pytest
 
-from relevo.machines.events import Log
-from relevo.machines.said import Hold, Release, Symptom
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import ClearProblem, ProblemLog, RaiseProblem
 from relevo.model import (
     Configuration,
     Endpoint,
@@ -18,10 +18,10 @@ from relevo.model import (
     VrrpInstance,
     VrrpScript,
 )
-from relevo.model.problems import Kind
+from relevo.model.problem_kinds import Kind
 from relevo.node import trackers as node
-from relevo.node.director.observation import Observation
 from relevo.node.trackers import MAX_NUMBER, RunScript, StopScript, WatchFiles, WatchProcesses
+from relevo.node.vrrp.inputs import Observation
 
 COMMAND = Script(("/bin/check",))
 CHK = VrrpScript(name="chk", script=COMMAND, interval_s=2.0, timeout_s=1.0)
@@ -42,7 +42,7 @@ def started(configuration, unusable=None):
 
 
 def run(trackers, reason, now):
-    """Start the script that is due, and end it with this result; return what follows."""
+    """Start the script that is due, finish it with this result, and return the effects."""
     (start,) = [effect for effect in trackers.expire(now) if isinstance(effect, RunScript)]
     return trackers.script_ended(start.run, reason, now)
 
@@ -64,19 +64,19 @@ def test_a_script_runs_at_the_start_and_every_interval():
     assert trackers.expire(2.0) == [RunScript("chk", 2, COMMAND, 1.0)]
 
 
-def test_a_reload_runs_a_script_that_it_does_not_change():
+def test_reload_reruns_an_unchanged_script():
     trackers = started(file(scripts=(CHK,)))
     run(trackers, "", 0.0)
     trackers.configure(file(scripts=(CHK,)), {}, 0.5)
     assert trackers.deadline() == 0.5
 
 
-def test_a_verdict_is_a_line_and_an_observation_and_the_same_again_is_nothing():
+def test_script_status_is_logged_and_observed_only_on_change():
     trackers = started(file(scripts=(CHK,)))
     assert run(trackers, "", 0.0) == [Log("VRRP_Script(chk) succeeded"), Observation(TrackerKind.SCRIPT, 1, "chk")]
     assert run(trackers, "", 2.0) == []
     assert run(trackers, "timed out", 4.0) == [
-        Symptom("VRRP_Script(chk) failed (timed out)", kind=Kind.TRACKER_FAILS),
+        ProblemLog("VRRP_Script(chk) failed (timed out)", kind=Kind.TRACKER_FAILS),
         Observation(TrackerKind.SCRIPT, 0, "chk"),
     ]
     assert trackers.observed == {(TrackerKind.SCRIPT, "chk"): 0}
@@ -88,17 +88,17 @@ def test_init_fail_is_observed_before_the_first_run():
     assert observations(trackers.configure(file(scripts=(changed,)), {}, 0.0)) == [(TrackerKind.SCRIPT, "chk", 0)]
 
 
-def test_a_script_that_cannot_run_is_not_tracked_and_a_condition_until_it_can():
+def test_unusable_script_is_untracked_and_raises_a_problem():
     trackers = node.Trackers()
     unusable = {"chk": "/bin/check: No such file or directory"}
     effects = trackers.configure(file(scripts=(CHK,)), unusable, 0.0)
     assert effects == [
-        Hold(Kind.CHECK_NOT_RUN, "vrrp_script chk", "/bin/check: No such file or directory", ask="relevo check"),
+        RaiseProblem(Kind.CHECK_NOT_RUN, "vrrp_script chk", "/bin/check: No such file or directory", ask="relevo check"),
         Observation(TrackerKind.SCRIPT, None, "chk"),
     ]
     assert trackers.configure(file(scripts=(CHK,)), unusable, 1.0) == effects[:1]
     assert trackers.deadline() is None
-    assert Release(Kind.CHECK_NOT_RUN, "vrrp_script chk") in trackers.configure(file(scripts=(CHK,)), {}, 2.0)  # installed
+    assert ClearProblem(Kind.CHECK_NOT_RUN, "vrrp_script chk") in trackers.configure(file(scripts=(CHK,)), {}, 2.0)  # installed
     assert trackers.deadline() == 2.0
 
 
@@ -110,7 +110,7 @@ def test_a_removed_script_is_stopped_and_its_late_result_ignored():
     assert (trackers.observed, trackers.deadline()) == ({}, None)
 
 
-def test_another_command_stops_the_run_of_the_former_and_keeps_the_verdict():
+def test_changed_command_stops_the_running_script_and_keeps_the_status():
     trackers = started(file(scripts=(CHK,)))
     run(trackers, "", 0.0)
     trackers.expire(2.0)
@@ -134,7 +134,7 @@ def test_files_are_watched_and_their_numbers_observed_when_they_change():
 
 
 @pytest.mark.parametrize("number", [MAX_NUMBER + 1, -(2**40)])
-def test_a_number_out_of_range_leaves_the_former_one(number):
+def test_out_of_range_value_keeps_the_previous_one(number):
     trackers = started(file(files=(MODE,)))
     trackers.file_read("mode", 5)
     assert observations(trackers.file_read("mode", number)) == []
@@ -150,7 +150,7 @@ def test_processes_are_counted_and_changes_of_the_quorum_observed():
     assert trackers.processes_counted("web", 2, 0.0) == [Observation(TrackerKind.PROCESS, 1, "web")]
     assert trackers.processes_counted("web", 1, 0.0) == []
     assert trackers.processes_counted("web", 0, 0.0) == [
-        Symptom("Quorum lost for tracked process web: 0 running", kind=Kind.TRACKER_FAILS),
+        ProblemLog("Quorum lost for tracked process web: 0 running", kind=Kind.TRACKER_FAILS),
         Observation(TrackerKind.PROCESS, 0, "web"),
     ]
     assert trackers.processes_counted("other", 7, 0.0) == []

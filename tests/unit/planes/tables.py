@@ -1,7 +1,7 @@
-"""Services and servers for the tests of the tables of user space."""
+"""Services and servers for the tests of the user-space service table."""
 
 from relevo.model import Endpoint, Protocol, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -11,9 +11,9 @@ from relevo.model.table import (
     ServerEntry,
     ServiceEntry,
 )
-from relevo.planes.port import PickRefusal
-from relevo.planes.servers import address_number
-from relevo.planes.table import ServiceTable
+from relevo.planes.interface import RejectReason
+from relevo.planes.user_space_server import address_number
+from relevo.planes.user_space_table import ServiceTable
 
 KEY = ServiceKey(Protocol.TCP, Endpoint("192.0.2.10", 80))
 OTHER = ServiceKey(Protocol.UDP, Endpoint("192.0.2.10", 53))
@@ -28,7 +28,7 @@ def at(name):
     return Endpoint(f"10.0.0.{ord(name) - 64}", 80)
 
 
-def named(endpoint):
+def name_of(endpoint):
     return chr(64 + int(endpoint.address.rpartition(".")[2]))
 
 
@@ -37,12 +37,12 @@ def server(name, weight=1, **changes):
 
 
 class Table:
-    """A table with one service, and what a caller does with it. Connections are opened at ``now``."""
+    """A table with one service, and shortcuts for its operations. Connections are opened at ``now``."""
 
     def __init__(self, *servers, key=KEY, **changes):
         self.now = 0.0
         self.removed = []
-        self.table = ServiceTable(lambda gone: self.removed.append(named(gone.entry.endpoint)))
+        self.table = ServiceTable(lambda gone: self.removed.append(name_of(gone.entry.endpoint)))
         self.key = key
         assert self.apply(AddService(entry(key, **changes)), *(AddServer(key, s) for s in servers)) == []
 
@@ -71,13 +71,13 @@ class Table:
     def server(self, name):
         return self.service.find(at(name))
 
-    def open(self, client="198.51.100.1", **how):
-        return self.table.open(self.service, address_number(client), 40000, self.now, **how)
+    def open(self, client="198.51.100.1", **options):
+        return self.table.open(self.service, address_number(client), 40000, self.now, **options)
 
-    def pick(self, client="198.51.100.1", **how):
-        """Name of the server a new connection gets, ``-`` for a refusal."""
-        assignment = self.open(client, **how)
-        return "-" if isinstance(assignment, PickRefusal) else named(assignment.server.entry.endpoint)
+    def pick(self, client="198.51.100.1", **options):
+        """Return the name of the server that a new connection gets, or ``-`` if it is rejected."""
+        assignment = self.open(client, **options)
+        return "-" if isinstance(assignment, RejectReason) else name_of(assignment.server.entry.endpoint)
 
-    def picks(self, *clients, **how):
-        return "".join(self.pick(client, **how) for client in clients)
+    def picks(self, *clients, **options):
+        return "".join(self.pick(client, **options) for client in clients)

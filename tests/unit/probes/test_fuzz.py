@@ -1,4 +1,4 @@
-"""Fuzzing of what servers answer to checks: each reply ends in a result or a wait for more, in bounded time and memory.
+"""Fuzzing of server replies: each reply ends in a result or a wait for more, in bounded time and memory.
 
 ``RELEVO_FUZZ`` sets the number of replies to each kind of check, a thousand by default, and ``RELEVO_SEED`` the seed.
 """
@@ -15,13 +15,13 @@ from typing import Final
 
 import pytest
 
-from relevo.machines.check import Result
+from relevo.fsm.check import Result
 from relevo.model import Endpoint, Url
 from relevo.model.checks import AgentCheck, DnsCheck, NetworkCheck, SmtpCheck, UdpCheck
-from relevo.probes.exchange import READ_SIZE, Exchange, Transport, begin
+from relevo.probes.probe_protocol import READ_SIZE, Exchange, Transport, create_exchange
 from relevo.wire import dns
-from tests.size import sized
-from tests.unit.probes.hostile import TIMING, http
+from tests.scale import sized
+from tests.unit.probes.misbehaving_servers import TIMING, http
 from tests.unit.wire.test_fuzz import corrupted
 
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(1000, 50_000)))
@@ -29,7 +29,7 @@ SEED = int(os.environ.get("RELEVO_SEED", "0"))
 PEAK_KB: Final = 20_000
 """Kilobytes by which the process may grow."""
 BATCH, BATCH_S = 1_000, 20
-"""Replies, and the seconds of processor time after which they hang."""
+"""The replies per batch, and the CPU seconds after which a batch is considered hung."""
 
 TARGET = Endpoint("192.0.2.1", 80)
 COMMON = {"timing": TIMING, "connect": TARGET, "connect_timeout_s": 1.0}
@@ -51,17 +51,17 @@ KINDS: dict[str, tuple[NetworkCheck, list[bytes]]] = {
 }
 
 
-def answer(exchange: Exchange[NetworkCheck], reply: bytes, chance: random.Random) -> str:
-    """Give an exchange a reply in pieces, then its end; return how it ended."""
+def feed_reply(exchange: Exchange[NetworkCheck], reply: bytes, rng: random.Random) -> str:
+    """Feed a reply to an exchange in pieces, then end the stream; return the outcome."""
     step, left = exchange.opened(), reply
-    stream = exchange.opening.transport is Transport.STREAM
+    stream = exchange.socket_options.transport is Transport.STREAM
     while isinstance(step, bytes) and left:
-        size = chance.choice((1, 7, 100, READ_SIZE)) if stream else len(left)
+        size = rng.choice((1, 7, 100, READ_SIZE)) if stream else len(left)
         step, left = exchange.received(left[:size]), left[size:]
     if isinstance(step, bytes):
         step = exchange.closed() if stream else exchange.expired()
     if isinstance(step, Result):
-        assert len(str(step.reason or "")) < 1_000, "a reason is for one line of the log"
+        assert len(str(step.reason or "")) < 1_000, "a reason must fit into one log line"
         assert str(step.reason or "").isprintable()
         return step.failure.name if step.failure else "passed"
     assert isinstance(step, Exchange)
@@ -70,16 +70,16 @@ def answer(exchange: Exchange[NetworkCheck], reply: bytes, chance: random.Random
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_reply_has_a_result(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secrets, "randbelow", lambda _: 0)  # the identifier of the queries that are answered
+    monkeypatch.setattr(secrets, "randbelow", lambda _: 0)  # the query ID that the seed replies use
     check, seeds = KINDS[kind]
     outcomes: Counter[str] = Counter()
     before = 0
     for first in range(0, COUNT, BATCH):
-        begun = time.process_time()
+        started = time.process_time()
         for number in range(first, min(first + BATCH, COUNT)):
-            chance = random.Random(f"{SEED} {number}")
-            outcomes[answer(begin(check), corrupted(chance, seeds), chance)] += 1
-        assert time.process_time() - begun < BATCH_S
+            rng = random.Random(f"{SEED} {number}")
+            outcomes[feed_reply(create_exchange(check), corrupted(rng, seeds), rng)] += 1
+        assert time.process_time() - started < BATCH_S
         before = before or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < PEAK_KB
     print(f"{kind}: {dict(outcomes)}")  # noqa: T201

@@ -1,10 +1,10 @@
-"""Every kind of check that asks over the network has an exchange."""
+"""Every kind of network check has an exchange."""
 
 from typing import get_args
 
-from relevo.model.checks import AskedCheck
-from relevo.probes import kinds
+from relevo.model.checks import ProbeCheck
+from relevo.probes import supported_checks
 
 
-def test_every_kind_of_check_that_asks_has_an_exchange():
-    assert kinds() == set(get_args(AskedCheck))
+def test_every_network_check_has_an_exchange():
+    assert supported_checks() == set(get_args(ProbeCheck))

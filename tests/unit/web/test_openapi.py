@@ -1,4 +1,4 @@
-"""The document of the API: everything in it says what it means."""
+"""The OpenAPI document: every element has a description."""
 
 from __future__ import annotations
 
@@ -9,34 +9,34 @@ from typing import Any
 import msgspec
 import pytest
 
-from relevo.observe import history
+from relevo.observe import event_history
+from relevo.web.api_routes import BASE, STREAM
 from relevo.web.docstrings import descriptions
 from relevo.web.openapi import document
-from relevo.web.operations import BASE, STREAM
 
 SCHEMAS = document()["components"]["schemas"]
-PLAIN = {"Verdict.problems", "Problem.subject", "Problem.reason"}
-"""Fields whose names say enough."""
+SELF_EXPLANATORY = {"Verdict.problems", "Problem.subject", "Problem.reason"}
+"""Fields whose names need no description."""
 
 
 def test_every_type_field_and_argument_is_described() -> None:
     """A docstring below a field describes it."""
-    silent = [name for name, shape in SCHEMAS.items() if not shape["description"]]
+    undescribed = [name for name, shape in SCHEMAS.items() if not shape["description"]]
     for name, shape in SCHEMAS.items():
-        silent += [
+        undescribed += [
             f"{name}.{field}"
             for field, described in shape.get("properties", {}).items()
             if not described.keys() & {"description", "$ref"}
         ]
     for path, methods in document()["paths"].items():
         for operation in methods.values():
-            silent += [
+            undescribed += [
                 f"{path} {parameter['name']}" for parameter in operation.get("parameters", ()) if not parameter["description"]
             ]
-    assert {*silent} <= PLAIN
+    assert {*undescribed} <= SELF_EXPLANATORY
 
 
-def test_every_operation_has_a_name_of_its_own() -> None:
+def test_operation_ids_are_unique() -> None:
     names = [operation["operationId"] for methods in document()["paths"].values() for operation in methods.values()]
     assert sorted(names) == sorted({*names})
 
@@ -51,22 +51,22 @@ def test_every_default_is_a_value_that_its_schema_allows() -> None:
 
 
 @pytest.mark.parametrize("source", [None, "class Event(", ImportError()])
-def test_without_the_source_types_are_described_and_their_fields_are_not(source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_source_omits_only_the_field_descriptions(source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def get_source(_: str) -> Any:
         if isinstance(source, Exception):
             raise source
         return source
 
-    monkeypatch.setattr(history, "__loader__", SimpleNamespace(get_source=get_source))
-    described = descriptions([history.Event])["Event"]
-    assert (described[""], described["number"]) == ("Something that changed.", "")
+    monkeypatch.setattr(event_history, "__loader__", SimpleNamespace(get_source=get_source))
+    described = descriptions([event_history.Event])["Event"]
+    assert (described[""], described["number"]) == ("A state change or other occurrence on a node.", "")
 
 
-def test_words_of_an_enumeration_are_described_as_json_has_them() -> None:
-    assert "\n- `maint`: Out of service." in SCHEMAS["ServerMode"]["description"]
+def test_enum_members_are_described_by_their_json_values() -> None:
+    assert "\n- `maint`: The server is out of service." in SCHEMAS["ServerMode"]["description"]
 
 
-def test_an_array_names_its_places() -> None:
+def test_array_like_struct_has_item_titles() -> None:
     assert [place["title"] for place in SCHEMAS["Sample"]["prefixItems"]] == [
         "at",
         "connections",
@@ -76,7 +76,7 @@ def test_an_array_names_its_places() -> None:
     ]
 
 
-def test_the_stream_is_no_json() -> None:
+def test_stream_is_documented_as_server_sent_events() -> None:
     operation = document()["paths"][BASE + STREAM.path]["get"]
     assert [*operation["responses"]["200"]["content"]] == ["text/event-stream"]
     assert "Last-Event-ID" in [parameter["name"] for parameter in operation["parameters"]]

@@ -1,8 +1,8 @@
-"""The signatures of adverts, beside the bytes of keepalived 2.4.3."""
+"""Advert signatures, compared with bytes from keepalived 2.4.3."""
 
 import pytest
 
-from relevo.wire.auth_hmac import LENGTH, decode, is_genuine, sign
+from relevo.wire.auth_hmac import TRAILER_SIZE, decode, is_authentic, sign
 from relevo.wire.vrrp import Advert, Envelope, split, with_trailer
 from relevo.wire.vrrp import decode as decode_advert
 
@@ -27,30 +27,30 @@ RECORDED = [
 
 
 @pytest.mark.parametrize(("recorded", "envelope", "advert"), RECORDED)
-def test_what_keepalived_signs_is_genuine_and_what_is_signed_here_is_the_same(recorded, envelope, advert):
+def test_signatures_match_keepalived(recorded, envelope, advert):
     packet = bytes.fromhex(recorded)
-    encoded, trailer = split(packet, envelope, LENGTH)
+    encoded, trailer = split(packet, envelope, TRAILER_SIZE)
     assert decode_advert(encoded, envelope, trailer=trailer) == advert
     signature = decode(trailer)
-    assert is_genuine(signature, encoded, envelope.source, KEY)
+    assert is_authentic(signature, encoded, envelope.source, KEY)
     assert (signature.key, int(signature.utc) // 10) == (2, 179756169)
     assert sign(encoded, envelope.source, 2, KEY, signature.sequence) == trailer
     assert with_trailer(encoded, trailer, envelope.source, envelope.destination) == packet
 
 
 @pytest.mark.parametrize(("recorded", "envelope", "advert"), RECORDED)
-def test_every_flipped_bit_is_noticed_but_in_the_checksum(recorded, envelope, advert):
+def test_every_flipped_bit_is_detected_except_in_the_checksum(recorded, envelope, advert):
     packet = bytes.fromhex(recorded)
     for bit in range(8 * len(packet)):
         changed = bytearray(packet)
         changed[bit // 8] ^= 1 << bit % 8
-        encoded, trailer = split(bytes(changed), envelope, LENGTH)
+        encoded, trailer = split(bytes(changed), envelope, TRAILER_SIZE)
         signature = decode(trailer) if trailer else None
-        genuine = signature is not None and is_genuine(signature, encoded, envelope.source, KEY)
+        genuine = signature is not None and is_authentic(signature, encoded, envelope.source, KEY)
         assert genuine is (bit // 8 in (6, 7)), bit
 
 
-def test_a_signature_is_of_use_to_no_other_sender():
+def test_signature_is_bound_to_the_sender():
     packet, envelope, _ = RECORDED[0]
-    encoded, trailer = split(bytes.fromhex(packet), envelope, LENGTH)
-    assert not is_genuine(decode(trailer), encoded, "192.168.6.3", KEY)
+    encoded, trailer = split(bytes.fromhex(packet), envelope, TRAILER_SIZE)
+    assert not is_authentic(decode(trailer), encoded, "192.168.6.3", KEY)

@@ -1,7 +1,7 @@
-"""Fuzzing of the wire formats: each corrupt message is read or refused with a reason, in bounded time and memory.
+"""Fuzzing of the wire formats: each corrupt message is decoded or rejected with a reason, in bounded time and memory.
 
-``RELEVO_FUZZ`` sets the number of messages, a few thousand by default, and ``RELEVO_SEED`` the seed. A message with an outcome
-that no message had before becomes an example for those that follow: what is behind one check is then reached as well.
+``RELEVO_FUZZ`` sets the number of messages, a few thousand by default, and ``RELEVO_SEED`` the seed. A message with a new outcome
+is added to the seed corpus, so that later messages also reach the code behind that check.
 """
 
 import gc
@@ -18,23 +18,23 @@ import msgspec
 import pytest
 
 from relevo.api import schema
-from relevo.daemon.channel import Unpacker, pack
-from relevo.daemon.director.messages import FromWorker
-from relevo.machines.events import Log
-from relevo.machines.sync_peers import MAX_PEERS, SyncPeers
-from relevo.machines.sync_states import MessageReceived, Refused, SetRoles
+from relevo.daemon.ipc_channel import Unpacker, pack
+from relevo.daemon.vrrp.ipc_messages import FromWorker
+from relevo.fsm.events import Log
+from relevo.fsm.sync_peers import MAX_PEERS, SyncPeers
+from relevo.fsm.sync_states import MessageReceived, Refused, SetRoles
 from relevo.model.routes import NextHop, Route, Rule
-from relevo.node.director.effects import InstanceChanged, LocalAddresses, SessionChanged
+from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.wire import (
     ah,
     ipvs_netlink,
     ipvs_sync,
     netlink,
     nftables,
-    policy_rules,
     proc_connector,
-    routes,
     rtnetlink,
+    rtnetlink_routes,
+    rtnetlink_rules,
     sync_messages,
     traffic_control,
     vrrp,
@@ -42,12 +42,12 @@ from relevo.wire import (
 )
 from relevo.wire.certificate import NAMELESS, decode
 from relevo.wire.checksum import internet_checksum
-from relevo.wire.framing import Unreadable
 from relevo.wire.ip import decode_ipv4
-from relevo.wire.ipvs_netlink import Destination, Identity, Method, Service
+from relevo.wire.ipc_framing import InvalidMessage
+from relevo.wire.ipvs_netlink import Destination, Method, Service, ServiceId
 from relevo.wire.netlink import Malformed, attribute, attributes
-from relevo.wire.sync_messages import Entries, Hello, Message, Missing, ResyncEnd, ResyncRequest
-from tests.size import sized
+from relevo.wire.sync_messages import Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
+from tests.scale import sized
 from tests.unit.wire.test_certificate import certificate, der
 from tests.unit.wire.test_ipvs_sync import CAPTURED, ENTRIES
 from tests.unit.wire.test_vrrp import GOLDEN
@@ -56,35 +56,33 @@ from tests.unit.wire.test_xfrm import OUT as POLICY
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(5000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "4"))
 GROWTH = 200_000
-"""Bytes that may be left afterwards: the interpreter's own caches, and a thousand past sessions of a machine."""
+"""Bytes that may stay allocated afterwards: the interpreter's caches, and a thousand past sessions of a state machine."""
 PEAK_KB = 20_000
-"""Kilobytes by which the process may grow meanwhile: a message has a few hundred bytes, what is read from it not much more."""
+"""Maximum growth of the process in kilobytes. A message has a few hundred bytes, and its decoded form little more."""
 TRACED = 5_000
-"""Messages whose memory is traced, which is three times slower."""
+"""Number of messages that run under tracemalloc, which is three times slower."""
 BATCH, BATCH_S = 1_000, 20
-"""Messages, and the seconds of processor time after which they hang; they take a thirtieth of a second."""
-LONGEST, EXAMPLES = 4_000, 1_000
-"""Bytes of a message that may become an example, and how many examples there are at most."""
+"""Messages per batch, and the CPU seconds after which a batch is considered hung. A batch normally takes 1/30 s."""
+MAX_SEED_SIZE, MAX_SEEDS = 4_000, 1_000
+"""Maximum size in bytes of a message in the seed corpus, and maximum number of messages in it."""
 
 
-def corrupted(chance, seeds):
-    """Return a message with some bytes changed, cut off or inserted."""
-    data = bytearray(chance.choice(seeds))
-    for _ in range(chance.randint(1, 6)):
-        place = chance.randrange(len(data) + 1)
-        match chance.randrange(5):
+def corrupted(rng, seeds):
+    """Return a message with some bytes changed, truncated or inserted."""
+    data = bytearray(rng.choice(seeds))
+    for _ in range(rng.randint(1, 6)):
+        offset = rng.randrange(len(data) + 1)
+        match rng.randrange(5):
             case 0 if data:
-                data[place % len(data)] = chance.randrange(256)
+                data[offset % len(data)] = rng.randrange(256)
             case 1 if data:
-                data[place % len(data)] ^= 1 << chance.randrange(8)
+                data[offset % len(data)] ^= 1 << rng.randrange(8)
             case 2:
-                del data[place:]
+                del data[offset:]
             case 3:
-                data[place:place] = chance.randbytes(chance.randint(1, 9))
+                data[offset:offset] = rng.randbytes(rng.randint(1, 9))
             case _:
-                data[place : place + 4] = chance.choice(
-                    (b"\0\0\0\0", b"\xff\xff\xff\xff", struct.pack("!I", chance.randrange(80)))
-                )
+                data[offset : offset + 4] = rng.choice((b"\0\0\0\0", b"\xff\xff\xff\xff", struct.pack("!I", rng.randrange(80))))
     return bytes(data)
 
 
@@ -100,14 +98,14 @@ def sync_seeds():
 
 def read_sync(data):
     found = ipvs_sync.decode(data, 5)
-    # with the right length in the header, the entries are read
+    # With the correct length in the header, the entries are decoded.
     resized = data[:2] + struct.pack("!H", len(data)) + data[4:] if len(data) >= 4 else data
     again = ipvs_sync.decode(resized, 5)
-    return [*found.refused, *again.refused, *("accepted" for _ in again.entries)]
+    return [*found.dropped, *again.dropped, *("accepted" for _ in again.entries)]
 
 
 def netlink_seeds():
-    web = Identity(0, 2, 6, "192.0.2.10", 80)
+    web = ServiceId(0, 2, 6, "192.0.2.10", 80)
     server = Destination(address="10.0.0.1", port=80, method=Method.TUNNEL, tunnel_type=1, tunnel_port=6080)
     service = ipvs_netlink.encode_service(Service(identity=web, timeout_s=5))
     counters = b"".join(attribute(kind, bytes(8)) for kind in range(1, 11))
@@ -154,7 +152,7 @@ def message_seeds():
         ResyncRequest(b"ourselve"),
         ResyncEnd(2, 9),
         ResyncEnd(5, 4),
-        Missing(b"ourselve", (1, 2)),
+        RetransmitRequest(b"ourselve", (1, 2)),
     ]
     return [sync_messages.authenticate(Message(b"themselv", 5, number, body), KEY) for number, body in enumerate(bodies, 1)]
 
@@ -164,21 +162,21 @@ PEERS.receive(SetRoles(True, True), 0.0)
 
 
 def read_message(data):
-    """Read the data as it is, then with a valid tag, as from a faulty director; give what verifies to a machine."""
+    """Verify the data as it is, then with a valid tag, as from a faulty node. Pass valid messages to the state machine."""
     text = data[: -sync_messages.TAG_BYTES]
     outcome = []
     for each in (data, text + sync_messages._tag(text, KEY)):
         message = sync_messages.verify(each, KEY)
-        if isinstance(message, sync_messages.MessageRefusal):
+        if isinstance(message, sync_messages.MessageDropReason):
             outcome.append(message)
             continue
         effects = PEERS.receive(MessageReceived(message, "192.0.2.2"), 0.0)
         outcome += [effect.reason if isinstance(effect, Refused) else "accepted" for effect in effects] or ["accepted"]
-    # One peer that is far ahead has a list of ``KEPT`` missing batches: more than a leak here. test_sync_peers has its bound.
+    # A peer that is far ahead has ``KEPT`` missing batches, which would look like a leak. test_sync_peers checks that bound.
     if len(PEERS.peers) > MAX_PEERS // 2 or any(peer.batches.lag > 100 for peer in PEERS.peers.values()):
         PEERS.expire(0.0)
         for peer in list(PEERS.peers.values()):
-            PEERS._forget(peer)
+            PEERS._remove_peer(peer)
     return outcome
 
 
@@ -187,7 +185,7 @@ def advert_seeds():
 
 
 def read_advert(data):
-    """Read the data as it is, and with a right checksum, which a forger writes too."""
+    """Decode the data as it is, and with a valid checksum, which a forged packet would also have."""
     outcome = []
     resummed = data[:6] + b"\0\0" + data[8:]
     if len(data) >= 8:
@@ -208,7 +206,7 @@ def authenticated_seeds():
 
 
 def read_authenticated(data):
-    """Read the data as they are, and with a right digest, as of somebody who knows the key."""
+    """Decode the data as it is, and with a valid digest, as from a sender that has the key."""
     outcome = []
     for resigned in (False, True):
         found = ah.unwrap(data)
@@ -217,7 +215,7 @@ def read_authenticated(data):
             continue
         advert, envelope = found
         if resigned:
-            envelope = ah.signed_again(envelope, advert, KEY)
+            envelope = ah.with_new_digest(envelope, advert, KEY)
         number = ah.verify(advert, envelope, KEY)
         outcome += ["accepted"] if isinstance(number, int) else [number]
         outcome += read_advert(advert)
@@ -239,7 +237,7 @@ def link_seeds():
     added = rtnetlink.add_address(7, address)
     link = struct.pack("=BxHiII", 0, 1, 2, 0x1043, 0) + attribute(3, b"eth0\0") + attribute(18, attribute(1, b"veth\0"))
     named = rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, link)
-    filters = traffic_control.put_filter(1, 2, 9, 3, "relevo")
+    filters = traffic_control.replace_filter(1, 2, 9, 3, "relevo")
     policy = netlink.message(xfrm.NEW_POLICY, 0, 1, POLICY)
     return [added, named, added + named, filters, policy, rtnetlink.delete_address(1, address)]
 
@@ -254,7 +252,7 @@ def read_links(data):
         rtnetlink.decode_addresses,
         rtnetlink.decode_links,
         lambda each: map(traffic_control.priority_of, each),
-        xfrm.guarded_networks,
+        xfrm.protected_networks,
         nftables.hooks_in_use,
         lambda rules: map(nftables.source_of, rules),
     ):
@@ -268,9 +266,9 @@ def read_links(data):
 def route_seeds():
     hops = (NextHop(gateway="10.0.0.1", weight=2), NextHop(device="eth0"))
     found = [
-        routes.add_route(1, Route(destination="10.1.0.0/16", next_hops=hops[:1], metrics=(("mtu", 1400),)), {}),
-        routes.add_route(2, Route(destination="fd00::/8", next_hops=hops, source="fd00::1"), {"eth0": 2}),
-        policy_rules.add_rule(3, Rule(priority=9, source="10.0.0.0/8", incoming="eth0", mark=7, source_ports=(1, 9))),
+        rtnetlink_routes.add_route(1, Route(destination="10.1.0.0/16", next_hops=hops[:1], metrics=(("mtu", 1400),)), {}),
+        rtnetlink_routes.add_route(2, Route(destination="fd00::/8", next_hops=hops, source="fd00::1"), {"eth0": 2}),
+        rtnetlink_rules.add_rule(3, Rule(priority=9, source="10.0.0.0/8", incoming="eth0", mark=7, source_ports=(1, 9))),
     ]
     return [*found, found[0] + found[2]]
 
@@ -281,7 +279,7 @@ def read_routes(data):
         answers = list(netlink.messages(data))
     except Malformed as refused:
         return [refused.fault]
-    for read in (lambda each: routes.decode_routes(each, {2: "eth0"}), policy_rules.decode_rules):
+    for read in (lambda each: rtnetlink_routes.decode_routes(each, {2: "eth0"}), rtnetlink_rules.decode_rules):
         try:
             outcome += ["accepted" for _ in read(answers)]
         except Malformed as refused:
@@ -328,23 +326,23 @@ def read_control(data):
 
 
 def worker_seeds():
-    said = [
+    events = [
         Log("Entering MASTER STATE"),
         InstanceChanged("VI_1", "MASTER", 100, "priority"),
         SessionChanged("10.0.0.1", up=False),
         LocalAddresses(frozenset({"10.0.0.1"}), frozenset({(2, "10.0.0.1", 24)})),
     ]
-    return [pack(each) for each in said] + [b"".join(pack(each) for each in said)]
+    return [pack(each) for each in events] + [b"".join(pack(each) for each in events)]
 
 
 def read_worker(data):
-    """Read a stream of a worker's, as it is and as one frame: a worker that has been broken into says what it likes."""
+    """Decode a worker's stream, as it is and as one frame. A compromised worker can send arbitrary bytes."""
     outcome = []
     for each in (data, struct.pack("!I", len(data)) + data, struct.pack("!I", len(data) - 4 & 0xFFFF) + data[4:]):
         try:
             found = Unpacker(FromWorker).feed(each)
             outcome += ["accepted", *(type(message).__name__ for message in found)] if found else ["nothing"]
-        except Unreadable as refused:
+        except InvalidMessage as refused:
             outcome.append(str(refused).partition("'")[0][:13])
     return outcome
 
@@ -363,47 +361,47 @@ CASES = {
     "control": (control_seeds(), read_control, 6),
     "worker": (worker_seeds(), read_worker, 6),
 }
-"""Examples, what reads them, and how many outcomes there are at least, acceptance among them."""
+"""The seeds, the decoder, and the minimum number of distinct outcomes, including acceptance."""
 
 
 class Fuzzer:
-    """Feeds corrupt messages to a reader, and learns from those that it answers in a new way."""
+    """Feeds corrupt messages to a decoder, and adds those with a new outcome to the seeds."""
 
     def __init__(self, seeds, read):
-        self.chance = random.Random(SEED)
+        self.rng = random.Random(SEED)
         self.seeds, self.read = list(seeds), read
-        self.reasons, self.answers = Counter(), set()
+        self.reasons, self.combinations = Counter(), set()
 
     def feed(self, count):
         for _ in range(count):
-            message = corrupted(self.chance, self.seeds)
+            message = corrupted(self.rng, self.seeds)
             outcome = self.read(message)
             self.reasons.update(outcome)
-            answer = frozenset(outcome)
-            if answer not in self.answers:
-                self.answers.add(answer)
-                if 0 < len(message) <= LONGEST and len(self.seeds) < EXAMPLES:
+            combination = frozenset(outcome)
+            if combination not in self.combinations:
+                self.combinations.add(combination)
+                if 0 < len(message) <= MAX_SEED_SIZE and len(self.seeds) < MAX_SEEDS:
                     self.seeds.append(message)
 
 
-def hangs(_signal, _frame):
-    raise AssertionError(f"a message among the last {BATCH} is read for more than {BATCH_S} s")
+def on_timeout(_signal, _frame):
+    raise AssertionError(f"decoding the last {BATCH} messages took more than {BATCH_S} s")
 
 
 @pytest.fixture
 def watchdog():
-    former = signal.signal(signal.SIGPROF, hangs)
+    previous = signal.signal(signal.SIGPROF, on_timeout)
     yield lambda: signal.setitimer(signal.ITIMER_PROF, BATCH_S)
     signal.setitimer(signal.ITIMER_PROF, 0)
-    signal.signal(signal.SIGPROF, former)
+    signal.signal(signal.SIGPROF, previous)
 
 
 def peak_kb():
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
-@pytest.mark.parametrize(("seeds", "read", "least"), CASES.values(), ids=CASES)
-def test_corrupt_messages_are_read_or_refused_in_bounded_time_and_memory(seeds, read, least, watchdog, request):
+@pytest.mark.parametrize(("seeds", "read", "min_outcomes"), CASES.values(), ids=CASES)
+def test_corrupt_messages_are_decoded_or_rejected_in_bounded_time_and_memory(seeds, read, min_outcomes, watchdog, request):
     fuzzer = Fuzzer(seeds, read)
     watchdog()
     fuzzer.feed(BATCH)  # fills the caches
@@ -425,10 +423,10 @@ def test_corrupt_messages_are_read_or_refused_in_bounded_time_and_memory(seeds, 
         tracemalloc.stop()
     reasons = {str(outcome) for outcome in fuzzer.reasons}
     print(  # noqa: T201
-        f"\n{request.node.callspec.id}: {COUNT} messages, seed {SEED}: {len(reasons)} outcomes in {len(fuzzer.answers)} "
+        f"\n{request.node.callspec.id}: {COUNT} messages, seed {SEED}: {len(reasons)} outcomes in {len(fuzzer.combinations)} "
         f"combinations, {took_s:.0f} s, peak + {grown_kb} kB, left {after - before} B"
     )
     assert grown_kb < PEAK_KB
     assert after - before < GROWTH
     assert "accepted" in reasons
-    assert len(reasons) >= least, reasons
+    assert len(reasons) >= min_outcomes, reasons

@@ -1,4 +1,4 @@
-"""IPVS's synchronisation protocol: messages captured from a kernel, malformed messages, and noise."""
+"""The IPVS sync protocol: messages captured from a kernel, malformed messages, and random bytes."""
 
 from ipaddress import ip_address
 
@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relevo.wire import ipvs_sync
-from relevo.wire.ipvs_sync import Entry, SyncRefusal, assemble, decode, encode
+from relevo.wire.ipvs_sync import Entry, SyncDropReason, assemble, decode, encode
 
 
 def at(address):
@@ -95,7 +95,7 @@ def entries(draw):
 
 def test_a_message_of_the_kernel_is_decoded():
     received = decode(CAPTURED)
-    assert received.refused == []
+    assert received.dropped == []
     assert [(e.state, e.seconds, e.flags) for e in received.entries] == [(1, 900, 0), (7, 60, 0x100), (5, 120, 0x100)]
     assert received.entries[0] == CONNECTION
 
@@ -119,12 +119,12 @@ def test_encoded_entries_are_decoded_and_messages_keep_the_length_limit(given_en
     assert all(len(m) <= length or m[4] == 1 for m in messages)
 
 
-def test_a_message_has_as_many_entries_as_the_kernel_s():
+def test_entries_per_message_match_the_kernel():
     sizes = [message[4] for message in assemble(1, [encode(CONNECTION)] * 100)]
     assert sizes == [40, 40, 20]
 
 
-def test_no_message_has_more_entries_than_its_counter_can_count():
+def test_message_has_at_most_255_entries():
     sizes = [message[4] for message in assemble(1, [encode(CONNECTION)] * 600, 65_507)]
     assert sizes == [255, 255, 90]
 
@@ -136,34 +136,34 @@ def changed(offset, *values):
 
 
 BAD = [
-    (b"", [SyncRefusal.TRUNCATED], 0),
-    (b"\0\5\0", [SyncRefusal.TRUNCATED], 0),
-    (CAPTURED[:-1], [SyncRefusal.SIZE], 0),
-    (CAPTURED + b"\0", [SyncRefusal.SIZE], 0),
-    (changed(8, 2), [SyncRefusal.TYPE], 2),
-    (changed(9, 99), [SyncRefusal.PROTOCOL], 2),
-    (changed(10, 0x10), [SyncRefusal.VERSION], 0),
-    (changed(11, 0x23), [SyncRefusal.ENTRY_LENGTH], 0),
-    (changed(10, 0x0F, 0xFF), [SyncRefusal.TRUNCATED], 0),
-    (changed(11, 0x25), [SyncRefusal.OPTION, SyncRefusal.TRUNCATED], 0),
-    (changed(14, 0x20), [SyncRefusal.FLAGS], 2),
-    (changed(14, 0x18), [SyncRefusal.FLAGS], 2),
+    (b"", [SyncDropReason.TRUNCATED], 0),
+    (b"\0\5\0", [SyncDropReason.TRUNCATED], 0),
+    (CAPTURED[:-1], [SyncDropReason.SIZE], 0),
+    (CAPTURED + b"\0", [SyncDropReason.SIZE], 0),
+    (changed(8, 2), [SyncDropReason.TYPE], 2),
+    (changed(9, 99), [SyncDropReason.PROTOCOL], 2),
+    (changed(10, 0x10), [SyncDropReason.VERSION], 0),
+    (changed(11, 0x23), [SyncDropReason.ENTRY_LENGTH], 0),
+    (changed(10, 0x0F, 0xFF), [SyncDropReason.TRUNCATED], 0),
+    (changed(11, 0x25), [SyncDropReason.OPTION, SyncDropReason.TRUNCATED], 0),
+    (changed(14, 0x20), [SyncDropReason.FLAGS], 2),
+    (changed(14, 0x18), [SyncDropReason.FLAGS], 2),
     (changed(14, 0x10), [], 3),
-    (changed(17, 11), [SyncRefusal.STATE], 2),
-    (changed(28, 0xFF), [SyncRefusal.SECONDS], 2),
-    (changed(4, 4), [SyncRefusal.TRUNCATED], 3),
+    (changed(17, 11), [SyncDropReason.STATE], 2),
+    (changed(28, 0xFF), [SyncDropReason.SECONDS], 2),
+    (changed(4, 4), [SyncDropReason.TRUNCATED], 3),
 ]
 
 
 @pytest.mark.parametrize(("message", "refused", "taken"), BAD)
 def test_an_invalid_value_drops_the_entry_and_a_wrong_length_drops_the_rest(message, refused, taken):
     received = decode(message)
-    assert (received.refused, len(received.entries)) == (refused, taken)
+    assert (received.dropped, len(received.entries)) == (refused, taken)
 
 
-def test_another_sync_id_is_refused_and_0_accepts_all():
-    assert decode(CAPTURED, 5).refused == []
-    assert decode(CAPTURED, 6) == ([], [SyncRefusal.SYNC_ID])
+def test_other_sync_id_is_rejected_and_0_accepts_all():
+    assert decode(CAPTURED, 5).dropped == []
+    assert decode(CAPTURED, 6) == ([], [SyncDropReason.SYNC_ID])
     assert len(decode(CAPTURED, 0).entries) == 3
 
 
@@ -175,13 +175,13 @@ def option(kind, data):
 
 
 def test_an_unknown_option_drops_its_entry_unless_it_may_be_ignored():
-    assert option(9, b"abc").refused == [SyncRefusal.OPTION]
-    assert option(0x49, b"abc").refused == []
+    assert option(9, b"abc").dropped == [SyncDropReason.OPTION]
+    assert option(0x49, b"abc").dropped == []
     assert option(2, b"call").entries[0].engine_data == b"call"
     assert option(3, b"sip").entries[0].engine == "sip"
-    assert option(1, bytes(23)).refused == [SyncRefusal.OPTION]
-    assert option(3, b"x" * 17).refused == [SyncRefusal.OPTION]
-    assert option(2, b"").refused == [SyncRefusal.OPTION]
+    assert option(1, bytes(23)).dropped == [SyncDropReason.OPTION]
+    assert option(3, b"x" * 17).dropped == [SyncDropReason.OPTION]
+    assert option(2, b"").dropped == [SyncDropReason.OPTION]
 
 
 def test_version_0_is_decoded():
@@ -191,20 +191,20 @@ def test_version_0_is_decoded():
     assert [(e.client, e.client_port, e.state, e.flags, e.seconds) for e in received.entries] == [
         (at("10.1.0.2"), 0xCEE8, 1, 256, 0)
     ] * 2
-    assert decode(message[:-1]).refused == [SyncRefusal.SIZE]
+    assert decode(message[:-1]).dropped == [SyncDropReason.SIZE]
     short = bytes((3, 5)) + (4 + 2 * 24).to_bytes(2, "big") + entry * 2
-    assert decode(short).refused == [SyncRefusal.TRUNCATED]
-    assert decode(message, 6).refused == [SyncRefusal.SYNC_ID]
+    assert decode(short).dropped == [SyncDropReason.TRUNCATED]
+    assert decode(message, 6).dropped == [SyncDropReason.SYNC_ID]
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_refused_without_an_error(noise):
+def test_random_bytes_are_rejected_without_raising(noise):
     received = decode(noise)
     assert received.entries == [] or len(noise) >= 28
 
 
 @given(st.binary(max_size=100), st.integers(0, 255))
-def test_noise_after_a_valid_header_is_refused_without_an_error(noise, count):
+def test_random_bytes_after_a_valid_header_are_rejected_without_raising(noise, count):
     header = bytes((0, 5)) + (8 + len(noise)).to_bytes(2, "big") + bytes((count, 1, 0, 0))
     received = decode(header + noise)
-    assert len(received.entries) + len(received.refused) <= count or (count == 0 and not received.entries)
+    assert len(received.entries) + len(received.dropped) <= count or (count == 0 and not received.entries)

@@ -1,4 +1,4 @@
-"""Styled text, measured and cut in the cells of a terminal, where ``len`` would be wrong."""
+"""Styled text, measured and truncated in terminal cells, for which ``len`` would be wrong."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from unicodedata import combining, east_asian_width
 
 
 class Style(enum.Enum):
-    """How a piece of text looks; never what it says."""
+    """The appearance of a piece of text. Style alone never carries information."""
 
     PLAIN = enum.auto()
-    QUIET = enum.auto()
-    HEAD = enum.auto()
+    DIM = enum.auto()
+    HEADER = enum.auto()
     GOOD = enum.auto()
-    CALM = enum.auto()
+    INFO = enum.auto()
     WARN = enum.auto()
     BAD = enum.auto()
     CURSOR = enum.auto()
@@ -25,37 +25,36 @@ Line = list[Piece]
 
 _STATE_STYLES: Final = {
     **dict.fromkeys(("MASTER", "UP"), Style.GOOD),
-    "BACKUP": Style.CALM,
+    "BACKUP": Style.INFO,
     **dict.fromkeys(("SORRY", "DRAIN", "MAINT", "KEPT", "LEAVING", "HANDING_OVER"), Style.WARN),
     **dict.fromkeys(("DOWN", "FAULT"), Style.BAD),
 }
 
 
 def style_of(state: str) -> Style:
-    """Return the style for the state of an instance or of a server."""
     return _STATE_STYLES.get(state, Style.PLAIN)
 
 
-def fit(text: str, width: int, *, to_the_right: bool = False) -> str:
-    """Return a text that takes exactly ``width`` cells: padded, or cut with an ellipsis."""
+def fit(text: str, width: int, *, right_aligned: bool = False) -> str:
+    """Pad a text, or truncate it with an ellipsis, to exactly ``width`` cells."""
     if _cells(text) > width:
-        text = _beginning(text, width - 1) + "…"
-    blanks = " " * (width - _cells(text))
-    return blanks + text if to_the_right else text + blanks
+        text = _prefix(text, width - 1) + "…"
+    padding = " " * (width - _cells(text))
+    return padding + text if right_aligned else text + padding
 
 
-def cut(line: Line, width: int) -> Line:
-    """Return the part of a line that fits, with its control characters spelt out: names and results come from others."""
+def truncate(line: Line, width: int) -> Line:
+    """Truncate a line to the width and escape its control characters, because names and results are untrusted."""
     fitting: Line = []
     for text, style in line:
-        clean = _beginning("".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text), width)
+        clean = _prefix("".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text), width)
         fitting.append((clean, style))
         width -= _cells(clean)
     return fitting
 
 
-def _beginning(text: str, width: int) -> str:
-    """Return as much of a text as fits into so many cells."""
+def _prefix(text: str, width: int) -> str:
+    """Return the longest prefix that fits in ``width`` cells."""
     text = text[: max(0, width)]
     while _cells(text) > max(0, width):
         text = text[:-1]
@@ -63,7 +62,7 @@ def _beginning(text: str, width: int) -> str:
 
 
 def _cells(text: str) -> int:
-    """Return how many cells a text takes: a Chinese character has two, an accent that joins a letter has none."""
+    """Return the width of a text in cells: two for a Chinese character, none for a combining accent."""
     if text.isascii():
         return len(text)
     return sum(2 if east_asian_width(c) in "WF" else not combining(c) for c in text)

@@ -1,7 +1,7 @@
-"""The rows of ``relevo top``'s table, and the columns that turn a row into text.
+"""The rows and columns of the ``relevo top`` table.
 
-A ``Row`` is one real server of one virtual server. A new column is a constant here and a place in ``COLUMNS``; its key then sorts
-the table, and the search finds its text.
+A ``Row`` is one real server of one virtual server. To add a column, define a constant here and list it in ``COLUMNS``; its key
+then sorts the table, and the search includes its text.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 
 from relevo.cli.top.cells import fit
 from relevo.observe import explain
-from relevo.observe.names import title
-from relevo.observe.rates import scaled
+from relevo.observe.rate_history import scaled
+from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 MIN_REASON_WIDTH: Final = 30
-"""Characters that the last column needs. A terminal with less room does not show that column."""
+"""Minimum width of the last column; a narrower terminal omits that column."""
 
 
 class RowName(NamedTuple):
@@ -46,18 +46,19 @@ class Row(NamedTuple):
 
     @property
     def reason(self) -> str:
-        """What an administrator has ordered, and the result of the last check."""
+        """The override, if any, and the result of the last health check."""
         parts = [*explain.remarks(self.server, self.at), explain.worst_check(self.server)]
         return "; ".join(str(part) for part in parts if part)
 
 
-def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
-    """Return a row for each real server, with its rates since the ``former`` snapshot."""
-    before = {(title(service), server.endpoint): server for service in former.balancer.services for server in service.servers}
-    seconds = max(0.001, snapshot.taken_at - former.taken_at)  # the clock may have been set back
+def rows_of(snapshot: Snapshot, previous: Snapshot) -> list[Row]:
+    """Return a row for each real server, with its rates since the ``previous`` snapshot."""
+    before = {(title(service), server.endpoint): server for service in previous.balancer.services for server in service.servers}
+    seconds = max(0.001, snapshot.taken_at - previous.taken_at)  # the clock may have been set back
 
-    def rate(count: int, former_count: int) -> float:
-        return max(0, count - former_count) / seconds  # a counter begins anew when the plane gets the server again
+    def rate(count: int, previous_count: int) -> float:
+        # A counter restarts at 0 when the server is added to the data plane again.
+        return max(0, count - previous_count) / seconds
 
     rows = []
     for service in snapshot.balancer.services:
@@ -70,24 +71,25 @@ def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
 
 
 class Column(NamedTuple):
-    """A column of the table. Pressing its ``key`` sorts the rows by ``order``; the default keeps the order of the file."""
+    """A table column. Pressing ``key`` sorts the rows by ``sort_key``; the default is the order of the configuration."""
 
     key: str
     title: str
     width: int
-    """The greatest width; 0 is the rest of the line."""
+    """The maximum width; 0 means the rest of the line."""
     text: Callable[[Row], str]
-    order: Callable[[Row], Any] = lambda row: 0
-    to_the_right: bool = False
+    sort_key: Callable[[Row], Any] = lambda row: 0
+    right_aligned: bool = False
 
     def cell(self, text: str) -> str:
-        """Return a text in this column's width."""
-        return fit(text, self.width, to_the_right=self.to_the_right) if self.width else text
+        return fit(text, self.width, right_aligned=self.right_aligned) if self.width else text
 
 
-def _figures(key: str, title: str, width: int, figure: Callable[[Row], float], text: Callable[[float], str] = str) -> Column:
-    """Return a column of numbers, which sorts the greatest to the top."""
-    return Column(key, title, width, lambda row: text(figure(row)), order=lambda row: -figure(row), to_the_right=True)
+def _numeric_column(
+    key: str, title: str, width: int, value: Callable[[Row], float], text: Callable[[float], str] = str
+) -> Column:
+    """Return a numeric column that sorts in descending order."""
+    return Column(key, title, width, lambda row: text(value(row)), sort_key=lambda row: -value(row), right_aligned=True)
 
 
 def _size(count: float) -> str:
@@ -96,13 +98,14 @@ def _size(count: float) -> str:
 
 
 VIRTUAL: Final = Column("v", "virtual server", 27, lambda row: title(row.service))
-REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, order=lambda row: row.server.endpoint)
-STATE: Final = Column("s", "state", 6, lambda row: row.state, order=lambda row: (row.state == "UP", row.state))  # UP comes last
-WEIGHT: Final = _figures("w", "weight", 7, lambda row: row.server.weight)
-ACTIVE: Final = _figures("a", "active", 7, lambda row: row.server.active)
-NEW: Final = _figures("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
-BYTES_IN: Final = _figures("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
-BYTES_OUT: Final = _figures("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
+REAL: Final = Column("n", "real server", 24, lambda row: row.server.endpoint, sort_key=lambda row: row.server.endpoint)
+# UP is sorted last.
+STATE: Final = Column("s", "state", 6, lambda row: row.state, sort_key=lambda row: (row.state == "UP", row.state))
+WEIGHT: Final = _numeric_column("w", "weight", 7, lambda row: row.server.weight)
+ACTIVE: Final = _numeric_column("a", "active", 7, lambda row: row.server.active)
+NEW: Final = _numeric_column("c", "new/s", 7, lambda row: row.connections_per_s, "{:.1f}".format)
+BYTES_IN: Final = _numeric_column("i", "in/s", 6, lambda row: row.bytes_in_per_s, _size)
+BYTES_OUT: Final = _numeric_column("o", "out/s", 6, lambda row: row.bytes_out_per_s, _size)
 REASON: Final = Column("", "last check", 0, lambda row: row.reason)
 
 COLUMNS: Final = (VIRTUAL, REAL, STATE, WEIGHT, ACTIVE, NEW, BYTES_IN, BYTES_OUT, REASON)
@@ -112,9 +115,9 @@ DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, ACTIVE)
 
 
 def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
-    """Return the columns that fit into a terminal. The numbers have priority over the column of reasons."""
+    """Return the columns that fit in the terminal. The numeric columns take priority over the reason column."""
     columns = [_narrowed(column, rows) if column in (VIRTUAL, REAL) else column for column in COLUMNS if column is not REASON]
-    spare = width + 1 - sum(column.width + 1 for column in columns)  # a blank follows each column but the last
+    spare = width + 1 - sum(column.width + 1 for column in columns)  # a space follows each column except the last
     for column in DROPPED_FIRST:
         if spare < 0:
             columns.remove(column)
@@ -123,7 +126,6 @@ def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
 
 
 def _narrowed(column: Column, rows: Sequence[Row]) -> Column:
-    """Return a column that is no wider than its longest text needs."""
     longest = max((len(column.text(row)) for row in rows), default=0)
     title_with_arrow = len(column.title) + 1
     return column._replace(width=min(column.width, max(longest, title_with_arrow)))

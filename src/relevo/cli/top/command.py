@@ -1,7 +1,7 @@
-"""``relevo top``: the servers of a running daemon, live in the terminal.
+"""``relevo top``: a live terminal view of the running daemon's real servers.
 
-Threads ask the daemon, and put its snapshots and its answers to orders into a queue. The main thread reads keys, and draws what
-the ``Screen`` makes of them.
+Background threads send requests to the daemon, and put its snapshots and its replies to overrides in a queue. The main thread
+passes keys and queue items to the ``Screen``, and draws its lines.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from typing import Final
 import click
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.cli.options import run_dir_option
 from relevo.cli.top.cells import Piece, Style
 from relevo.cli.top.screen import Screen
 from relevo.errors import ControlError, HostError
-from relevo.host.files.folders import directory_of_daemon
+from relevo.host.files.run_dir import directory_of_daemon
 from relevo.observe.snapshot import Snapshot
 
 KEYS: Final = {
@@ -36,7 +36,7 @@ KEYS: Final = {
     curses.KEY_END: "end",
     curses.KEY_ENTER: "enter",
     curses.KEY_BACKSPACE: "backspace",
-    # What terminals send for the same keys where terminfo does not know it.
+    # Codes that terminals send for these keys if terminfo does not define them.
     "\n": "enter",
     "\r": "enter",
     "\x1b": "escape",
@@ -45,38 +45,41 @@ KEYS: Final = {
 }
 COLOURS: Final = {
     Style.GOOD: curses.COLOR_GREEN,
-    Style.CALM: curses.COLOR_CYAN,
+    Style.INFO: curses.COLOR_CYAN,
     Style.WARN: curses.COLOR_YELLOW,
     Style.BAD: curses.COLOR_RED,
 }
-LOOK_MS: Final = 100
-"""Milliseconds after which the display looks for news while no key is pressed."""
+KEY_TIMEOUT_MS: Final = 100
+"""Milliseconds to wait for a key before checking the queue for updates."""
 ESCAPE_MS: Final = 25
-"""Milliseconds after which an escape is the key, and not the beginning of another key's code. Curses would wait for a second."""
-News = queue.SimpleQueue[Snapshot | ControlError | Piece]
-"""A snapshot, why there is none, or what became of an order."""
+"""Milliseconds after which ESC is treated as a key rather than the start of a sequence. The curses default is a second."""
+UpdateQueue = queue.SimpleQueue[Snapshot | ControlError | Piece]
+"""Each item is a snapshot, the error of a failed poll, or the result of an override."""
 
 
 @click.command()
 @click.option(
-    "-d", "--delay", default=1.0, show_default=True, type=click.FloatRange(0.1, 3600), help="Seconds between two looks."
+    "-d", "--delay", default=1.0, show_default=True, type=click.FloatRange(0.1, 3600), help="Refresh interval in seconds."
 )
 @run_dir_option
 def top(delay: float, run_dir: str | None) -> None:
-    """Show the servers with their connections and rates, live: sort, search, ask why, and drain. ``?`` lists the keys."""
+    """Monitor the real servers interactively.
+
+    Show their connections and traffic rates live. You can sort, filter, explain and drain servers; press ? for the keys.
+    """
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise click.UsageError("relevo top needs a terminal; relevo status -j is for programs")
+        raise click.UsageError("relevo top needs a terminal; use relevo status --json in scripts")
     if not _can_move_cursor():
         raise HostError(f"relevo top cannot draw with TERM={os.environ.get('TERM', '')}", hint="try TERM=xterm relevo top")
-    news: News = queue.SimpleQueue()
-    directory = directory_of_daemon(run_dir)  # here, where an error becomes a message; in the thread it would be a traceback
-    threading.Thread(target=_poll, args=(directory, delay, news), daemon=True).start()
-    with suppress(KeyboardInterrupt):  # as good a way to leave as q
-        curses.wrapper(_run, directory, news)
+    updates: UpdateQueue = queue.SimpleQueue()
+    directory = directory_of_daemon(run_dir)  # in the main thread, where an error becomes a message instead of a traceback
+    threading.Thread(target=_poll, args=(directory, delay, updates), daemon=True).start()
+    with suppress(KeyboardInterrupt):  # Ctrl-C quits, like q
+        curses.wrapper(_run, directory, updates)
 
 
 def _can_move_cursor() -> bool:
-    """Whether terminfo knows the terminal, and a way to place its cursor. ssh passes on names that a server may not have."""
+    """Whether terminfo has the terminal and can position its cursor. ssh may pass a TERM that this host does not have."""
     try:
         curses.setupterm()
     except curses.error:
@@ -84,63 +87,61 @@ def _can_move_cursor() -> bool:
     return curses.tigetstr("cup") is not None
 
 
-def _poll(run_dir: Path, delay: float, news: News) -> None:
-    """Ask the daemon again and again, in a thread: it may take long to answer, and keys must not wait."""
+def _poll(run_dir: Path, delay: float, updates: UpdateQueue) -> None:
+    """Poll the daemon in a thread, so that a slow reply does not block the keyboard."""
     while True:
         try:
-            news.put(ask(run_dir, schema.Status()))
+            updates.put(send_request(run_dir, schema.Status()))
         except ControlError as error:
-            news.put(error)
+            updates.put(error)
         time.sleep(delay)
 
 
-def _send(run_dir: Path, request: schema.Server, news: News) -> None:
-    """Give an order, in a thread as ``_poll`` does, and report what became of it."""
+def _send(run_dir: Path, request: schema.Server, updates: UpdateQueue) -> None:
     try:
-        answer = ask(run_dir, request)
+        reply = send_request(run_dir, request)
     except ControlError as error:
-        news.put((str(error), Style.BAD))
+        updates.put((str(error), Style.BAD))
         return
-    in_force = "; ".join(f"{order.server}: {order}" for order in answer.servers)
-    if answer.not_kept:
-        news.put((f"{in_force}, but a restart would undo it: {answer.not_kept}", Style.WARN))
+    applied = "; ".join(f"{override.server}: {override}" for override in reply.servers)
+    if reply.not_kept:
+        updates.put((f"{applied}, but a restart would undo it: {reply.not_kept}", Style.WARN))
     else:
-        news.put((in_force, Style.GOOD))
+        updates.put((applied, Style.GOOD))
 
 
-def _run(window: curses.window, run_dir: Path, news: News) -> None:
+def _run(window: curses.window, run_dir: Path, updates: UpdateQueue) -> None:
     attributes = _attributes()
     with suppress(curses.error):  # a vt100, as on a serial console, cannot hide its cursor
         curses.curs_set(0)
     curses.set_escdelay(ESCAPE_MS)
-    window.timeout(LOOK_MS)
+    window.timeout(KEY_TIMEOUT_MS)
     screen = Screen()
     while not screen.is_closed:
-        while not news.empty():
-            answer = news.get()
-            if isinstance(answer, Snapshot):
-                screen.show(answer)
-            elif isinstance(answer, ControlError):
-                screen.lose(str(answer), time.time())
+        while not updates.empty():
+            update = updates.get()
+            if isinstance(update, Snapshot):
+                screen.show(update)
+            elif isinstance(update, ControlError):
+                screen.show_error(str(update), time.time())
             else:
-                screen.notice = answer
+                screen.notice = update
         _draw(window, screen, attributes)
         try:
             key = window.get_wch()
-        except curses.error:  # none was pressed
+        except curses.error:  # no key was pressed
             continue
         screen.press(KEYS.get(key, key if isinstance(key, str) else ""))
-        while screen.orders:  # no daemon thread: an order is sent also if the next key leaves
-            threading.Thread(target=_send, args=(run_dir, screen.orders.pop(0), news)).start()
+        while screen.pending_overrides:  # not a daemon thread, so the override is sent even if the next key quits
+            threading.Thread(target=_send, args=(run_dir, screen.pending_overrides.pop(0), updates)).start()
 
 
 def _attributes() -> dict[Style, int]:
-    """Return how each style looks on this terminal."""
-    attributes = {Style.HEAD: curses.A_BOLD, Style.CURSOR: curses.A_REVERSE, Style.QUIET: curses.A_DIM}
+    attributes = {Style.HEADER: curses.A_BOLD, Style.CURSOR: curses.A_REVERSE, Style.DIM: curses.A_DIM}
     if curses.has_colors() and not os.environ.get("NO_COLOR"):
         curses.use_default_colors()
-        for number, (style, colour) in enumerate(COLOURS.items(), 1):  # pair 0 is the terminal's own, and cannot be changed
-            curses.init_pair(number, colour, -1)  # on the terminal's own background
+        for number, (style, colour) in enumerate(COLOURS.items(), 1):  # pair 0 is the terminal's default and cannot be changed
+            curses.init_pair(number, colour, -1)  # -1 is the default background
             attributes[style] = curses.color_pair(number)
     return attributes
 

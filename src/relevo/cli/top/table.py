@@ -1,6 +1,6 @@
-"""The table of real servers in ``relevo top``: searching, sorting, the cursor, and scrolling.
+"""The table of real servers in ``relevo top``: filtering, sorting, the cursor and scrolling.
 
-When the rows are replaced or sorted anew, the cursor stays on its server, so that a key does not drain another one by surprise.
+When the rows are replaced or re-sorted, the cursor stays on its server, so that a key press never drains the wrong one.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ from relevo.cli.top.columns import COLUMNS, REASON, STATE, Column, Row, RowName,
 
 
 class Table:
-    """All ``rows`` in the order of the file, and the part of them that is shown."""
+    """All ``rows`` in the order of the configuration, and the subset that is shown."""
 
     def __init__(self) -> None:
         self.rows: Sequence[Row] = ()
         self.search = ""
         self._sorted_by = STATE
-        self._backwards = False
+        self._reversed = False
         self._cursor = 0  # an index into ``visible()``
-        self._first_shown = 0  # likewise; ``lines`` moves it, as only ``lines`` knows the height of the terminal
+        self._first_shown = 0  # also an index; ``lines`` updates it, as only that method has the terminal height
 
     def visible(self) -> list[Row]:
-        """Return the rows that have the text of the search, sorted."""
+        """Return the rows that match the search text, sorted."""
         search = self.search.lower()
         rows = [row for row in self.rows if search in " ".join(column.text(row) for column in COLUMNS).lower()]
-        rows.sort(key=self._sorted_by.order)
-        return rows[::-1] if self._backwards else rows
+        rows.sort(key=self._sorted_by.sort_key)
+        return rows[::-1] if self._reversed else rows
 
     def find(self, name: RowName) -> Row | None:
         """Return the row of this name, even if the search hides it."""
@@ -44,7 +44,6 @@ class Table:
         self._cursor = max(0, min(self._cursor + steps, last))
 
     def search_for(self, text: str) -> None:
-        """Show only the rows with this text, from the top."""
         self.search = text
         self._cursor = self._first_shown = 0
 
@@ -58,7 +57,7 @@ class Table:
 
     def reverse(self) -> None:
         with self._cursor_following():
-            self._backwards = not self._backwards
+            self._reversed = not self._reversed
 
     @contextmanager
     def _cursor_following(self) -> Iterator[None]:
@@ -71,7 +70,7 @@ class Table:
         self.move_cursor(0)  # there may be fewer rows than before
 
     def lines(self, width: int, height: int) -> list[Line]:
-        """Return the titles and a page of rows, scrolled just far enough to show the cursor. The caller cuts off the excess."""
+        """Return the header and a page of rows, scrolled just far enough to show the cursor. The caller truncates the excess."""
         columns = fitting_columns(self.rows, width)
         room = max(1, height - 1)  # without the titles
         first = min(max(self._first_shown, self._cursor - room + 1), self._cursor)
@@ -86,17 +85,17 @@ class Table:
         return [self._titles(columns), *(line for row_lines in page for line in row_lines)]
 
     def _titles(self, columns: list[Column]) -> Line:
-        arrow = "▴" if self._backwards else "▾"
+        arrow = "▴" if self._reversed else "▾"
         titles = [column.cell(column.title + (arrow if column.key == self._sorted_by.key else "")) for column in columns]
-        return [(" ".join(titles), Style.HEAD)]
+        return [(" ".join(titles), Style.HEADER)]
 
 
 def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Line]:
-    """Return the line of a row. Without a column for reasons, a server that is not simply up has its reason in a second line."""
+    """Return the line of a row. Without the reason column, a server that is down or overridden gets a second line."""
     line = [(column.cell(column.text(row)) + " ", style_of(row.state) if column is STATE else Style.PLAIN) for column in columns]
     if is_selected:
         line = [("".join(text for text, _ in line), Style.CURSOR)]
     is_simply_up = row.state == "UP" and not row.server.order
     if is_simply_up or not row.reason or REASON in columns:
         return [line]
-    return [line, [(f"  {row.reason}", Style.QUIET)]]
+    return [line, [(f"  {row.reason}", Style.DIM)]]

@@ -1,8 +1,8 @@
-"""The table of a running daemon's plane, shown and changed as if it were the kernel's.
+"""Presents the service table of a running daemon's data plane as if it were the kernel's IPVS table.
 
-``DaemonTable`` is a ``tables.Table``, so that ipvsadm's commands work where the plane is ``ebpf`` or ``proxy``. It speaks the
-kernel's types to its caller and the model's to the daemon, and fails as the kernel would: by ``OSError`` with its number.
-What has no such number is a ``ControlError`` with the reason: a daemon that does not answer, or refuses time-outs.
+``DaemonTable`` implements ``table_backends.Table``, so that ipvsadm commands also work on the ``ebpf`` and ``proxy`` data planes.
+It converts between kernel records and model types, and fails like the kernel: with ``OSError`` and an errno. Failures without an
+errno (the daemon does not respond, or rejects the timeouts) raise ``ControlError``.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.api import schema
-from relevo.api.client import ask
+from relevo.api.client import send_request
 from relevo.errors import ControlError
 from relevo.model import Endpoint, PlaneTimeouts, ServiceKey
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -33,17 +33,17 @@ from relevo.model.table import (
     SyncRole,
     Traffic,
 )
+from relevo.planes.errors import Kind
 from relevo.planes.ipvs import convert
-from relevo.planes.refusals import Kind
-from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Identity, Info, Service, Timeouts
+from relevo.wire.ipvs_netlink import Command, Counters, Daemon, DaemonState, Destination, Info, Service, ServiceId, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
 
 IPVS_VERSION: Final = 0x010201
 """1.2.1, the version of every kernel since 2005."""
 MEASURE_S: Final = 1.0
-"""How long traffic is counted for rates, which a plane does not have."""
+"""The sampling interval for rates, which the data planes do not compute themselves."""
 BATCH: Final = 100
-"""Operations in a request, whose size is limited."""
+"""The maximum number of operations per request; the size of a request is limited."""
 _ROLES: Final = {SyncRole.MASTER: DaemonState.MASTER, SyncRole.BACKUP: DaemonState.BACKUP}
 _ERRNOS: Final[Mapping[str, int]] = {
     Kind.SERVICE_EXISTS: errno.EEXIST,
@@ -54,75 +54,75 @@ _ERRNOS: Final[Mapping[str, int]] = {
     Kind.NO_SCHEDULER: errno.ENOENT,
     Kind.NO_SCTP: errno.EPROTONOSUPPORT,
 }
-"""The kernel's error numbers for what a plane refuses; EINVAL for every other kind."""
+"""The errno for each kind of data plane error; all other kinds map to EINVAL."""
 
 
 class Change(NamedTuple):
-    """A service, or a ``destination`` of it, is added, edited or deleted."""
+    """An add, edit or delete command for a service, or for one of its destinations."""
 
     command: Command
     service: Service
     destination: Destination | None = None
 
 
-class _Reading(NamedTuple):
-    """The table at one time. Services are found by identity: a listing asks for each of thousands."""
+class _Snapshot(NamedTuple):
+    """A snapshot of the table. Services are indexed by identity, because a listing may look up thousands of them."""
 
     at: float
     settings: PlaneSettings
-    services: dict[Identity, ServiceState]
+    services: dict[ServiceId, ServiceState]
 
 
 class DaemonTable:
-    """The table of a running daemon's plane, through its control socket. It is read once, and again after a change."""
+    """The data plane table of a running daemon, accessed through its control socket. It is cached until the next change."""
 
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir
-        self._present: _Reading | None = None
-        self._former: _Reading | None = None
+        self._current: _Snapshot | None = None
+        self._previous: _Snapshot | None = None
 
     # -- requests ----------------------------------------------------------------------------------------------
 
-    def _ask(self, request: schema.Table) -> schema.TableAnswer:
-        """Send a request and keep the table of its answer; ``ControlError`` when the plane refuses time-outs."""
-        answer = ask(self._run_dir, request)
-        if answer.problem:
-            raise ControlError(answer.problem)
-        self._present = None
-        if answer.table is not None:
-            services = {convert.identity_of(state.service.key): state for state in answer.table.services}
-            self._present = _Reading(time.monotonic(), answer.table.settings, services)
-        return answer
+    def _request(self, request: schema.Table) -> schema.TableAnswer:
+        """Send a request and cache the returned table; raise ``ControlError`` if the data plane rejects the timeouts."""
+        reply = send_request(self._run_dir, request)
+        if reply.problem:
+            raise ControlError(reply.problem)
+        self._current = None
+        if reply.table is not None:
+            services = {convert.identity_of(state.service.key): state for state in reply.table.services}
+            self._current = _Snapshot(time.monotonic(), reply.table.settings, services)
+        return reply
 
-    def _read(self) -> _Reading:
-        if self._present is None:
-            self._ask(schema.Table())
-        assert self._present is not None
-        return self._present
+    def _read(self) -> _Snapshot:
+        if self._current is None:
+            self._request(schema.Table())
+        assert self._current is not None
+        return self._current
 
     # -- reading -----------------------------------------------------------------------------------------------
 
     def info(self) -> Info:
-        """Return IPVS's version, and the size of the plane's connection table."""
+        """Return the IPVS version and the size of the data plane's connection table."""
         return Info(IPVS_VERSION, self._read().settings.table_size)
 
     def measure(self) -> None:
         """Read the table twice, a second apart; rates are the differences."""
-        self._former = self._read()
+        self._previous = self._read()
         time.sleep(MEASURE_S)
-        self._ask(schema.Table())
+        self._request(schema.Table())
 
     def services(self) -> list[Service]:
         return [self.service(identity) for identity in self._read().services]
 
-    def service(self, identity: Identity) -> Service:
-        state, former = self._state(identity), self._former_state(identity)
-        counters = self._counters(state.traffic, former.traffic if former else None)
+    def service(self, identity: ServiceId) -> Service:
+        state, previous = self._state(identity), self._previous_state(identity)
+        counters = self._counters(state.traffic, previous.traffic if previous else None)
         return msgspec.structs.replace(convert.service_of(state.service), counters=counters)
 
-    def destinations(self, identity: Identity) -> list[Destination]:
-        state, former = self._state(identity), self._former_state(identity)
-        traffic = {server.server.endpoint: server.traffic for server in former.servers} if former else {}
+    def destinations(self, identity: ServiceId) -> list[Destination]:
+        state, previous = self._state(identity), self._previous_state(identity)
+        traffic = {server.server.endpoint: server.traffic for server in previous.servers} if previous else {}
         return [
             msgspec.structs.replace(
                 convert.destination_of(server.server),
@@ -131,31 +131,33 @@ class DaemonTable:
                 persistent=server.persistent,
                 counters=self._counters(server.traffic, traffic.get(server.server.endpoint)),
             )
-            for server in reversed(state.servers)  # as the kernel does: ``--nosort`` shows the newest first
+            for server in reversed(state.servers)  # like the kernel: ``--nosort`` shows the newest first
         ]
 
-    def _state(self, identity: Identity) -> ServiceState:
+    def _state(self, identity: ServiceId) -> ServiceState:
         state = self._read().services.get(identity)
         if state is None:
             raise OSError(errno.ESRCH, "no such service")
         return state
 
-    def _former_state(self, identity: Identity) -> ServiceState | None:
-        """Return the service as ``measure`` read it first."""
-        return self._former.services.get(identity) if self._former else None
+    def _previous_state(self, identity: ServiceId) -> ServiceState | None:
+        """Return the service from the first sample of ``measure``."""
+        return self._previous.services.get(identity) if self._previous else None
 
-    def _counters(self, present: Traffic, former: Traffic | None) -> Counters:
-        """Return the kernel's counters, which have the names of ``Traffic``; after ``measure``, with a rate for each."""
-        values = {name: getattr(present, name) for name in Traffic.__struct_fields__}
-        if former is not None and self._former is not None:
-            passed = self._read().at - self._former.at
-            # Not below 0: a server that was removed and added again meanwhile counts anew.
-            values |= {f"{name}_rate": max(0, round((value - getattr(former, name)) / passed)) for name, value in values.items()}
+    def _counters(self, current: Traffic, previous: Traffic | None) -> Counters:
+        """Convert ``Traffic`` to the kernel's counters of the same names. After ``measure``, the rates are included."""
+        values = {name: getattr(current, name) for name in Traffic.__struct_fields__}
+        if previous is not None and self._previous is not None:
+            elapsed = self._read().at - self._previous.at
+            # Clamp to 0: the counters of a server restart if it was removed and added again between the samples.
+            values |= {
+                f"{name}_rate": max(0, round((value - getattr(previous, name)) / elapsed)) for name, value in values.items()
+            }
         return Counters(**values)
 
     def connections(self) -> Iterable[ConnectionLine]:
-        for connection in ask(self._run_dir, schema.Connections()).connections:
-            # A template of a firewall mark, as /proc/net/ip_vs_conn has it: the mark is an address.
+        for connection in send_request(self._run_dir, schema.Connections()).connections:
+            # As in /proc/net/ip_vs_conn, the template of a firewall mark service shows the mark as an address.
             virtual = str(IPv4Address(connection.mark)) if connection.mark else connection.virtual.address
             yield ConnectionLine(
                 "IP" if connection.mark else connection.protocol.value,
@@ -174,8 +176,8 @@ class DaemonTable:
         return Timeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
 
     def daemons(self) -> list[Daemon]:
-        """Return a daemon for each role of this node in synchronisation."""
-        state = ask(self._run_dir, schema.Sync()).state
+        """Return one sync daemon for each connection sync role of this node."""
+        state = send_request(self._run_dir, schema.Sync()).state
         if state is None:
             return []
         return [Daemon(state=_ROLES[role], interface=state.interface, sync_id=state.sync_id) for role in state.roles]
@@ -183,21 +185,21 @@ class DaemonTable:
     # -- changing ----------------------------------------------------------------------------------------------
 
     def change(self, changes: Sequence[Change]) -> list[int]:
-        """Make at most ``BATCH`` changes by one request; return the error number of each, 0 for success.
+        """Apply at most ``BATCH`` changes in one request; return the errno of each, 0 for success.
 
-        A service that is added here stays, though the configuration does not have it.
+        A service that is added here persists, although it is not in the configuration.
         """
         errors = [0] * len(changes)
-        operations: dict[int, Operation] = {}  # by index: a change that no plane can make is not sent
+        operations: dict[int, Operation] = {}  # by index: a change that no data plane supports is not sent
         for index, change in enumerate(changes):
             try:
                 operations[index] = self._operation(change)
             except OSError as error:
                 errors[index] = error.errno or errno.EINVAL
         if operations:
-            answer = self._ask(schema.Table(operations=list(operations.values()), show=False))
-            kinds = answer.kinds or [""] * len(operations)  # a daemon of a former release sends none
-            for index, reason, kind in zip(operations, answer.refused, kinds, strict=True):
+            reply = self._request(schema.Table(operations=list(operations.values()), show=False))
+            kinds = reply.kinds or [""] * len(operations)  # a daemon of an older release sends none
+            for index, reason, kind in zip(operations, reply.refused, kinds, strict=True):
                 errors[index] = _ERRNOS.get(kind, errno.EINVAL) if reason else 0
         return errors
 
@@ -211,38 +213,36 @@ class DaemonTable:
         if command == Command.DEL_SERVICE:
             return DeleteService(key)
         if service.engine:
-            raise OSError(errno.ENOENT, "the planes of a daemon have no persistence engines")
+            raise OSError(errno.ENOENT, "the daemon's data plane does not support persistence engines")
         return (AddService if command == Command.NEW_SERVICE else EditService)(convert.entry_of(service, key))
 
     @staticmethod
-    def _key(identity: Identity) -> ServiceKey:
+    def _key(identity: ServiceId) -> ServiceKey:
         key = convert.key_of(identity)
         if key is None:
-            raise OSError(errno.EPROTONOSUPPORT, "no such protocol here")
+            raise OSError(errno.EPROTONOSUPPORT, "unsupported protocol")
         return key
 
     def set_timeouts(self, timeouts: Timeouts) -> None:
-        of_plane = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
-        self._ask(schema.Table(timeouts=of_plane, show=False))
+        plane_timeouts = PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s)
+        self._request(schema.Table(timeouts=plane_timeouts, show=False))
 
-    def zero(self, identity: Identity | None) -> None:
+    def zero(self, identity: ServiceId | None) -> None:
         if identity is None:
-            self._ask(schema.Table(zero_all=True))
+            self._request(schema.Table(zero_all=True))
             return
-        self._state(identity)  # the daemon would not tell that there is none
-        self._ask(schema.Table(zero=self._key(identity)))
+        self._state(identity)  # the daemon would not report a missing service
+        self._request(schema.Table(zero=self._key(identity)))
 
     def flush(self) -> None:
-        """Remove every service. The daemon adds those of the configuration again."""
+        """Remove every service. The daemon then restores the configured ones."""
         keys = [state.service.key for state in self._read().services.values()]
         for first in range(0, len(keys), BATCH):
             removals: list[Operation] = [DeleteService(key) for key in keys[first : first + BATCH]]
-            self._ask(schema.Table(operations=removals, show=False))
+            self._request(schema.Table(operations=removals, show=False))
 
     def start_daemon(self, daemon: Daemon) -> None:
-        """Refuse: the configuration starts and stops it."""
-        raise OSError(errno.EOPNOTSUPP, "write lvs_sync_daemon into the configuration")
+        raise OSError(errno.EOPNOTSUPP, "add lvs_sync_daemon to the configuration")
 
     def stop_daemon(self, daemon: Daemon) -> None:
-        """Refuse: the configuration starts and stops it."""
         raise OSError(errno.EOPNOTSUPP, "remove lvs_sync_daemon from the configuration")

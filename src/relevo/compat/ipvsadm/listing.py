@@ -1,11 +1,11 @@
-"""The listings of ipvsadm 1.31, equal byte for byte, trailing blanks included::
+"""The listings of ipvsadm 1.31, identical byte for byte, trailing spaces included::
 
     Prot LocalAddress:Port Scheduler Flags
       -> RemoteAddress:Port           Forward Weight ActiveConn InActConn
     TCP  192.0.2.10:80 rr persistent 360
       -> 10.2.0.11:8080               Masq    3      0          0
 
-Scripts cut them by columns. Only the order differs: it is numerical, as the original intends.
+Scripts parse them by column. Only the order differs: it is numerical, as ipvsadm intends.
 
 Each public function returns the text of one kind of listing, from records that the caller has read. Nothing here does I/O.
 """
@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from relevo.compat.ipvsadm.grammar import Request
+from relevo.compat.ipvsadm.parse_command_line import Request
 from relevo.planes.ipvs.convert import FULLNAT
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import (
@@ -27,10 +27,10 @@ from relevo.wire.ipvs_netlink import (
     Daemon,
     DaemonState,
     Destination,
-    Identity,
     Info,
     Method,
     Service,
+    ServiceId,
     Timeouts,
     TunnelType,
 )
@@ -45,7 +45,8 @@ _METHODS: dict[int, str] = {
     Method.BYPASS: "Bypass",
     FULLNAT: "FullNat",
 }
-_FLAG_NAMES = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}  # the original has no third, and prints ()
+# ipvsadm has no name for the third flag of these schedulers, and prints ().
+_FLAG_NAMES = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}
 _OTHER_FLAGS = ("flag-1", "flag-2", "flag-3")
 _CHECKSUMS = {wire.TUNNEL_CHECKSUM: "+c", wire.TUNNEL_REMOTE_CHECKSUM: "r+c"}
 _SERVICE_TITLE, _SERVER_TITLE = "Prot LocalAddress:Port", "  -> RemoteAddress:Port"
@@ -57,14 +58,14 @@ Services = list[tuple[Service, list[Destination]]]
 """Virtual services, each with its real servers."""
 
 
-class Naming(msgspec.Struct, frozen=True):
+class NameFormatter(msgspec.Struct, frozen=True):
     """How addresses and ports are printed: as numbers, or by the names that the functions return."""
 
     host: Callable[[str], str] | None = None
     port: Callable[[int, str], str] | None = None
 
-    def place(self, address: str, port: int, protocol: str, width: int = 0) -> str:
-        """Return ``address:port``; an IPv4 name longer than ``width`` is cut there."""
+    def endpoint(self, address: str, port: int, protocol: str, width: int = 0) -> str:
+        """Return ``address:port``. For IPv4, the result is truncated to ``width``."""
         host = self.host(address) if self.host else address
         service = self.port(port, protocol) if self.port else str(port)
         if ":" in address:
@@ -76,13 +77,12 @@ class Naming(msgspec.Struct, frozen=True):
 
 
 def header(info: Info) -> str:
-    """Return the first line of a whole listing."""
     _, major, minor, patch = info.version.to_bytes(4, "big")
     return f"IP Virtual Server version {major}.{minor}.{patch} (size={info.table_size})\n"
 
 
-def services(table: Services, request: Request, naming: Naming) -> str:
-    """Return services with their servers, in the layout that the request asks for."""
+def services(table: Services, request: Request, naming: NameFormatter) -> str:
+    """Return services with their servers, in the requested layout."""
     layout = _counter_lines if request.format in _COUNTERS else _setting_lines
     return "".join(f"{line}\n" for line in layout(in_order(table, request), request, naming))
 
@@ -90,7 +90,7 @@ def services(table: Services, request: Request, naming: Naming) -> str:
 def in_order(table: Services, request: Request) -> Services:
     """Sort services and servers, unless ``--nosort`` is given.
 
-    The original subtracts addresses as signed numbers: there 192.0.2.10 comes before 10.2.0.11, and the order may contradict
+    ipvsadm compares addresses by signed subtraction: it sorts 192.0.2.10 before 10.2.0.11, and its order may contradict
     itself.
     """
     if request.has("nosort"):
@@ -103,22 +103,22 @@ def _server_order(server: Destination) -> tuple[int, int]:
     return int(ip_address(server.address)), server.port
 
 
-def _service_order(identity: Identity) -> tuple[int, int, int, int, int]:
+def _service_order(identity: ServiceId) -> tuple[int, int, int, int, int]:
     address = int(ip_address(identity.address)) if identity.address else 0
     return (identity.mark, identity.family, identity.protocol, address, identity.port)
 
 
-def _service_name(identity: Identity, naming: Naming) -> str:
+def _service_name(identity: ServiceId, naming: NameFormatter) -> str:
     if identity.mark:
         return f"FWM  {identity.mark}{' IPv6' if identity.family == wire.AF_INET6 else ''}"
     protocol = PROTOCOLS.get(identity.protocol, "?")
-    place = naming.place(identity.address, identity.port, protocol.lower(), _NAME_WIDTH)
-    return f"{protocol:<4} {place}"
+    endpoint = naming.endpoint(identity.address, identity.port, protocol.lower(), _NAME_WIDTH)
+    return f"{protocol:<4} {endpoint}"
 
 
-def _server_name(server: Destination, service_identity: Identity, naming: Naming) -> str:
+def _server_name(server: Destination, service_identity: ServiceId, naming: NameFormatter) -> str:
     protocol = PROTOCOLS.get(service_identity.protocol, "tcp").lower()
-    return f"  -> {naming.place(server.address, server.port, protocol, _SERVER_WIDTH):<{_SERVER_WIDTH}}"
+    return f"  -> {naming.endpoint(server.address, server.port, protocol, _SERVER_WIDTH):<{_SERVER_WIDTH}}"
 
 
 # -- layouts of settings: the plain one, --tun-info, --thresholds, --persistent-conn ----------------------------------
@@ -163,10 +163,10 @@ _COLUMNS = {
 """The columns of each layout, by its option."""
 
 
-def _setting_lines(table: Services, request: Request, naming: Naming) -> Iterator[str]:
+def _setting_lines(table: Services, request: Request, naming: NameFormatter) -> Iterator[str]:
     columns = _COLUMNS[request.format]
     titles = " ".join(column.title.ljust(column.width) for column in columns)
-    if _FORWARD in columns:  # the original has the titles of these layouts in the second line, and of the others in the first
+    if _FORWARD in columns:  # ipvsadm prints the titles of these layouts in the second line, and the others in the first
         yield f"{_SERVICE_TITLE} Scheduler Flags"
         yield f"{_SERVER_TITLE:<{_NAME_WIDTH}} {titles.rstrip()}"
     else:
@@ -204,7 +204,7 @@ def scheduler_flags(service: Service) -> str | None:
 
 
 def persistence_mask(service: Service) -> str:
-    """Return the mask of persistence, or an empty string where it covers one address."""
+    """Return the persistence mask, or an empty string if it covers a single address."""
     if service.identity.family == wire.AF_INET6:
         return "" if service.netmask == 128 else str(service.netmask)
     return "" if service.netmask == 0xFFFFFFFF else str(IPv4Address(service.netmask))
@@ -231,7 +231,7 @@ _COUNTERS = {
 """The columns of each layout, by its option: their titles, and their fields of ``Counters``."""
 
 
-def _counter_lines(table: Services, request: Request, naming: Naming) -> Iterator[str]:
+def _counter_lines(table: Services, request: Request, naming: NameFormatter) -> Iterator[str]:
     fields = _COUNTERS[request.format]
     cell = _exact if request.has("exact") else _scaled
 
@@ -263,19 +263,19 @@ def _exact(number: int) -> str:
     return f" {number:>8}"
 
 
-# -- connections, time-outs and sync daemons --------------------------------------------------------------------------
+# -- connections, timeouts and sync daemons --------------------------------------------------------------------------
 
 
-def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: Naming) -> Iterable[str]:
+def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: NameFormatter) -> Iterable[str]:
     """Yield the lines of connections, in the order given; with ``engines`` also the data of their persistence engines."""
     yield "IPVS connection entries\n"
     title = f"pro expire {'state':<11} {'source':<18} {'virtual':<18} "
     yield f"{title}{'destination':<18} {'pe name':<16} pe_data\n" if engines else f"{title}destination\n"
     for line in lines:
         protocol = line.protocol.lower()
-        source = naming.place(line.client, line.client_port, protocol)
-        virtual = naming.place(line.virtual, line.virtual_port, protocol)
-        server = naming.place(line.server, line.server_port, protocol)
+        source = naming.endpoint(line.client, line.client_port, protocol)
+        virtual = naming.endpoint(line.virtual, line.virtual_port, protocol)
+        server = naming.endpoint(line.server, line.server_port, protocol)
         expires = f"{line.expires_s // 60:02}:{line.expires_s % 60:02}"
         text = f"{line.protocol:<3} {expires:<6} {line.state:<11} {source:<18} {virtual:<18} "
         if engines and line.engine:
@@ -284,13 +284,12 @@ def connections(lines: Iterable[ConnectionLine], *, engines: bool, naming: Namin
             yield f"{text}{server}\n"
 
 
-def timeouts(present: Timeouts) -> str:
-    """Return the line of time-outs."""
-    return f"Timeout (tcp tcpfin udp): {present.tcp_s} {present.tcp_fin_s} {present.udp_s}\n"
+def timeouts(current: Timeouts) -> str:
+    return f"Timeout (tcp tcpfin udp): {current.tcp_s} {current.tcp_fin_s} {current.udp_s}\n"
 
 
 def daemons(running: Iterable[Daemon]) -> str:
-    """Return a line for each synchronisation daemon, the master first."""
+    """Return a line for each sync daemon, the master first."""
     lines = []
     for daemon in sorted(running, key=lambda daemon: daemon.state):
         role = "master" if daemon.state == DaemonState.MASTER else "backup"

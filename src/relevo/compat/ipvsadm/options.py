@@ -1,7 +1,8 @@
-"""The commands and options of ipvsadm 1.31: their names and arguments, which go together, and the errors of those that do not.
+"""The commands and options of ipvsadm 1.31: their names, arguments and valid combinations.
 
-Scripts read these messages and statuses, so they stay as ipvsadm has them, grammar included. ``words`` looks up how an
-option is written, ``grammar`` what its argument may be, and ``check`` whether the command takes it.
+Scripts depend on these messages and exit statuses, so they match ipvsadm exactly, grammatical errors included.
+``parse_command_line`` looks up the spelling and the argument of an option here, and ``check`` verifies that the command accepts
+it.
 """
 
 from __future__ import annotations
@@ -14,28 +15,26 @@ from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Method
 
 USAGE, REFUSED, FAILED = 2, 255, 1
-"""Exit statuses: of a wrong command line; of a change that the kernel refuses, or an unknown option; of a failed listing."""
+"""Exit statuses: invalid command line; change rejected by the kernel, or unknown option; failed listing."""
 MAX_INT: Final = 2**31 - 1
 
 
 class Argument(enum.Enum):
-    """Whether an option takes an argument."""
-
     NONE = enum.auto()
     REQUIRED = enum.auto()
     OPTIONAL = enum.auto()
 
 
 class Number(NamedTuple):
-    """An argument that is a number. A wrong one is an "illegal ``noun``"."""
+    """A numeric argument. An invalid value is reported as "illegal ``noun``"."""
 
     noun: str
-    least: int
-    most: int
+    minimum: int
+    maximum: int
 
 
 class Option(NamedTuple):
-    """How an option is written. Those of one ``group`` exclude each other, and messages call them by its name."""
+    """The syntax of an option. Options in one ``group`` are mutually exclusive, and messages use the group's name."""
 
     letter: str = ""
     argument: Argument | Number = Argument.NONE
@@ -56,7 +55,7 @@ OPTIONS: Final = {
     "masquerading": Option("m", group="forwarding-method"),
     "ipip": Option("i", group="forwarding-method"),
     "gatewaying": Option("g", group="forwarding-method"),
-    "weight": Option("w", Number("weight", 0, MAX_INT)),  # as in Debian; the release stops at 65535
+    "weight": Option("w", Number("weight", 0, MAX_INT)),  # as in Debian; upstream's maximum is 65535
     "u-threshold": Option("x", Number("u_threshold", 0, MAX_INT)),
     "l-threshold": Option("y", Number("l_threshold", 0, MAX_INT)),
     "mcast-interface": Option("", Argument.REQUIRED),
@@ -85,23 +84,23 @@ OPTIONS: Final = {
     "tun-csum": Option(),
     "tun-remcsum": Option(),
 }
-"""Options by their long names, in the order in which the original checks them: only the first error is reported."""
+"""Options by long name, in the order in which ipvsadm checks them: only the first error is reported."""
 LETTERS: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
 NAMES: Final = tuple(dict.fromkeys(option.group or name for name, option in OPTIONS.items()))
-"""What messages call the options, in the same order. The tables below have these names."""
+"""The option names used in messages and in the tables below, in the same order."""
 
 FORMATS: Final = ("stats", "rate", "thresholds", "persistent-conn", "tun-info")
-"""Options that choose the columns of a listing. Of several, the first one here counts."""
+"""Options that select the columns of a listing. If several are given, the first in this tuple wins."""
 LIST_KINDS: Final = ("service-address", "connection", "timeout", "daemon")
 """Options that choose what is listed. They exclude each other."""
 CHECKSUMS: Final = ("tun-nocsum", "tun-csum", "tun-remcsum")
 TUNNEL: Final = ("tun-type", "tun-port", *CHECKSUMS)
-_OF_SERVICE: Final = ("scheduler", "persistent", "netmask", "ops", "pe", "sched-flags")
-_OF_SERVER: Final = ("forwarding-method", "weight", "u-threshold", "l-threshold", *TUNNEL)
+_SERVICE_OPTIONS: Final = ("scheduler", "persistent", "netmask", "ops", "pe", "sched-flags")
+_SERVER_OPTIONS: Final = ("forwarding-method", "weight", "u-threshold", "l-threshold", *TUNNEL)
 
 
 class Syntax(NamedTuple):
-    """A command's letter if it has one, the options that it needs, and the further ones that it takes."""
+    """A command's letter, if any, with its required and its optional options."""
 
     letter: str = ""
     required: tuple[str, ...] = ()
@@ -109,14 +108,14 @@ class Syntax(NamedTuple):
 
 
 COMMANDS: Final = {
-    "add-service": Syntax("A", required=("service-address",), allowed=_OF_SERVICE),
-    "edit-service": Syntax("E", required=("service-address",), allowed=_OF_SERVICE),
+    "add-service": Syntax("A", required=("service-address",), allowed=_SERVICE_OPTIONS),
+    "edit-service": Syntax("E", required=("service-address",), allowed=_SERVICE_OPTIONS),
     "delete-service": Syntax("D", required=("service-address",)),
     "flush": Syntax("C"),
     "restore": Syntax("R"),
     "save": Syntax("S", allowed=("numeric",)),
-    "add-server": Syntax("a", required=("service-address", "real-server"), allowed=_OF_SERVER),
-    "edit-server": Syntax("e", required=("service-address", "real-server"), allowed=_OF_SERVER),
+    "add-server": Syntax("a", required=("service-address", "real-server"), allowed=_SERVER_OPTIONS),
+    "edit-server": Syntax("e", required=("service-address", "real-server"), allowed=_SERVER_OPTIONS),
     "delete-server": Syntax("d", required=("service-address", "real-server")),
     "list": Syntax("L", allowed=("numeric", "nosort", "syncid", "exact", *FORMATS, *LIST_KINDS)),
     "zero": Syntax("Z", allowed=("service-address",)),
@@ -132,7 +131,7 @@ COMMAND_LETTERS: Final = {syntax.letter: name for name, syntax in COMMANDS.items
 DAEMON_COMMANDS: Final = ("start-daemon", "stop-daemon")
 
 TUNNEL_TYPES: Final = {"ipip": (), "gue": ("tun-port", *CHECKSUMS), "gre": ("tun-nocsum", "tun-csum")}
-"""The options that each type of tunnel takes. One that takes a port needs it."""
+"""The options that each tunnel type accepts. If ``tun-port`` is accepted, it is also required."""
 METHODS: Final = {"masquerading": Method.MASQUERADE, "ipip": Method.TUNNEL, "gatewaying": Method.ROUTE}
 PROTOCOLS: Final = {"tcp-service": wire.TCP, "udp-service": wire.UDP, "sctp-service": wire.SCTP}
 SCHEDULER_FLAGS: Final = {
@@ -147,8 +146,8 @@ SCHEDULER_FLAGS: Final = {
 }
 
 
-class Usage(Exception):
-    """A wrong command line; ``str`` is the message for standard error, ``status`` the exit status."""
+class UsageError(Exception):
+    """An invalid command line; ``str`` is the message for standard error, ``status`` the exit status."""
 
     def __init__(self, message: str, status: int = USAGE) -> None:
         super().__init__(message)
@@ -156,28 +155,28 @@ class Usage(Exception):
 
 
 def check(command: str, options: Collection[str]) -> None:
-    """Check options against those the command requires and allows, in the order of ``NAMES``; ``Usage`` for the first error."""
+    """Check a command's required and allowed options in the order of ``NAMES``; raise ``UsageError`` for the first error."""
     _, required, allowed = COMMANDS[command]
     kind = ""
     for name in NAMES:
         if name not in options:
             if name in required:
-                raise Usage(f"You need to supply the '{name}' option for the '{command}' command")
+                raise UsageError(f"You need to supply the '{name}' option for the '{command}' command")
             continue
         if name not in required and name not in allowed:
-            raise Usage(f"Illegal '{name}' option with the '{command}' command")
+            raise UsageError(f"Illegal '{name}' option with the '{command}' command")
         if command == "list" and name in LIST_KINDS:
             if kind:
-                raise Usage(f"The option '{name}' conflicts with the '{kind}' option in the '{command}' command")
+                raise UsageError(f"The option '{name}' conflicts with the '{kind}' option in the '{command}' command")
             kind = name
     if command == "list":
         _check_list(options)
 
 
 def _check_list(options: Collection[str]) -> None:
-    """Refuse columns that the listed things do not have."""
+    """Reject column options that do not apply to the kind of listing."""
     lists_settings = "timeout" in options or "daemon" in options
     lists_services = not lists_settings and "connection" not in options
     has_counters = any(name in options for name in ("stats", "rate", "thresholds"))
     if (has_counters and not lists_services) or (lists_settings and "persistent-conn" in options):
-        raise Usage("options conflicts in the list command")
+        raise UsageError("options conflicts in the list command")

@@ -1,34 +1,41 @@
 """``relevo-ipvsadm``: parses a command line, runs it on a table, prints, and returns an exit status.
 
-Scripts that were written for ipvsadm read its messages and statuses, so those are the original's, wording and quirks included.
-The ``Table`` is the kernel's or that of a running daemon. Both refuse with the kernel's error numbers.
+Scripts that were written for ipvsadm depend on its messages and exit statuses, so both are reproduced, quirks included.
+The ``Table`` is the kernel's or that of a running daemon. Both fail with the kernel's error numbers.
 
 ``main`` connects a ``Program`` to the streams of the process. ``listing_of`` runs a ``Program`` for other commands of Relevo.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import select
+import socket
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import cache
 from io import StringIO, TextIOWrapper
 from pathlib import Path
-from typing import TextIO
+from typing import Final, TextIO
 
 import msgspec
 
-from relevo.compat.ipvsadm import grammar, listing, notices, resolver, saving
+from relevo.api import schema
+from relevo.api.client import send_request
+from relevo.compat.ipvsadm import listing, parse_command_line, save_format
 from relevo.compat.ipvsadm.daemon_table import BATCH, Change, DaemonTable
-from relevo.compat.ipvsadm.grammar import Names, Request
-from relevo.compat.ipvsadm.messages import message
-from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, Usage
-from relevo.compat.ipvsadm.tables import Table, table_in_charge
-from relevo.errors import ControlError, PlaneError
-from relevo.host.files.written_text import NoText, text_lines
-from relevo.planes.ipvs.convert import FULLNAT
-from relevo.wire.ipvs_netlink import Command, Identity, Service
+from relevo.compat.ipvsadm.options import FAILED, REFUSED, USAGE, UsageError
+from relevo.compat.ipvsadm.parse_command_line import Request, Resolvers
+from relevo.compat.ipvsadm.table_backends import Table, active_table
+from relevo.errors import ControlError, HostError, PlaneError
+from relevo.host.files.decode_bom_and_newlines import InvalidText, text_lines
+from relevo.host.files.run_dir import directory_of_daemon
+from relevo.model import ServiceKey
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import ServiceSnapshot
+from relevo.planes.ipvs.convert import FULLNAT, key_of
+from relevo.wire.ipvs_netlink import Command, Service, ServiceId
 
 VERSION = "ipvsadm v1.31 2019/12/24 (compiled with popt and IPVS v1.2.1)"
 HELP = """\
@@ -36,7 +43,7 @@ relevo-ipvsadm: the commands, options and layouts of ipvsadm 1.31.
 
   ipvsadm -A|E SERVICE [-s SCHEDULER] [-p [SECONDS]] [-M MASK] [--pe ENGINE] [-b FLAGS] [-o]
   ipvsadm -D SERVICE
-  ipvsadm -a|e SERVICE -r SERVER [-g|-i|-m] [-w WEIGHT] [-x MOST] [-y LEAST] [--tun-type TYPE ...]
+  ipvsadm -a|e SERVICE -r SERVER [-g|-i|-m] [-w WEIGHT] [-x UPPER] [-y LOWER] [--tun-type TYPE ...]
   ipvsadm -d SERVICE -r SERVER
   ipvsadm -L [SERVICE] [-n] [-c|--timeout|--daemon] [--stats|--rate|--thresholds|--persistent-conn|--tun-info] [-X] [--nosort]
   ipvsadm -C | -Z [SERVICE] | -S [-n] | -R
@@ -48,7 +55,7 @@ relevo-ipvsadm: the commands, options and layouts of ipvsadm 1.31.
   SERVICE is -t ADDRESS:PORT, -u ADDRESS:PORT, --sctp-service ADDRESS:PORT or -f MARK [-6]. With -j first, -L prints JSON.
 """
 _WITHOUT_TABLE = ("-h", "--help", "-v", "--version")
-"""First words of the command lines that work where there is no IPVS."""
+"""The commands that also work without IPVS."""
 _CHANGES = {
     "add-service": Command.NEW_SERVICE,
     "edit-service": Command.SET_SERVICE,
@@ -64,25 +71,25 @@ def main(words: list[str] | None = None) -> int:
     """Run ``relevo-ipvsadm``; return the exit status."""
     words = sys.argv[1:] if words is None else words
     as_json = words[:1] == ["-j"]
-    program = Program(table_in_charge, sys.stdin, sys.stdout, sys.stderr, as_json=as_json)
+    program = Program(active_table, sys.stdin, sys.stdout, sys.stderr, as_json=as_json)
     try:
         status = program.run(words[1:] if as_json else words)
         if sys.stdout is not None:  # the caller may have closed it
             sys.stdout.flush()
-        notice = notices.of_changes(program.changed, flushed=program.flushed)
+        notice = revert_warning(program.changed, flushed=program.flushed)
         if notice:
             sys.stderr.write(f"{notice}\n")
         return status
-    except OSError as error:  # of the output: ``Program`` reports those of the table
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes once more at its end
-        if isinstance(error, BrokenPipeError):  # the reader has seen enough, as with ``| head``
+    except OSError as error:  # an output error: ``Program`` reports table errors itself
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit
+        if isinstance(error, BrokenPipeError):  # the reader has closed the pipe, as with ``| head``
             return 0
         sys.stderr.write(f"{error.strerror}\n")
         return FAILED
 
 
 def listing_of(run_dir: Path) -> str:
-    """Return what ``ipvsadm -L -n`` prints of the table of the daemon with this run folder."""
+    """Return the output of ``ipvsadm -L -n`` for the daemon with this run directory."""
     out, err = StringIO(), StringIO()
     if Program(lambda: DaemonTable(run_dir), StringIO(), out, err).run(["-L", "-n"]):
         raise ControlError(err.getvalue().strip())
@@ -90,28 +97,27 @@ def listing_of(run_dir: Path) -> str:
 
 
 class Program:
-    """One run of the command. ``table`` opens the table of services; it is called once, when that is first needed."""
+    """One run of the command. ``table`` opens the service table; it is called once, on first use."""
 
     def __init__(self, table: Callable[[], Table], in_: TextIO, out: TextIO, err: TextIO, *, as_json: bool = False) -> None:
         self._open = cache(table)
         self._in, self._out, self._err = in_, out, err
         self._json = as_json
-        self.changed: set[Identity] = set()
+        self.changed: set[ServiceId] = set()
         """The services that this run has changed or removed."""
         self.flushed = False
         """Whether this run has removed all services."""
 
     def run(self, words: Sequence[str]) -> int:
-        """Run a command line; return the exit status."""
         try:
             if not words or words[0] not in _WITHOUT_TABLE:
-                self._open()  # as the original, before parsing the command line
+                self._open()  # like ipvsadm, before parsing the command line
             return self._execute_or_report(_parse(words))
-        except Usage as refused:
+        except UsageError as refused:
             self._report(str(refused))
             return refused.status
-        except NoText as error:
-            self._report(f"the saved table cannot be read: {error}")
+        except InvalidText as error:
+            self._report(f"cannot read the saved table: {error}")
             return REFUSED
         except PlaneError as error:
             self._report(f"Can't initialize ipvs: {error}")
@@ -121,10 +127,10 @@ class Program:
     def _execute_or_report(self, request: Request) -> int:
         try:
             return self._execute(request)
-        except BrokenPipeError:  # of the output, not of the table
+        except BrokenPipeError:  # an output error, not a table error
             raise
         except OSError as error:
-            self._report(message(request.command, error.errno or 0))
+            self._report(error_message(request.command, error.errno or 0))
         except ControlError as error:
             self._report(str(error))
         return FAILED if request.command == "list" else REFUSED
@@ -160,7 +166,7 @@ class Program:
         return 0
 
     def _change(self, requests: Sequence[Request]) -> int:
-        """Make changes of services and servers, and report those that are refused; return the status of the last."""
+        """Apply changes to services and servers, and report the rejected ones; return the exit status of the last."""
         changes = []
         for request in requests:
             assert request.identity is not None
@@ -169,25 +175,25 @@ class Program:
         errors = self._open().change(changes)
         for request, change, error_number in zip(requests, changes, errors, strict=True):
             if error_number:
-                self._report(message(request.command, error_number))
+                self._report(error_message(request.command, error_number))
             else:
                 self.changed.add(change.service.identity)
         return REFUSED if errors[-1] else 0
 
     def _save(self, services: listing.Services, request: Request) -> None:
-        self._out.write(saving.command_lines(services, request, _naming(request)))
+        self._out.write(save_format.command_lines(services, request, _naming(request)))
         if any(server.method == FULLNAT for _, servers in services for server in servers):
-            self._report(notices.FULLNAT_SAVED)
+            self._report(FULLNAT_SAVED)
 
     def _restore(self) -> int:
-        """Run every line of the input. A line that the kernel refuses is reported and skipped; a wrong line stops the run."""
+        """Run every input line. A line that the kernel rejects is reported and skipped; a syntax error stops the run."""
         status = 0
         for batch in _batches(self._in):
             status = self._change(batch) if batch[0].command in _CHANGES else self._execute_or_report(batch[0])
         return status
 
     def _report(self, text: str) -> None:
-        self._out.flush()  # what was printed before comes first, also where both go into one file
+        self._out.flush()  # keep the order of the lines if both streams go to one file
         self._err.write(f"{text}\n")
 
 
@@ -195,28 +201,28 @@ class Program:
 
 
 def _parse(words: Sequence[str]) -> Request:
-    return grammar.parse(words, Names(resolver.find_host, resolver.find_port))
+    return parse_command_line.parse(words, Resolvers(find_host, find_port))
 
 
 def _batches(saved: TextIO) -> Iterator[list[Request]]:
     """Yield the commands of a saved table: consecutive changes together, and any other command, such as ``-C``, alone.
 
-    A daemon answers 50 requests a second, so a request for each line would make a large table take minutes.
+    A daemon serves 50 requests per second, so a request for each line would make a large table take minutes.
     """
     changes: list[Request] = []
     lines = text_lines(saved.buffer) if isinstance(saved, TextIOWrapper) else saved
     try:
         for request in map(_parse_line, lines):
-            stands_alone = request is not None and request.command not in _CHANGES
-            if request is not None and not stands_alone:
+            is_standalone = request is not None and request.command not in _CHANGES
+            if request is not None and not is_standalone:
                 changes.append(request)
-            if changes and (stands_alone or len(changes) == BATCH or _pauses(saved)):
+            if changes and (is_standalone or len(changes) == BATCH or _input_is_idle(saved)):
                 yield changes
                 changes = []
-            if request is not None and stands_alone:
+            if request is not None and is_standalone:
                 yield [request]
-    except Usage:
-        if changes:  # the lines before a wrong line take effect
+    except UsageError:
+        if changes:  # the lines before an invalid line take effect
             yield changes
         raise
     if changes:
@@ -231,7 +237,7 @@ def _parse_line(line: str) -> Request | None:
     return _parse(words) if words else None
 
 
-def _pauses(stream: TextIO) -> bool:
+def _input_is_idle(stream: TextIO) -> bool:
     """Whether no further line is ready. A writer may keep its pipe open, and expects the lines so far to take effect."""
     try:
         readable, _, _ = select.select([stream], (), (), 0)
@@ -244,7 +250,7 @@ def _pauses(stream: TextIO) -> bool:
 
 
 def _as_text(table: Table, request: Request) -> Iterator[str]:
-    """Yield what ``-L`` prints."""
+    """Yield the output of ``-L``."""
     naming = _naming(request)
     if request.has("connection"):
         yield from listing.connections(table.connections(), engines=request.has("persistent-conn"), naming=naming)
@@ -259,7 +265,7 @@ def _as_text(table: Table, request: Request) -> Iterator[str]:
 
 
 def _as_json(table: Table, request: Request) -> Iterator[str]:
-    """Yield what ``-j -L`` prints."""
+    """Yield the output of ``-j -L``."""
     listed: object
     if request.has("connection"):
         listed = [connection._asdict() for connection in table.connections()]
@@ -286,5 +292,109 @@ def _all_services(table: Table) -> listing.Services:
     return [(service, table.destinations(service.identity)) for service in table.services()]
 
 
-def _naming(request: Request) -> listing.Naming:
-    return listing.Naming() if request.has("numeric") else listing.Naming(resolver.host_name, resolver.port_name)
+def _naming(request: Request) -> listing.NameFormatter:
+    return listing.NameFormatter() if request.has("numeric") else listing.NameFormatter(host_name, port_name)
+
+
+# ipvsadm's messages for the kernel's error numbers.
+#
+# The kernel uses few error numbers, so their meaning depends on the command, as in ipvs_strerror() of libipvs.
+
+
+_SERVICE_ERRORS = {
+    errno.EEXIST: "Service already exists",
+    errno.ESRCH: "No such service",
+    errno.ENOENT: "Scheduler or persistence engine not found",
+}
+_SERVER_ERRORS = {
+    errno.EEXIST: "Destination already exists",
+    errno.ESRCH: "Service not defined",
+    errno.ENOENT: "No such destination",
+}
+_DAEMON_ERRORS = {errno.EEXIST: "Daemon has already run", errno.ESRCH: "No daemon is running"}
+_ERRORS = {
+    "add-server": _SERVER_ERRORS,
+    "edit-server": _SERVER_ERRORS,
+    "delete-server": _SERVER_ERRORS,
+    "start-daemon": _DAEMON_ERRORS,
+    "stop-daemon": _DAEMON_ERRORS,
+}
+
+
+def error_message(command: str, error_number: int) -> str:
+    if error_number == errno.EPERM:
+        return "Permission denied (you must be root)"
+    if error_number == errno.EINVAL:
+        return "Invalid operation.  Possibly wrong module version, address not unicast, ..."
+    return _ERRORS.get(command, _SERVICE_ERRORS).get(error_number) or os.strerror(error_number)
+
+
+# Relevo's own notices. They go to standard error after a successful command; stdout and the exit status are unaffected.
+
+
+FULLNAT_SAVED: Final = "relevo: ipvsadm has no option for FULLNAT: such servers are saved with -m, and would be restored as NAT"
+
+
+def revert_warning(changed: Collection[ServiceId], *, flushed: bool) -> str:
+    """Return a warning if the daemon will revert these changes to services in its configuration; else an empty string."""
+    if not (changed or flushed):
+        return ""
+    try:
+        services = send_request(directory_of_daemon(None), schema.Status()).balancer.services
+    except (HostError, ControlError, msgspec.MsgspecError):  # no daemon is running, or it belongs to another user
+        return ""
+    names = {_name_of_key(key) for key in map(key_of, changed) if key is not None}
+    reverted = [title(virtual) for virtual in services if flushed or _name(virtual) in names]
+    if not reverted:
+        return ""
+    what = f"{reverted[0]} is" if len(reverted) == 1 else f"{reverted[0]} and {len(reverted) - 1} more are"
+    return (
+        f"relevo: {what} in the daemon's configuration: the daemon will revert this change within 5 s\n  hint: for a "
+        "lasting change, use 'relevo server SERVICE SERVER drain' (or 'weight N'), or edit the configuration and reload"
+    )
+
+
+def _name(virtual: ServiceSnapshot) -> tuple[str, str, int]:
+    return ("", virtual.address, virtual.mark) if virtual.mark else (virtual.protocol, virtual.address, virtual.port)
+
+
+def _name_of_key(key: ServiceKey) -> tuple[str, str, int]:
+    return ("", key.endpoint.address, key.mark) if key.mark else (key.protocol.value, key.endpoint.address, key.endpoint.port)
+
+
+# Resolution of host and port names, for the command line and for listings without ``-n``.
+
+
+def find_host(name: str) -> str | None:
+    """Return the IPv4 address of a host name, or of an address in any form that ``inet_aton`` takes."""
+    try:
+        return socket.inet_ntoa(socket.inet_aton(name)) if " " not in name else None
+    except OSError:
+        pass
+    try:
+        return socket.gethostbyname(name)
+    except (OSError, UnicodeError):
+        return None
+
+
+def find_port(name: str, protocol: str) -> int | None:
+    try:
+        return socket.getservbyname(name, protocol)
+    except OSError:
+        return None
+
+
+@cache
+def host_name(address: str) -> str:
+    try:
+        return socket.gethostbyaddr(address)[0]
+    except (OSError, UnicodeError):
+        return address
+
+
+@cache
+def port_name(port: int, protocol: str) -> str:
+    try:
+        return socket.getservbyport(port, protocol)
+    except OSError:
+        return str(port)

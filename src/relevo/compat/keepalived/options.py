@@ -1,7 +1,7 @@
-"""The options of keepalived(8), read as keepalived's getopt_long reads them.
+"""The options of keepalived(8), parsed as keepalived's getopt_long parses them.
 
-Python's own parsers read some of these words otherwise: ``-tlog`` is ``-t`` with a value, ``-t log`` is ``-t`` without one and a
-word left over.
+Python's parsers treat optional values differently: ``-tlog`` is ``-t`` with a value, while ``-t log`` is ``-t`` without a value
+followed by a positional argument.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 
 
 class Value(enum.Enum):
-    """Whether an option takes a value. An optional one counts only in the same word: ``-tlog``, ``--config-test=log``."""
+    """Whether an option takes a value. An optional value must be attached: ``-tlog``, ``--config-test=log``."""
 
     NONE = enum.auto()
     REQUIRED = enum.auto()
@@ -25,11 +25,11 @@ class Value(enum.Enum):
 
 
 class Option(NamedTuple):
-    """How an option is written. ``unneeded`` says why it has no effect here, if it has none."""
+    """The syntax of an option. If it has no effect in Relevo, ``no_effect_reason`` gives the reason."""
 
     letter: str = ""
     value: Value = Value.NONE
-    unneeded: str = ""
+    no_effect_reason: str = ""
 
 
 OPTIONS: Final = {
@@ -57,23 +57,24 @@ OPTIONS: Final = {
     "genhash": Option("T"),
     "version": Option("v"),
     "help": Option("h"),
-    "no_bfd": Option("B", unneeded="there is no BFD process"),
-    "bfd_pid": Option("b", Value.REQUIRED, unneeded="there is no BFD process"),
-    "all": Option(unneeded="processes run where they have something to do"),
-    "release-vips": Option("X", unneeded="addresses are always removed"),
-    "dont-release-vrrp": Option("V", unneeded="addresses and routes are removed at every stop"),
-    "all-config": Option("e", unneeded="a file that cannot be included is reported, and the others are used"),
-    "snmp": Option("x", unneeded="there is no SNMP agent"),
-    "snmp-agent-socket": Option("A", Value.REQUIRED, unneeded="there is no SNMP agent"),
-    "core-dump-pattern": Option("M", Value.OPTIONAL, unneeded="the pattern of core dumps is the system's"),
-    "flush-log-file": Option(unneeded="every line is written at once"),
-    "no-mem-check": Option(unneeded="there is nothing to check"),
-    "config-fd": Option(value=Value.REQUIRED, unneeded="the configuration is not passed between processes"),
-    "perf": Option(value=Value.OPTIONAL, unneeded="there is no profile"),
-    "debug": Option(value=Value.OPTIONAL, unneeded="there are no debugging options"),
-    "address-monitoring": Option("a", unneeded="changes of addresses are always logged"),
+    "no_bfd": Option("B", no_effect_reason="there is no BFD process"),
+    "bfd_pid": Option("b", Value.REQUIRED, no_effect_reason="there is no BFD process"),
+    "all": Option(no_effect_reason="processes are started as the configuration requires"),
+    "release-vips": Option("X", no_effect_reason="addresses are always removed"),
+    "dont-release-vrrp": Option("V", no_effect_reason="addresses and routes are removed at every stop"),
+    "all-config": Option(
+        "e", no_effect_reason="an unreadable include file is always reported, and the other files are still used"
+    ),
+    "snmp": Option("x", no_effect_reason="there is no SNMP agent"),
+    "snmp-agent-socket": Option("A", Value.REQUIRED, no_effect_reason="there is no SNMP agent"),
+    "core-dump-pattern": Option("M", Value.OPTIONAL, no_effect_reason="the system's core dump pattern is always used"),
+    "flush-log-file": Option(no_effect_reason="every log line is written immediately"),
+    "no-mem-check": Option(no_effect_reason="there is no memory checker"),
+    "config-fd": Option(value=Value.REQUIRED, no_effect_reason="the configuration is not passed between processes"),
+    "perf": Option(value=Value.OPTIONAL, no_effect_reason="there is no built-in profiling"),
+    "debug": Option(value=Value.OPTIONAL, no_effect_reason="there are no debugging options"),
+    "address-monitoring": Option("a", no_effect_reason="address changes are always logged"),
 }
-"""The options by their long names."""
 _LONG_NAMES: Final = {option.letter: name for name, option in OPTIONS.items() if option.letter}
 SIGNALS: Final = {
     "STOP": signal.SIGTERM,
@@ -83,9 +84,9 @@ SIGNALS: Final = {
     "STATS_CLEAR": signal.SIGRTMAX - 1,
     "JSON": signal.SIGRTMIN + 2,
 }
-"""``--signum``: the signals that the daemon understands. Scripts ask for the numbers, because they differ between builds."""
-_UNNEEDED: Final = sorted(
-    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.unneeded
+"""The signals for ``--signum``. Scripts query the numbers because they differ between builds."""
+_NO_EFFECT: Final = sorted(
+    f"-{option.letter}" if option.letter else f"--{name}" for name, option in OPTIONS.items() if option.no_effect_reason
 )
 HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in place of keepalived)
   -f, --use-file=FILE          Use the specified configuration file (default {DEFAULT_CONFIGURATION})
@@ -111,68 +112,70 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -t, --config-test[=LOG_FILE] Check the configuration
   -v, --version                Display the version number
   -h, --help                   Display this help message
-Accepted without effect: {" ".join(_UNNEEDED)}
+Accepted without effect: {" ".join(_NO_EFFECT)}
 """
 
 
 class BadOption(Exception):
-    """keepalived's message about an option."""
+    """An invalid option, with keepalived's error message."""
 
 
 class Arguments(msgspec.Struct):
-    """A command line. ``given`` has its options by their long names, each with its last value; ``rest`` has the other words."""
+    """A parsed command line. ``given`` maps long option names to their last value; ``rest`` has the positional arguments."""
 
     given: dict[str, str] = {}
     rest: list[str] = []
 
     def has(self, name: str) -> bool:
-        """Whether an option was given."""
         return name in self.given
 
     def value(self, name: str, default: str = "") -> str:
-        """Return the value of an option, or ``default`` if the option was not given."""
         return self.given.get(name, default)
 
     def without_effect(self) -> list[tuple[str, str]]:
-        """Return the given options that have no effect here, each by its shortest name and with the reason."""
-        return sorted((OPTIONS[name].letter or name, OPTIONS[name].unneeded) for name in self.given if OPTIONS[name].unneeded)
+        """Return the given options that have no effect in Relevo, each as its shortest name and the reason."""
+        return sorted(
+            (OPTIONS[name].letter or name, OPTIONS[name].no_effect_reason)
+            for name in self.given
+            if OPTIONS[name].no_effect_reason
+        )
 
 
-def read(words: list[str]) -> Arguments:
-    """Read a command line; ``BadOption`` has keepalived's message."""
+def parse_arguments(words: list[str]) -> Arguments:
+    """Parse a command line; raise ``BadOption`` with keepalived's message if it is invalid."""
     arguments = Arguments()
-    waiting = list(words)
-    while waiting:
-        word = waiting.pop(0)
+    remaining = list(words)
+    while remaining:
+        word = remaining.pop(0)
         if word == "--":
-            arguments.rest += waiting
+            arguments.rest += remaining
             break
         if word.startswith("--"):
-            _long(word[2:], waiting, arguments)
+            _long(word[2:], remaining, arguments)
         elif word.startswith("-") and len(word) > 1:
-            _short(word[1:], waiting, arguments)
+            _short(word[1:], remaining, arguments)
         else:
             arguments.rest.append(word)
     return arguments
 
 
-def _long(text: str, waiting: list[str], arguments: Arguments) -> None:
-    """Read an option that is written out, or its unambiguous beginning. The value may be the next of the ``waiting`` words."""
-    beginning, equals, value = text.partition("=")
-    names = [beginning] if beginning in OPTIONS else [name for name in OPTIONS if name.startswith(beginning)]
+def _long(text: str, remaining: list[str], arguments: Arguments) -> None:
+    """Parse a long option or an unambiguous prefix of one. Its value may be the next word in ``remaining``."""
+    prefix, equals, value = text.partition("=")
+    names = [prefix] if prefix in OPTIONS else [name for name in OPTIONS if name.startswith(prefix)]
     if len(names) != 1:
         raise BadOption(f"Unknown option --{text}")
     [name] = names
     if OPTIONS[name].value is Value.REQUIRED:
-        if not equals and waiting:
-            value = waiting.pop(0)
+        if not equals and remaining:
+            value = remaining.pop(0)
         if not value:
             raise BadOption(f"Missing parameter for option --{name}")
     arguments.given[name] = "" if OPTIONS[name].value is Value.NONE else value
 
 
-def _short(letters: str, waiting: list[str], arguments: Arguments) -> None:
-    """Read a word of short options. What follows one with a value is the value: ``-nffile`` is ``-n -f file``."""
+def _short(letters: str, remaining: list[str], arguments: Arguments) -> None:
+    """Parse combined short options. An option with a value takes the rest of the word: ``-nffile`` is ``-n -f file``."""
     while letters:
         letter, letters = letters[0], letters[1:]
         if letter not in _LONG_NAMES:
@@ -182,8 +185,8 @@ def _short(letters: str, waiting: list[str], arguments: Arguments) -> None:
             arguments.given[name] = ""
             continue
         if OPTIONS[name].value is Value.REQUIRED and not letters:
-            if not waiting:
+            if not remaining:
                 raise BadOption(f"Missing parameter for option -{letter}")
-            letters = waiting.pop(0)
+            letters = remaining.pop(0)
         arguments.given[name] = letters
         return

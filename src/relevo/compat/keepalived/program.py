@@ -1,13 +1,10 @@
-"""Where ``relevo-keepalived`` begins. ``command`` has what it does, and takes long to import."""
+"""The entry point of ``relevo-keepalived``. The implementation is in ``command``, which is slow to import."""
 
-from relevo import import_msgspec
 from relevo.host.processes import early_signals
 
 
 def main() -> None:
-    """Run keepalived's command line."""
-    early_signals.remember()
-    import_msgspec()
+    early_signals.defer()
     from relevo.compat.keepalived import command
 
     command.main()

@@ -1,4 +1,4 @@
-"""``bgp``: routes that BIRD, FRR or ExaBGP announces for this node. keepalived has nothing of it.
+"""``bgp``: routes that BIRD, FRR or ExaBGP announces for this node. keepalived has no equivalent.
 
 ::
 
@@ -15,7 +15,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from relevo.config.language.arguments import (
+from relevo.config.language.argument_cursor import Cursor, is_decimal
+from relevo.config.language.argument_types import (
     MAX_UINT,
     Argument,
     Located,
@@ -27,17 +28,16 @@ from relevo.config.language.arguments import (
     secret_file,
     text,
 )
-from relevo.config.language.cursor import Cursor, is_decimal
-from relevo.config.language.reading import in_braces
-from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.model.bgp import CONTROLS, FOLDER, Bgp, BgpRoute, Community, RoutingDaemon
+from relevo.config.language.evaluate import in_braces
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.model.bgp import DEFAULT_CONTROL_PATHS, DIRECTORY, Bgp, BgpRoute, Community, RoutingDaemon
 
 MAX_PREPENDED: Final = 32
-"""AS numbers in one ``prepend``; routers refuse paths that are much longer."""
+"""Maximum number of AS numbers in one ``prepend``. Routers reject much longer paths."""
 
 
-class Line(BgpRoute, frozen=True):
-    """A route, whether one of its services is enough, and whether answers of servers behind NAT return by the same director."""
+class AnnounceLine(BgpRoute, frozen=True):
+    """An ``announce`` line: the route, and its ``any`` and ``symmetric`` options."""
 
     any_service: bool = False
     symmetric: bool = False
@@ -46,15 +46,15 @@ class Line(BgpRoute, frozen=True):
 def _community(cursor: Cursor) -> Community:
     word = cursor.value_of("community", "a community")
     parts = word.split(":")
-    most = {2: 2**16 - 1, 3: MAX_UINT}.get(len(parts), 0)
-    if not most or not all(is_decimal(part, most) for part in parts):
-        raise cursor.reject(f"'{word}' is not a community", "such as 64500:80, or 64500:80:1 of a large one")
+    maximum = {2: 2**16 - 1, 3: MAX_UINT}.get(len(parts), 0)
+    if not maximum or not all(is_decimal(part, maximum) for part in parts):
+        raise cursor.reject(f"invalid BGP community '{word}'", "use a form such as 64500:80, or 64500:80:1 for a large community")
     return tuple(map(int, parts))
 
 
-def _number(cursor: Cursor, option: str, low: int, what: str) -> int:
-    cursor.need(option, what)
-    return cursor.integer(low, MAX_UINT, what, lenient=False)
+def _number(cursor: Cursor, option: str, low: int, expected: str) -> int:
+    cursor.require_value(option, expected)
+    return cursor.integer(low, MAX_UINT, expected, lenient=False)
 
 
 def _prepended(cursor: Cursor) -> tuple[int, ...]:
@@ -64,14 +64,14 @@ def _prepended(cursor: Cursor) -> tuple[int, ...]:
     return tuple(path)
 
 
-def _announce(cursor: Cursor) -> tuple[Located[Line], ...]:
+def _announce(cursor: Cursor) -> tuple[Located[AnnounceLine], ...]:
     word = cursor.word("an address or a prefix")
     prefix = cursor.as_network(word, "an address or a prefix", ipv6=":" in word)
     communities: list[Community] = []
     med: int | None = None
     prepended: tuple[int, ...] = ()
     any_service = symmetric = False
-    while cursor.more():
+    while cursor.has_more():
         match option := cursor.word():
             case "community":
                 communities.append(_community(cursor))
@@ -84,68 +84,83 @@ def _announce(cursor: Cursor) -> tuple[Located[Line], ...]:
             case "symmetric":
                 symmetric = True
             case _:
-                raise cursor.reject(f"'{option}' is not an option of a route", "one of: community med prepend any symmetric")
-    line = Line(prefix, tuple(sorted(set(communities))), med, prepended, any_service, symmetric)
+                raise cursor.reject(f"unknown announce option '{option}'", "one of: community med prepend any symmetric")
+    line = AnnounceLine(prefix, tuple(sorted(set(communities))), med, prepended, any_service, symmetric)
     return (Located(line, cursor.statement),)
 
 
 ANNOUNCE: Final = Keyword(
     "announce",
     Argument(_announce, "PREFIX [community N:N] … [med N] [prepend AS …] [any] [symmetric]"),
-    "an address or a prefix that is announced while all of its virtual servers have their quorum, with any while one has; symmetric: "
-    "answers of servers behind NAT come back to the same director",
-    again=Again.JOIN,
-    since=OURS,
+    "address or prefix to announce while all its virtual servers have quorum; `any`: while at least one has quorum; "
+    "`symmetric`: declares that replies of NAT servers return through the same node; `community`, `med`, `prepend`: "
+    "BGP attributes of the route",
+    repeat=Repeat.JOIN,
+    since=RELEVO_ONLY,
 )
-DAEMON: Final = Keyword("daemon", choice(tuple(RoutingDaemon), "a routing daemon"), "who speaks BGP", since=OURS)
+DAEMON: Final = Keyword(
+    "daemon",
+    choice(tuple(RoutingDaemon), "a routing daemon"),
+    "routing daemon that announces the routes to the BGP neighbours",
+    since=RELEVO_ONLY,
+)
 CONTROL: Final = Keyword(
     "control",
     text("a path"),
-    "its control socket; of FRR, the folder of its sockets; of ExaBGP, the socket for `relevo exabgp`",
-    default_text="{}, {} or {}".format(*CONTROLS.values()),
-    since=OURS,
+    "BIRD's control socket, FRR's socket directory, or for ExaBGP the socket that `relevo exabgp` uses",
+    default_text="{}, {} or {}".format(*DEFAULT_CONTROL_PATHS.values()),
+    since=RELEVO_ONLY,
 )
 FILE: Final = Keyword(
-    "file", text("a path"), "where BIRD finds the routes, by an `include`", default=f"{FOLDER}/bird.conf", since=OURS
+    "file",
+    text("a path"),
+    "file to which the routes for BIRD are written; BIRD's configuration must `include` it",
+    default=f"{DIRECTORY}/bird.conf",
+    since=RELEVO_ONLY,
 )
 DRAIN_TIME: Final = Keyword(
     "drain_time",
     seconds(0, 3600, "a time"),
-    "a node that leaves asks neighbours to prefer others, for at most so long, before it withdraws its routes",
+    "time limit for draining at a stop or planned failover: the node first makes its routes less preferred, then withdraws them",
     target="drain_time_s",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 NOTIFY: Final = Keyword(
     "notify",
     script(),
-    "command for each route that is announced or withdrawn: ROUTE, prefix, state, reason",
+    "script to run when a route is announced or withdrawn; arguments: ROUTE, prefix, state, reason",
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 
 DIRECTORS: Final = Keyword(
     "directors",
-    addresses("the address of a director"),
-    "addresses of all directors that announce the same, this one too: they compare their virtual servers",
-    again=Again.JOIN,
+    addresses("a node address"),
+    "addresses of all nodes that announce the same prefixes, including this node; the nodes compare their virtual servers",
+    repeat=Repeat.JOIN,
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
 KEY: Final = Keyword(
     "key",
     secret_file("key"),
-    "key that authenticates what directors tell each other",
+    "file with the shared key that authenticates messages between the BGP nodes",
     target="key_file",
     default_text="none",
-    since=OURS,
+    since=RELEVO_ONLY,
 )
-DIFFERING: Final = Keyword("announce_differing", flag(), "announce even if most directors have other virtual servers", since=OURS)
+ANNOUNCE_DIFFERING: Final = Keyword(
+    "announce_differing",
+    flag(),
+    "announce routes even if this node's virtual servers differ from those of the majority of nodes",
+    since=RELEVO_ONLY,
+)
 
 BGP: Final[Keyword[Any]] = Keyword(
     "bgp",
-    in_braces(Block("bgp", (DAEMON, CONTROL, FILE, DRAIN_TIME, NOTIFY, ANNOUNCE, DIRECTORS, KEY, DIFFERING), (Bgp,))),
-    "routes that a routing daemon announces for this node",
-    again=Again.JOIN,
-    since=OURS,
+    in_braces(Block("bgp", (DAEMON, CONTROL, FILE, DRAIN_TIME, NOTIFY, ANNOUNCE, DIRECTORS, KEY, ANNOUNCE_DIFFERING), (Bgp,))),
+    "routes that a routing daemon announces for this node, for active-active operation",
+    repeat=Repeat.JOIN,
+    since=RELEVO_ONLY,
 )

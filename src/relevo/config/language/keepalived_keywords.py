@@ -1,7 +1,7 @@
-"""Every keyword of keepalived, by block, with the release in which the block got it.
+"""Every keyword of keepalived, by block, with the release that added it to that block.
 
-The table dates a file, and distinguishes keywords that Relevo does not support from keywords that keepalived does not have.
-It comes from keepalived's parser at each release; the change log dates the keywords of the first tagged releases.
+The table is used to date a file, and to distinguish keywords that Relevo does not support from keywords that keepalived does not
+have. It was extracted from keepalived's parser at each release; the change log dates the keywords of the first tagged releases.
 """
 
 from __future__ import annotations
@@ -297,16 +297,16 @@ KEEPALIVED_KEYWORDS: Final = {
 """Block → keyword → keepalived release that first had it there; the block ``""`` is the top level."""
 
 REMOVED: Final = {
-    "nat_mask": "keepalived dropped it in 1.2.19, and it never had an effect on a modern kernel",
-    "plugin_dir": "keepalived dropped it in 1.2.19",
-    "CI-LINUX": "keepalived dropped it in 1.1.4",
-    "real_group": "keepalived dropped it in 1.0.0",
-    "real_server_group": "keepalived dropped it in 1.0.0",
-    "sync_instance": "keepalived dropped it in 0.5.9; use a vrrp_sync_group",
+    "nat_mask": "it was removed in keepalived 1.2.19, and it never had an effect on a modern kernel",
+    "plugin_dir": "it was removed in keepalived 1.2.19",
+    "CI-LINUX": "it was removed in keepalived 1.1.4",
+    "real_group": "it was removed in keepalived 1.0.0",
+    "real_server_group": "it was removed in keepalived 1.0.0",
+    "sync_instance": "it was removed in keepalived 0.5.9; use a vrrp_sync_group",
 }
-"""Keywords that old files still carry → why they do nothing."""
+"""Removed keywords that still occur in old files, with the reason why they have no effect."""
 
-_FORGIVEN: Final = """
+_MISSING_VALUE_TOLERATED: Final = """
     router_id default_interface notification_email_from smtp_helo_name lvs_sync_daemon lvs_timeouts reload_time_file
     vrrp_garp_extra_if vrrp_vmac_garp_intvl garp_extra_if vmac_garp_intvl tmp_config_directory snmp_socket snmp_name
     startup_script startup_script_timeout shutdown_script shutdown_script_timeout dbus_service_name
@@ -317,13 +317,13 @@ _FORGIVEN: Final = """
     process_monitor_rcv_bufs virtualhost status_code regex regex_options regex_min_offset regex_max_offset regex_stack
     helo_name payload
 """
-FORGIVEN: Final = frozenset(_FORGIVEN.split())
-"""Keywords whose line keepalived ignores if its value is missing, as a template with an empty variable writes it.
+MISSING_VALUE_TOLERATED: Final = frozenset(_MISSING_VALUE_TOLERATED.split())
+"""Keywords whose line keepalived ignores if the value is missing, as happens with an empty template variable.
 
-It forgives some more, without which a script would run as root, a daemon in the wrong namespace, or a block be lost.
+keepalived tolerates a few more, but ignoring those would run a script as root, use the wrong namespace, or drop a block.
 """
 
 
-def known(block: str, word: str) -> str:
-    """Return the release in which keepalived got ``word`` in ``block``; empty if it has no such keyword there."""
+def added_in(block: str, word: str) -> str:
+    """Return the keepalived release that added ``word`` to ``block``; empty if keepalived has no such keyword there."""
     return KEEPALIVED_KEYWORDS.get(block, {}).get(word, "")

@@ -8,43 +8,39 @@ An administrator writes::
 
 and a ``keywords.py`` declares both words::
 
-    PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the highest becomes master")
+    PRIORITY = Keyword("priority", integer(1, 255, "a priority"), "the node with the highest priority becomes master")
     VRRP_INSTANCE = Block("vrrp_instance", (PRIORITY, …), (VrrpInstance,), header=read_name, syntax="NAME")
-    INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", again=Again.EACH)
+    INSTANCES = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", repeat=Repeat.EACH)
 
-Everything else is derived from these declarations. ``reading`` parses lines into values, ``fields`` picks the value that
+Everything else is derived from these declarations. ``evaluate`` parses lines into values, ``block_values`` picks the value that
 applies, and the reference page, ``relevo explain``, completion and "did you mean" are generated from them. To add a keyword,
-declare it in its block and use it in a file of ``tests/corpus``: a test fails for a keyword that the corpus lacks.
+declare it in its block and use it in a file of ``tests/corpus``: a test fails if the corpus does not use a keyword.
 """
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 from msgspec.structs import force_setattr
 
-from relevo.config.language.arguments import Argument
-from relevo.config.language.cursor import Cursor
-from relevo.config.text.secrets import is_secret
-
-if TYPE_CHECKING:
-    from relevo.config.language.fields import Fields
-    from relevo.config.language.inheritance import Plan
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument
+from relevo.config.text.mask_secrets import is_secret
 
 T = TypeVar("T")
 
-OURS: Final = "Relevo"
+RELEVO_ONLY: Final = "Relevo"
 """``since`` of a keyword that keepalived does not have."""
 ASSEMBLED: Final = "assembled"
-"""``target`` of a keyword that the assembly must read itself, although the model has a field of the same name."""
+"""``target`` of a keyword that the model builder must read itself, although the model has a field of the same name."""
 BLOCKS: Final[dict[str, Block]] = {}
-"""Every block by name. It resolves ``inherits``, and tells in which block a misplaced keyword belongs."""
+"""Every block by name. It is used to resolve ``inherits``, and to find the block in which a misplaced keyword belongs."""
 
 
-class Again(enum.Enum):
+class Repeat(enum.Enum):
     """What happens when a keyword is repeated in a block. keepalived has all four behaviours, and documents few of them."""
 
     LAST = enum.auto()
@@ -54,16 +50,16 @@ class Again(enum.Enum):
     JOIN = enum.auto()
     """Lists are concatenated, and blocks are merged."""
     EACH = enum.auto()
-    """Every occurrence is a value of its own, as with ``real_server``."""
+    """Every occurrence is a separate value, as with ``real_server``."""
 
 
-class Standing(enum.Enum):
-    """How far Relevo supports a keyword of keepalived."""
+class SupportLevel(enum.Enum):
+    """Relevo's level of support for a keepalived keyword."""
 
-    WORKS = "works"
+    SUPPORTED = "works"
     NO_EFFECT = "accepted, no effect here"
-    """It is parsed and validated, but Relevo has no need for it. ``Keyword.why`` gives the reason."""
-    LATER = "comes with a later version"
+    """It is parsed and validated, but Relevo has no need for it. ``Keyword.reason`` gives the reason."""
+    NOT_IMPLEMENTED = "comes with a later version"
     """It is parsed and validated, but not implemented."""
 
 
@@ -76,67 +72,63 @@ class Keyword(msgspec.Struct, Generic[T], frozen=True):
     help: str
     """Its description on the reference page."""
     target: str = ""
-    """The field of the model that receives the value; by default the field with the keyword's name. If the model has no such
-    field, the assembly reads the value."""
+    """The model field that receives the value, by default ``name``. Without such a field, the model builder reads the value."""
     default: T | None = None
     """The value when the keyword is absent, if neither the model nor an inherited keyword has a default: see ``defaults``."""
     default_text: str = ""
-    """The default in words, such as "that of the interface". Write no number here: ``{}`` is replaced by the default, and
-    ``{real_server.weight}`` by the default of another keyword."""
+    """The default in words. Write no number: ``{}`` expands to the default, ``{real_server.weight}`` to another keyword's."""
     inherits: tuple[str, ...] = ()
     """The keywords whose value applies when this one is absent, as ``block.keyword``, the nearest first."""
-    again: Again = Again.LAST
+    repeat: Repeat = Repeat.LAST
     resets: bool = False
-    """Whether an invalid argument restores the default, as keepalived does for a few keywords. Otherwise the line is ignored,
-    and an earlier valid line still applies."""
+    """Whether an invalid argument restores the default (a few keepalived keywords). Otherwise an earlier valid line applies."""
     sets: str = ""
     """Another keyword of the block whose value this one sets, as ``nopreempt`` sets ``preempt``."""
     alias_of: str = ""
-    """The keyword for which this is a former name or a known misspelling."""
+    """The keyword for which this is a deprecated name or a known misspelling."""
     note: str = ""
-    """A warning that every use of the keyword gets."""
+    """A warning that is reported for every use of the keyword."""
     since: str = ""
-    """``OURS`` for a keyword that keepalived lacks."""
-    below: tuple[str, str] | None = None
+    """``RELEVO_ONLY`` for a keyword that keepalived does not have."""
+    prerequisite: tuple[str, str] | None = None
     """A keyword that must come earlier in the block, and its value (empty for any): keepalived reads from top to bottom."""
     merge: Callable[[T, T, Cursor], T] | None = None
-    """Combines the earlier value with that of a repetition, where no kind of ``Again`` fits."""
-    standing: Standing = Standing.WORKS
-    why: str = ""
-    """For a ``standing`` other than ``WORKS``: the consequence for the user."""
+    """Combines the earlier value with that of a repetition, where no kind of ``Repeat`` fits."""
+    support: SupportLevel = SupportLevel.SUPPORTED
+    reason: str = ""
+    """For a ``support`` other than ``SUPPORTED``: the consequence for the user."""
 
     # A declaration does not give the remaining fields. They are computed once, because parsing needs them for every line.
     key: str = ""
     """The name under which the block stores the value. Several keywords may share one."""
     sources: tuple[tuple[str, str], ...] = ()
     """``inherits`` as pairs of block and keyword."""
-    listed: bool = False
+    is_list_item: bool = False
     """Whether the keyword opens a block that is just appended to a list, as ``real_server`` does."""
-    known: dict[str, T] = {}
+    value_cache: dict[str, T] = {}
     """A cache of valid arguments and their values: ten thousand servers may have the same weight."""
 
     def __post_init__(self) -> None:
         # This runs for every keyword at the start of every command that reads a configuration: keep the common case short.
         force_setattr(self, "key", self.sets or self.alias_of or self.name)
-        if self.again is Again.EACH and self.argument.takes_block:
-            force_setattr(self, "listed", self._is_unconditional and not self.resets)
+        if self.repeat is Repeat.EACH and self.argument.takes_block:
+            force_setattr(self, "is_list_item", self._is_unconditional and not self.resets)
         if self.inherits:
             force_setattr(self, "sources", tuple([tuple(source.split(".", 1)) for source in self.inherits]))
 
     @property
     def _is_unconditional(self) -> bool:
-        """Whether using the keyword needs no warning, and no look at the lines before."""
-        return not self.note and self.below is None and self.standing is Standing.WORKS
+        """Whether the keyword never causes a warning and does not depend on earlier lines."""
+        return not self.note and self.prerequisite is None and self.support is SupportLevel.SUPPORTED
 
     @property
     def secret(self) -> bool:
-        """Whether the value is a secret."""
         return is_secret(self.name)
 
     @property
-    def plain(self) -> bool:
-        """Whether the value depends on the argument alone, so that it may be cached in ``known``."""
-        overwrites = self.again is Again.LAST and self.merge is None
+    def cacheable(self) -> bool:
+        """Whether the value depends on the argument alone, so that it may be cached in ``value_cache``."""
+        overwrites = self.repeat is Repeat.LAST and self.merge is None
         return overwrites and self._is_unconditional and not self.argument.takes_block and not self.secret
 
 
@@ -148,8 +140,8 @@ class Block(msgspec.Struct, frozen=True, eq=False):
     keywords: tuple[Keyword[Any], ...]
     models: tuple[type[msgspec.Struct], ...] = ()
     """The structs that are built from the values. If two have a field of the same name, the first receives the value."""
-    header: Callable[[Cursor, Fields], None] | None = None
-    """The parser of the words between the keyword and the opening brace."""
+    header: Callable[[Cursor, Any], None] | None = None
+    """The parser of the words between the keyword and the opening brace. Its second argument is the block's ``Fields``."""
     syntax: str = ""
     """These words as the reference page shows them."""
 
@@ -157,8 +149,7 @@ class Block(msgspec.Struct, frozen=True, eq=False):
     table: dict[str, Keyword[Any]] = {}
     """``keywords`` by name."""
     defaults: dict[str, Any] = {}
-    plans: dict[type[msgspec.Struct], Plan] = {}
-    """Two caches: of ``default_of``, and of ``plan_of``."""
+    """The cache of ``default_of``."""
 
     def __post_init__(self) -> None:
         BLOCKS.setdefault(self.name, self)
@@ -169,6 +160,6 @@ class Block(msgspec.Struct, frozen=True, eq=False):
                 raise AssertionError(f"{self.name}.{keyword.name}: no model of the block has a field '{keyword.target}'")
 
     def model_of(self, keyword: Keyword[Any]) -> type[msgspec.Struct] | None:
-        """Return the model that receives a keyword's value; ``None`` if the assembly reads the value itself."""
+        """Return the model that receives a keyword's value; ``None`` if the model builder reads the value itself."""
         name = keyword.target or keyword.name
         return next((model for model in self.models if name in model.__struct_fields__), None)

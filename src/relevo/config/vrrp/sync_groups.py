@@ -10,7 +10,7 @@
         notify_master /usr/local/bin/all-here.sh
     }
 
-An instance is in one group at most. A group that lists instances which do not exist goes on with the others.
+An instance belongs to at most one group. Unknown instances are ignored, and the group keeps its other members.
 """
 
 from __future__ import annotations
@@ -20,20 +20,22 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import flag, word_list
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import flag, word_list
+from relevo.config.language.block_values import Fields
+from relevo.config.language.evaluate import in_braces, name_of, read_single_word_name
 from relevo.config.language.inheritance import NO_BLOCKS
-from relevo.config.language.reading import in_braces, name_of, read_lone_name
-from relevo.config.language.registry import Again, Block, Keyword
+from relevo.config.language.registry import Block, Keyword, Repeat
 from relevo.config.text.diagnostics import Severity
-from relevo.config.trackers.lists import TRACKS
-from relevo.config.vrrp.behaviour import PRIORITY_CHANGES
-from relevo.config.vrrp.keywords import NOTIFIES, PREEMPT_FAILING, SMTP_ALERT
+from relevo.config.trackers.track_list_keywords import TRACKS
+from relevo.config.vrrp.advanced_keywords import PRIORITY_CHANGES
+from relevo.config.vrrp.keywords import NOTIFY_KEYWORDS, PREEMPT_FAILING, SMTP_ALERT
 from relevo.model import SyncGroup, VrrpInstance, VrrpNotify
 
-MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "the instances that move together", again=Again.FIRST)
+MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "names of the VRRP instances in the sync group", repeat=Repeat.FIRST)
 
-TRACKING_WEIGHT: Final = Keyword("sync_group_tracking_weight", flag(), "weights of trackers count for the members")
+TRACKING_WEIGHT: Final = Keyword(
+    "sync_group_tracking_weight", flag(), "apply the weights of trackers in the member instances of the sync group"
+)
 
 VRRP_SYNC_GROUP: Final = Block(
     "vrrp_sync_group",
@@ -47,10 +49,10 @@ VRRP_SYNC_GROUP: Final = Block(
         ),
         SMTP_ALERT,
         PRIORITY_CHANGES,
-        *NOTIFIES,
+        *NOTIFY_KEYWORDS,
     ),
     (SyncGroup, VrrpNotify),
-    header=read_lone_name,
+    header=read_single_word_name,
     syntax="NAME",
 )  # fmt: skip
 
@@ -61,31 +63,31 @@ def sync_groups(root: Fields, defaults: Fields, instances: set[str]) -> tuple[tu
     taken: dict[str, str] = {}
     blocks: Sequence[Fields] = root.given(SYNC_GROUPS, [])
     for fields in blocks:
-        fields.above = NO_BLOCKS.with_block(defaults)
+        fields.enclosing = NO_BLOCKS.with_block(defaults)
         name = name_of(fields)
         if name in groups:
-            message = f"vrrp_sync_group '{name}' is there already: left out"
+            message = f"duplicate vrrp_sync_group '{name}': ignored"
             fields.report(Severity.ERROR, "name", message, "rename one of the two")
             continue
         members = _members(fields, instances, taken)
         if not members:
-            message = f"vrrp_sync_group '{name}' has no members: left out"
-            fields.report(Severity.ERROR, "name", message, "list them in group { … }")
+            message = f"vrrp_sync_group '{name}' has no members: ignored"
+            fields.report(Severity.ERROR, "name", message, "list its instances in group { … }")
             continue
         if len(members) == 1:
-            message = f"vrrp_sync_group '{name}' has one member: there is nothing to synchronise"
+            message = f"vrrp_sync_group '{name}' has only one member: there is nothing to synchronise"
             fields.report(Severity.NOTE, "name", message, "list another instance, or remove the group")
         taken.update(dict.fromkeys(members, name))
         groups[name] = fields.into(SyncGroup, name=name, members=members, notify=fields.into(VrrpNotify)), fields
     return tuple(groups.values())
 
 
-def with_settings_of_groups(
+def with_group_settings(
     instances: Sequence[VrrpInstance], blocks: Mapping[str, Fields], groups: Sequence[tuple[SyncGroup, Fields]]
 ) -> tuple[VrrpInstance, ...]:
     """Give each instance the ``notify_priority_changes`` of its group, unless it has its own in ``blocks``.
 
-    ``preempt_failing_master`` of one member holds for all: a group that is preempted in part does not move.
+    ``preempt_failing_master`` on one member applies to all, because a group fails over only if every member is preempted.
     """
     settings: dict[str, dict[str, bool]] = {instance.name: {} for instance in instances}
     for group, fields in groups:
@@ -102,16 +104,16 @@ def _members(fields: Fields, instances: set[str], taken: dict[str, str]) -> tupl
     named: tuple[str, ...] = fields.given(MEMBERS, ())
     for member in dict.fromkeys(named):
         if member not in instances:
-            message = f"vrrp_instance '{member}' does not exist: left out of the group"
-            fields.report(Severity.ERROR, MEMBERS.key, message, "name an instance of this file")
+            message = f"vrrp_instance '{member}' does not exist: it is not added to the group"
+            fields.report(Severity.ERROR, MEMBERS.key, message, "use the name of an existing instance")
         elif member in taken:
-            message = f"'{member}' is in group '{taken[member]}' already: left out"
-            fields.report(Severity.ERROR, MEMBERS.key, message, "an instance is in one group")
+            message = f"'{member}' is already in group '{taken[member]}': it is not added to this group"
+            fields.report(Severity.ERROR, MEMBERS.key, message, "list each instance in only one group")
         else:
             members.append(member)
     return tuple(members)
 
 
 SYNC_GROUPS: Final[Keyword[Any]] = Keyword(
-    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "instances that move together", again=Again.EACH
+    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "group of VRRP instances that always fail over together", repeat=Repeat.EACH
 )

@@ -1,4 +1,4 @@
-"""The balancer: checks of real servers, and the table of the data plane."""
+"""The balancer process: health checks of real servers, and the service table of the data plane."""
 
 from __future__ import annotations
 
@@ -8,31 +8,33 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, RUN, TLS, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, TLS, Role
 from relevo.host.processes import privileges
 from relevo.host.processes.landlock import OWN, READ, WRITE, Access
 
 _ROLE: Final = Role(
     name="balancer",
     user="relevo-check",
-    number=64842,
-    why="checks servers, from ports below 1024 too, and fills the table of the plane",
+    fallback_uid=64842,
+    purpose="runs health checks, also from source ports below 1024, and programs the data plane",
     capabilities=frozenset((privileges.CAP_NET_BIND_SERVICE,)),
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK,
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
     threads=True,
     modules=TLS,
 )
 _NETWORK: Final = ((Path("/proc/sys/net"), WRITE), (Path("/proc/self"), READ))
-"""Switches and tables of the network; those of the table are below ``net`` of each process."""
+"""Network sysctls and tables. /proc/net is a link into /proc/self, so the tables need that directory too."""
 
 
-def _with(why: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()) -> Role:
-    """Return the role with what a plane in the kernel needs."""
+def _extended_role(
+    why: str, *capabilities: int, calls: frozenset[str] = frozenset(), files: tuple[tuple[Path, Access], ...] = ()
+) -> Role:
+    """Return the role with the additional privileges that a kernel data plane needs."""
     return replace(
         _ROLE,
-        why=f"{_ROLE.why}: {why}",
+        purpose=f"{_ROLE.purpose}: {why}",
         capabilities=_ROLE.capabilities.union(capabilities),
         calls=_ROLE.calls | calls,
         files=_NETWORK + files,
@@ -42,21 +44,20 @@ def _with(why: str, *capabilities: int, calls: frozenset[str] = frozenset(), fil
 ROLES: Final = {
     "memory": _ROLE,
     "proxy": _ROLE,
-    "ipvs": _with("IPVS by netlink", privileges.CAP_NET_ADMIN),
-    "ebpf": _with(
-        "maps and hooks by bpf(2)",
+    "ipvs": _extended_role("IPVS through netlink", privileges.CAP_NET_ADMIN),
+    "ebpf": _extended_role(
+        "maps and hooks through bpf(2)",
         privileges.CAP_NET_ADMIN,
         privileges.CAP_PERFMON,
         privileges.CAP_BPF,
-        calls=CHANGE | {"bpf"},
+        calls=MODIFY_CALLS | {"bpf"},
         files=((Path("/sys/fs/bpf/relevo"), OWN), (Path("/sys/devices/system/cpu"), READ)),
     ),
 }
-"""By data plane."""
 
-ENTRY: Final = Entry(
+ENTRY: Final = ComponentSpec(
     "balancer",
-    later("relevo.daemon.balancer.part:BalancerPart"),
+    lazy_factory("relevo.daemon.balancer.component:BalancerComponent"),
     needed=lambda configuration, _: bool(configuration.virtual_servers or configuration.directors.addresses),
     roles=tuple(dict.fromkeys(ROLES.values())),
     always=True,

@@ -1,22 +1,25 @@
-"""Routes that lead here, announced by a program that speaks BGP (``relevo.speakers``)."""
+"""BGP routes to this node, announced through a routing daemon (``relevo.speakers``)."""
 
 from __future__ import annotations
 
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, LOOK, RUN, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, Role
 
 ROLE: Final = Role(
     name="bgp",
     user="relevo-bgp",
-    number=64847,
-    why="tells BIRD, FRR or ExaBGP by their control sockets what to announce",
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE | {"listen", "accept", "accept4"},
+    fallback_uid=64847,
+    purpose="announces and withdraws routes through the control socket of BIRD, FRR or ExaBGP",
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS | MODIFY_CALLS | {"listen", "accept", "accept4"},
     families=(socket.AF_UNIX,),
 )
 
-ENTRY: Final = Entry(
-    "bgp", later("relevo.daemon.bgp.part:BgpPart"), needed=lambda configuration, _: configuration.bgp is not None, roles=(ROLE,)
+ENTRY: Final = ComponentSpec(
+    "bgp",
+    lazy_factory("relevo.daemon.bgp.component:BgpComponent"),
+    needed=lambda configuration, _: configuration.bgp is not None,
+    roles=(ROLE,),
 )

@@ -1,20 +1,20 @@
-"""Alerts: mails and webhooks by a process of its own, which runs while something waits; scripts and pipes."""
+"""Alerts: emails and webhooks, sent by a process that runs while alerts are queued, and notify scripts and FIFOs."""
 
 from __future__ import annotations
 
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import CHANGE, CONNECT, DESCRIPTORS, INET, LOOK, NAMES, RUN, TLS, Role
+from relevo.daemon.sandbox import BASE_CALLS, CONNECT_CALLS, INET, IO_CALLS, MODIFY_CALLS, OPEN_CALLS, RESOLVER_FILES, TLS, Role
 
 ROLE: Final = Role(
     name="mail",
     user="relevo-mail",
-    number=64844,
-    why="keeps the queue of mails, finds the mail server by name and sends to it, perhaps by TLS",
-    calls=RUN | DESCRIPTORS | CONNECT | LOOK | CHANGE,
+    fallback_uid=64844,
+    purpose="keeps the email queue, resolves the mail server's name, and sends to it, optionally over TLS",
+    calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS | OPEN_CALLS | MODIFY_CALLS,
     families=(*INET, socket.AF_UNIX, socket.AF_NETLINK),
-    files=NAMES,
+    files=RESOLVER_FILES,
     threads=True,
-    modules=(*TLS, "relevo.alerts.former", "relevo.alerts.mail", "relevo.alerts.webhook"),
+    modules=(*TLS, "relevo.alerts.legacy_queue", "relevo.alerts.mail", "relevo.alerts.webhook"),
 )

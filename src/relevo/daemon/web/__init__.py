@@ -1,23 +1,26 @@
-"""The dashboard, the HTTP API and metrics (``relevo.web``), in a process without privileges."""
+"""The dashboard, the HTTP API and metrics (``relevo.web``), served by an unprivileged process."""
 
 from __future__ import annotations
 
 import socket
 from typing import Final
 
-from relevo.daemon.confinement import DESCRIPTORS, RUN, SERVE, Role
-from relevo.daemon.part import Entry, later
+from relevo.daemon.component import ComponentSpec, lazy_factory
+from relevo.daemon.sandbox import BASE_CALLS, IO_CALLS, SERVER_CALLS, Role
 
 ROLE: Final = Role(
     name="web",
     user="relevo-web",
-    number=64846,
-    why="answers browsers, clients of the API and Prometheus, on sockets that are open when it starts",
-    calls=RUN | DESCRIPTORS | SERVE,
+    fallback_uid=64846,
+    purpose="serves browsers, API clients and Prometheus on sockets that are opened before it starts",
+    calls=BASE_CALLS | IO_CALLS | SERVER_CALLS,
     families=(socket.AF_UNIX,),
     modules=("anyio._backends._asyncio",),
 )
 
-ENTRY: Final = Entry(
-    "web", later("relevo.daemon.web.part:WebPart"), needed=lambda configuration, _: configuration.web is not None, roles=(ROLE,)
+ENTRY: Final = ComponentSpec(
+    "web",
+    lazy_factory("relevo.daemon.web.component:WebComponent"),
+    needed=lambda configuration, _: configuration.web is not None,
+    roles=(ROLE,),
 )

@@ -1,6 +1,6 @@
-"""The web worker: an unprivileged process that serves the dashboard, the API and the metrics, and asks the supervisor for data.
+"""The unprivileged web process: serves the dashboard, the API and the metrics, with data requested from the supervisor.
 
-It runs at a low priority and talks to no other worker, so neither load nor a crash here affects VRRP, checks or traffic.
+It runs at a low priority and has no channel to other workers, so neither load nor a crash here affects VRRP, checks or traffic.
 """
 
 from __future__ import annotations
@@ -18,65 +18,67 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from relevo.api.schema import Request, limit_s
-from relevo.daemon import confinement
-from relevo.daemon.channel import AsyncChannel, Questions
-from relevo.daemon.messages import Ready, Stop
+from relevo.api.schema import Request, response_timeout_s
+from relevo.daemon import sandbox
+from relevo.daemon.ipc_channel import AsyncChannel, PendingRequests
+from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.daemon.web import ROLE
-from relevo.daemon.web.messages import ApiAnswer, ApiCall, Shown, ToWorker
-from relevo.errors import HostError, NoAnswer
+from relevo.daemon.web.ipc_messages import ApiCall, ApiResponse, CertificateInUse, ToWorker
+from relevo.errors import HostError, NoResponse
+from relevo.fsm.reporting import Incident, process_limits_report, raise_or_clear
 from relevo.host import libc
+from relevo.host.files.decode_bom_and_newlines import starts_with_bom
 from relevo.host.files.secret_files import read_password
 from relevo.host.files.tls_files import MAX_FILE, first_certificate
-from relevo.host.files.watched_files import read_beginning
-from relevo.host.files.written_text import has_mark
-from relevo.machines.said import Incident, hold_if, limited
+from relevo.host.files.watched_files import read_head
 from relevo.model import Endpoint
 from relevo.model.certificate import Certificate
-from relevo.model.problems import Kind, Mishap
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.web import Web
 
 if TYPE_CHECKING:
-    from relevo.web.serving import Serving
+    from relevo.web.server import HttpServer
 
 NICENESS: Final = 10
 
 
-def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], former: int, sock: socket.socket) -> None:
-    """Run the worker; ``sockets`` are those at which it listens. ``former``: see ``with_former_certificate``."""
-    os.nice(NICENESS)  # what is imported here takes half a second
-    from relevo.web.access import Access
+def serve(web: Web, sockets: Mapping[Endpoint | str, socket.socket], previous: int, sock: socket.socket) -> None:
+    """Run the worker on the listening ``sockets``. For ``previous``, see ``with_previous_certificate``."""
+    os.nice(NICENESS)  # first, because the imports take half a second
+    from relevo.web.access_control import AccessPolicy
     from relevo.web.app import Application
-    from relevo.web.serving import Serving
+    from relevo.web.server import HttpServer
 
     channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     logging.getLogger().addHandler(_LogHandler(channel))
-    files, link = with_former_certificate(read_files(web), web, former), Link(channel)
-    application = Application(link, keepalived_metrics=web.keepalived_metrics)
-    by_token, trusted = Access(files.read_token, files.write_token, web.host_names), Access(trusted=True)
-    tcp = [listener for place, listener in sockets.items() if isinstance(place, Endpoint)]
-    unix = [listener for place, listener in sockets.items() if isinstance(place, str)]  # the mode of the file says who may
-    serving = Serving([(tcp, application.guarded(by_token), files.context), (unix, application.guarded(trusted), None)])
-    channel.send(hold_if(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
-    channel.send(limited("web", confinement.confine(ROLE)))  # nothing can be imported from here on
-    libc.settle_memory()
+    files, client = with_previous_certificate(read_files(web), web, previous), SupervisorClient(channel)
+    application = Application(client, keepalived_metrics=web.keepalived_metrics)
+    by_token, trusted = AccessPolicy(files.read_token, files.write_token, web.host_names), AccessPolicy(trusted=True)
+    tcp = [listener for address, listener in sockets.items() if isinstance(address, Endpoint)]
+    unix = [listener for address, listener in sockets.items() if isinstance(address, str)]  # file permissions control access
+    serving = HttpServer(
+        [(tcp, application.with_access(by_token), files.context), (unix, application.with_access(trusted), None)]
+    )
+    channel.send(raise_or_clear(Kind.WEB_FAILS, "web block", "; ".join(files.problems), ask="relevo check"))
+    channel.send(process_limits_report("web", sandbox.confine(ROLE)))  # nothing can be imported from here on
+    libc.freeze_and_trim_memory()
     gc.set_threshold(50_000)  # a snapshot of ten thousand servers is that many objects, and none of them is garbage yet
-    channel.send(Shown(files.certificate))
-    asyncio.run(_run(serving, channel, link))
+    channel.send(CertificateInUse(files.certificate))
+    asyncio.run(_run(serving, channel, client))
 
 
-async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) -> None:
-    """Serve until the supervisor says stop, or ends."""
+async def _run(serving: HttpServer, channel: AsyncChannel[ToWorker], client: SupervisorClient) -> None:
+    """Serve until ``Stop`` arrives or the supervisor exits."""
     await channel.open()
 
     async def listen() -> None:
         try:
             async for message in channel.messages():
                 match message:
-                    case ApiAnswer(number=number):
-                        link.calls.answer(number, message)
+                    case ApiResponse(number=number):
+                        client.calls.resolve(number, message)
                     case Stop():
-                        serving.stop()  # clients that wait still get their answers
+                        serving.stop()  # waiting clients still get their responses
         finally:
             serving.stop()
 
@@ -86,43 +88,42 @@ async def _run(serving: Serving, channel: AsyncChannel[ToWorker], link: Link) ->
     listening.cancel()
 
 
-class Link:
-    """The supervisor as ``relevo.web`` sees it: questions go through the channel, and answers come back by number."""
+class SupervisorClient:
+    """The supervisor's interface for ``relevo.web``: sends requests through the channel, and matches responses by number."""
 
     def __init__(self, channel: AsyncChannel[ToWorker]) -> None:
         self._channel = channel
-        self.calls: Questions[ApiAnswer] = Questions()
+        self.calls: PendingRequests[ApiResponse] = PendingRequests()
 
-    async def ask(self, request: Request) -> bytes:
-        """Return the answer as JSON; ``ControlError`` if the daemon refuses, or does not answer."""
-        number, answered = self.calls.ask()
+    async def request(self, request: Request) -> bytes:
+        """Return the response as JSON. Raise ``ControlError`` if the daemon rejects the request or does not respond."""
+        number, pending = self.calls.create()
         self._channel.send(ApiCall(number, request))
         try:
-            async with asyncio.timeout(limit_s(request)):
-                answer = await answered
+            async with asyncio.timeout(response_timeout_s(request)):
+                response = await pending
         except TimeoutError:
-            raise NoAnswer("the daemon does not answer") from None
-        if answer.refused is not None:
-            raise answer.refused.as_error()
-        return answer.answer
+            raise NoResponse("the daemon is not responding") from None
+        if response.refused is not None:
+            raise response.refused.as_error()
+        return response.body
 
 
 class _LogHandler(logging.Handler):
-    """What the libraries report, as lines of the daemon's log."""
+    """Forwards log records of libraries to the daemon's log."""
 
     def __init__(self, channel: AsyncChannel[ToWorker]) -> None:
         super().__init__(logging.WARNING)
         self._channel = channel
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Send a line."""
         error = record.exc_info[1] if record.exc_info else None
         text = f"{record.getMessage().strip()}: {type(error).__name__}: {error}" if error else record.getMessage()
-        self._channel.send(Incident(text, kind=Mishap.LEFT_OUT))
+        self._channel.send(Incident(text, kind=IncidentKind.IGNORED))
 
 
-class Files(msgspec.Struct, frozen=True):
-    """What the files of a ``web`` block have, and what is wrong with them."""
+class WebFiles(msgspec.Struct, frozen=True):
+    """The contents of a ``web`` block's files, and their errors."""
 
     read_token: str = ""
     write_token: str = ""
@@ -131,8 +132,8 @@ class Files(msgspec.Struct, frozen=True):
     problems: tuple[str, ...] = ()
 
 
-def read_files(web: Web) -> Files:
-    """Read tokens and certificate. An unreadable token is replaced by a random one: an empty one would let everybody in."""
+def read_files(web: Web) -> WebFiles:
+    """Read the tokens and certificate. An unreadable token is replaced by a random one: an empty one would allow all clients."""
     problems: list[str] = []
 
     def token(path: str) -> str:
@@ -148,44 +149,44 @@ def read_files(web: Web) -> Files:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         try:
-            context.load_cert_chain(web.certificate, web.key or None, password="")  # else OpenSSL asks in the terminal
-            certificate = first_certificate(web.certificate, read_beginning(web.certificate, MAX_FILE) or b"")
+            context.load_cert_chain(web.certificate, web.key or None, password="")  # otherwise OpenSSL prompts for a passphrase
+            certificate = first_certificate(web.certificate, read_head(web.certificate, MAX_FILE) or b"")
         except OSError as error:  # an SSLError is an OSError; without a certificate every handshake fails
-            cause = _fault_of(web.certificate, web.key) or error.strerror or error
+            cause = _diagnose_certificate(web.certificate, web.key) or error.strerror or error
             problems.append(f"web: certificate {web.certificate}: {cause}")
-    return Files(token(web.read_token), token(web.write_token), context, certificate, tuple(problems))
+    return WebFiles(token(web.read_token), token(web.write_token), context, certificate, tuple(problems))
 
 
-def with_former_certificate(files: Files, web: Web, former: int) -> Files:
-    """Save a working certificate in the descriptor ``former``, which outlives this process; fall back to that for a broken one.
+def with_previous_certificate(files: WebFiles, web: Web, previous: int) -> WebFiles:
+    """Save a working certificate in the descriptor ``previous``, which survives this process, as a fallback for a broken one.
 
-    A failed renewal must not take down the metrics, by which the administrator would hear of it.
+    A failed renewal must not take down the metrics, which are how the administrator would find out about it.
     """
     try:
         if not web.certificate or files.certificate is not None:
-            content = b"\n".join(read_beginning(file, MAX_FILE) or b"" for file in (web.certificate, web.key) if file)
-            os.ftruncate(former, os.pwrite(former, content, 0))
+            content = b"\n".join(read_head(file, MAX_FILE) or b"" for file in (web.certificate, web.key) if file)
+            os.ftruncate(previous, os.pwrite(previous, content, 0))
             return files
-        kept = read_files(Web(certificate=f"/proc/self/fd/{former}"))
+        kept = read_files(Web(certificate=f"/proc/self/fd/{previous}"))
     finally:
-        os.close(former)
+        os.close(previous)
     if kept.certificate is None:
         return files
     certificate = replace(kept.certificate, name=web.certificate)
-    problems = (*files.problems, "the former certificate serves")
+    problems = (*files.problems, "the previous certificate stays in use")
     return replace(files, context=kept.context, certificate=certificate, problems=problems)
 
 
-def _fault_of(certificate: str, key: str) -> str:
-    """Return why OpenSSL cannot use these files, which its own errors do not say."""
+def _diagnose_certificate(certificate: str, key: str) -> str:
+    """Return why OpenSSL cannot use these files, which its own errors do not explain."""
     for file in filter(None, (certificate, key)):
-        content = read_beginning(file, MAX_FILE) or b""
-        if has_mark(content):
+        content = read_head(file, MAX_FILE) or b""
+        if starts_with_bom(content):
             return f"{file} has a byte-order mark: save it without one"
         if re.search(rb"^(-----BEGIN ENCRYPTED|Proc-Type: 4,ENCRYPTED)", content, re.MULTILINE):
-            return f"the key in {file} has a pass phrase: save it without one"
+            return f"the key in {file} is protected by a passphrase: save it without one"
     key = key or certificate  # one file may have both
     for file, marker, name in ((certificate, b"CERTIFICATE-----", "certificate"), (key, b"PRIVATE KEY-----", "key")):
-        if (text := read_beginning(file, MAX_FILE)) is not None and marker not in text:
-            return f"{file} has no {name} in PEM"
+        if (text := read_head(file, MAX_FILE)) is not None and marker not in text:
+            return f"{file} does not contain a {name} in PEM format"
     return ""

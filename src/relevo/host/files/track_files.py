@@ -1,4 +1,4 @@
-"""Files with a number (keepalived.conf(5), "track_file")."""
+"""Reads and initialises tracked files (keepalived.conf(5), "track_file")."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ import stat
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.watched_files import read_beginning
-from relevo.host.files.written_text import as_utf_8
+from relevo.host.files.decode_bom_and_newlines import as_utf_8
+from relevo.host.files.watched_files import read_head
 from relevo.model import TrackFile
 from relevo.strtol import strtol
 
 READ_LENGTH: Final = 127
-"""Bytes of a file that are read; keepalived reads as many."""
+"""Number of bytes read from a file, as in keepalived."""
 FILE_MODE: Final = 0o600
 
 
 def read_number(path: str) -> int:
     """Return the number at the beginning of a file, as strtol(3) with base 0 reads it; 0 if there is none."""
-    number = strtol(as_utf_8(read_beginning(path, READ_LENGTH) or b"").decode("latin-1"))  # any byte may follow the number
+    number = strtol(as_utf_8(read_head(path, READ_LENGTH) or b"").decode("latin-1"))  # any byte may follow the number
     return number[0] if number is not None else 0
 
 
-def write_first_number(file: TrackFile, *, starting: bool) -> None:
-    """Write ``init_value`` if the file does not exist, and with ``init_overwrite`` at the start of the daemon in any case.
+def write_initial_value(file: TrackFile, *, starting: bool) -> None:
+    """Write ``init_value`` if the file does not exist; with ``init_overwrite``, also overwrite it at daemon startup.
 
-    ``HostError`` if it cannot be written; a file that is no regular one, or a link, is left alone.
+    Raises ``HostError`` on failure. Symlinks and non-regular files are never written.
     """
     if file.init_value is None:
         return
@@ -40,7 +40,7 @@ def write_first_number(file: TrackFile, *, starting: bool) -> None:
         raise HostError(f"cannot write {file.path}: {getattr(error, 'strerror', None) or error}") from error
     try:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise HostError(f"{file.path} is not a file: the number is not written")
+            raise HostError(f"cannot write the initial value to {file.path}: not a regular file")
         os.ftruncate(descriptor, 0)
         os.write(descriptor, f"{file.init_value}\n".encode())
     except OSError as error:

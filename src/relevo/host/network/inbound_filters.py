@@ -1,7 +1,7 @@
-"""Tells whether this host may drop incoming packets, so that the eBPF plane must not bypass the kernel's filters.
+"""Detects whether this host may drop incoming packets, in which case the eBPF data plane must not bypass the kernel.
 
-Three things can drop them: a chain of nftables, a table of legacy iptables, and the reverse path filter. It is enough to know
-that one of them exists: no rule is evaluated.
+Three things can drop them: an nftables chain, a legacy iptables table, and the reverse path filter. Only their existence is
+checked: no rule is evaluated.
 """
 
 from __future__ import annotations
@@ -12,29 +12,29 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from relevo.host.network.iptables import Tables
-from relevo.host.network.netlink import NETFILTER, ROUTE, list_or_nothing
-from relevo.wire import nftables, policy_rules, routes
+from relevo.host.network.iptables import LegacyIptables
+from relevo.host.network.netlink import NETFILTER, ROUTE, dump_or_empty
+from relevo.wire import nftables, rtnetlink_routes, rtnetlink_rules
 
 STRICT, LOOSE = "1", "2"
-"""Values of ``rp_filter`` (RFC 3704). Strict needs a route back by the interface of arrival; loose needs any route back."""
+"""Values of ``rp_filter`` (RFC 3704). Strict needs a return route via the ingress interface; loose needs any return route."""
 _IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
 
 
-class Filters:
-    """Answers ``present`` repeatedly, and caches what it has found among chains and routes, which may be thousands.
+class InboundFilters:
+    """Evaluates ``present`` repeatedly, and caches the results for chains and routes, of which there may be thousands.
 
-    The owner must set ``chains_changed``, or call ``forget_routes``, when the kernel tells of a change.
+    The owner must set ``chains_changed``, or call ``invalidate_routes``, when the kernel reports a change.
     """
 
     def __init__(self) -> None:
         self.chains_changed = True
         self._has_chains = False  # valid unless ``chains_changed``
         self._routes_changed = True
-        self._has_refusing_routes = False  # valid unless ``_routes_changed``
-        self._iptables = Tables()
+        self._has_reject_routes = False  # valid unless ``_routes_changed``
+        self._iptables = LegacyIptables()
 
-    def forget_routes(self) -> None:
+    def invalidate_routes(self) -> None:
         """Note that routes or policy rules have changed."""
         self._routes_changed = True
 
@@ -45,25 +45,24 @@ class Filters:
     def _nftables_may_drop(self) -> bool:
         if self.chains_changed:
             self.chains_changed = False  # before the listing, so that a change during it is not lost
-            hooks = set(nftables.hooks_in_use(list_or_nothing(NETFILTER, nftables.list_chains)))
+            hooks = set(nftables.hooks_in_use(dump_or_empty(NETFILTER, nftables.list_chains)))
             self._has_chains = bool(hooks & {nftables.PREROUTING, nftables.INPUT})
         return self._has_chains
 
     def _rp_filter_may_drop(self) -> bool:
-        """A loose filter, which is systemd's default, counts only if the way back to some sender is refused."""
+        """Loose mode, systemd's default, drops packets only if there is a reject route for some source."""
         modes = _rp_filter_modes()
         if LOOSE in modes and self._routes_changed:
             self._routes_changed = False
-            self._has_refusing_routes = _any_route_refuses()
-        return STRICT in modes or (LOOSE in modes and self._has_refusing_routes)
+            self._has_reject_routes = _any_reject_route()
+        return STRICT in modes or (LOOSE in modes and self._has_reject_routes)
 
     def close(self) -> None:
-        """Close the lists of iptables."""
         self._iptables.close()
 
 
 def _rp_filter_modes() -> set[str]:
-    """Return the modes in force: at each interface, the larger of its own value and that of ``all`` (ip-sysctl.rst)."""
+    """Return the effective modes: per interface, the larger of its own value and that of ``all`` (ip-sysctl.rst)."""
     values = {}
     for file in _IPV4_SETTINGS.glob("*/rp_filter"):
         with contextlib.suppress(OSError):  # the interface has just gone
@@ -72,8 +71,8 @@ def _rp_filter_modes() -> set[str]:
     return {max(value, general) for name, value in values.items() if name not in ("all", "default", "lo")}
 
 
-def _any_route_refuses() -> bool:
+def _any_reject_route() -> bool:
     """Whether any IPv4 route or policy rule is ``blackhole``, ``unreachable`` or ``prohibit``."""
-    requests: list[Callable[[int], bytes]] = [partial(policy_rules.list_rules, ipv6=False)]
-    requests += [partial(routes.list_refusing_routes, kind=kind) for kind in routes.REFUSING]
-    return any(routes.refuses(answer) for request in requests for answer in list_or_nothing(ROUTE, request))
+    requests: list[Callable[[int], bytes]] = [partial(rtnetlink_rules.list_rules, ipv6=False)]
+    requests += [partial(rtnetlink_routes.list_reject_routes, kind=kind) for kind in rtnetlink_routes.REJECT_TYPES]
+    return any(rtnetlink_routes.is_reject_type(reply) for request in requests for reply in dump_or_empty(ROUTE, request))

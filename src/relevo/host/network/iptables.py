@@ -1,9 +1,9 @@
-"""Reads the tables of ``iptables-legacy``, of which nftables knows nothing: which exist, and which hooks have rules.
+"""Reads the tables of ``iptables-legacy``, which nftables does not list: which exist, and which hooks have rules.
 
-The kernel hands a table out by getsockopt(2), in two steps (linux/netfilter_ipv4/ip_tables.h):
+The kernel returns a table through getsockopt(2), in two steps (linux/netfilter_ipv4/ip_tables.h):
 
     IPT_SO_GET_INFO       its size, and for each hook the offsets of its first rule and of the policy that ends its rules
-    IPT_SO_GET_ENTRIES    all rules, end to end; each says how long it is
+    IPT_SO_GET_ENTRIES    all rules, concatenated; each contains its own length
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ class _Info(Structure):
     ]
 
     def rules_at(self, hook: int) -> range:
-        """Return the offsets that the rules of a hook take, without its policy."""
+        """Return the offset range of the rules of a hook, excluding its policy."""
         return range(self.hook_entry[hook], self.underflow[hook]) if self.valid_hooks & (1 << hook) else range(0)
 
 
 class _GetEntries(Structure):
-    """``struct ipt_get_entries``; the kernel writes the rules behind it."""
+    """``struct ipt_get_entries``; the kernel writes the rules after it."""
 
     _fields_ = [("name", c_char * 32), ("size", c_uint32), ("entrytable", c_uint64 * 0)]
 
@@ -69,60 +69,58 @@ def _rule_structure(address_bytes: int, flag_bytes: int) -> type[Structure]:
 _RULES: Final = {"ip": _rule_structure(address_bytes=4, flag_bytes=1), "ip6": _rule_structure(address_bytes=16, flag_bytes=2)}
 
 
-class Tables:
-    """The tables of this network namespace. Only root may open their list, so it is opened at once and kept."""
+class LegacyIptables:
+    """The tables of this network namespace. Only root can open the list of tables, so it is opened early and kept open."""
 
     def __init__(self) -> None:
         self._lists: dict[str, int] = {}
         for family in _FAMILIES:
-            with contextlib.suppress(OSError):  # no such tables yet, or no right
-                # Of this thread, which may be in another network namespace than the process (/proc/self/net).
+            with contextlib.suppress(OSError):  # no such tables yet, or no permission
+                # thread-self, because this thread may be in another network namespace than the process (/proc/self/net).
                 self._lists[family] = os.open(f"/proc/thread-self/net/{family}_tables_names", os.O_RDONLY | os.O_CLOEXEC)
 
     def present(self) -> bool:
-        """Return whether there are any tables now."""
         return any(map(self._has_tables, _FAMILIES))
 
     def _has_tables(self, family: str) -> bool:
         if family in self._lists:
             return bool(self._names(family))
-        # Without the list, a loaded module is the best hint, though another namespace may be its user.
+        # Without the list, a loaded module is the best indication, although another namespace may be using it.
         return any(Path(f"/sys/module/{family}table_{table}").exists() for table in _TABLES)
 
     def hooks_in_use(self, table: str) -> set[int]:
-        """Return the hooks at which a table has rules."""
         infos = [_info(family, table) for family in self._families_with(table)]
         return {hook for info in infos for hook in range(_HOOKS) if info.rules_at(hook)}
 
     def sources(self, table: str, hook: int) -> list[Source | None]:
-        """Return the senders that each rule at a hook is limited to; ``None`` where they cannot be told."""
+        """Return the source network that each rule at a hook matches; ``None`` where it cannot be determined."""
         return [source for family in self._families_with(table) for source in _sources(family, table, hook)]
 
     def _families_with(self, table: str) -> list[str]:
-        """Return the families that list a table. The others must not be asked for it: the kernel would create it."""
+        """Return the families that have a table. Querying any other family for it would make the kernel create the table."""
         return [family for family in self._lists if table in self._names(family)]
 
     def _names(self, family: str) -> list[str]:
-        return os.pread(self._lists[family], 256, 0).decode().split()  # from the beginning: the kernel makes the list anew
+        # Reading from offset 0 makes the kernel regenerate the list.
+        return os.pread(self._lists[family], 256, 0).decode().split()
 
     def close(self) -> None:
-        """Close the lists."""
         while self._lists:
             os.close(self._lists.popitem()[1])
 
 
-def _ask(family: str, option: int, request: bytes, room: int = 0) -> bytes:
-    """Return the request as the kernel has filled it in, with ``room`` more bytes; nothing if the kernel refuses."""
+def _getsockopt(family: str, option: int, request: bytes, extra_bytes: int = 0) -> bytes:
+    """Return the request as filled in by the kernel, followed by ``extra_bytes`` of reply; empty if the call fails."""
     domain, level = _FAMILIES[family]
-    answer = create_string_buffer(request, len(request) + room)
+    reply = create_string_buffer(request, len(request) + extra_bytes)
     with socket.socket(domain, socket.SOCK_DGRAM) as sock:  # Python's own getsockopt cannot pass a request in
-        failed = CDLL(None).getsockopt(sock.fileno(), level, option, answer, byref(c_uint32(len(answer))))
-    return b"" if failed else answer.raw
+        failed = CDLL(None).getsockopt(sock.fileno(), level, option, reply, byref(c_uint32(len(reply))))
+    return b"" if failed else reply.raw
 
 
 def _info(family: str, table: str) -> _Info:
-    answer = _ask(family, _GET_INFO, bytes(_Info(name=table.encode())))
-    return _Info.from_buffer_copy(answer) if answer else _Info()
+    reply = _getsockopt(family, _GET_INFO, bytes(_Info(name=table.encode())))
+    return _Info.from_buffer_copy(reply) if reply else _Info()
 
 
 def _sources(family: str, table: str, hook: int) -> Iterator[Source | None]:
@@ -130,12 +128,12 @@ def _sources(family: str, table: str, hook: int) -> Iterator[Source | None]:
     offsets = info.rules_at(hook)
     if not offsets:
         return
-    answer = _ask(family, _GET_ENTRIES, bytes(_GetEntries(name=info.name, size=info.size)), room=info.size)
-    if not answer:  # the table has changed meanwhile
+    reply = _getsockopt(family, _GET_ENTRIES, bytes(_GetEntries(name=info.name, size=info.size)), extra_bytes=info.size)
+    if not reply:  # the table has changed meanwhile
         yield None
         return
     offset = offsets.start
     while offset in offsets:
-        rule = _RULES[family].from_buffer_copy(answer, sizeof(_GetEntries) + offset)
+        rule = _RULES[family].from_buffer_copy(reply, sizeof(_GetEntries) + offset)
         yield None if rule.invflags & _INVERTED_SOURCE else Source(bytes(rule.src), bytes(rule.smsk))
         offset += rule.next_offset

@@ -1,6 +1,6 @@
-"""A netlink socket: one request at a time, with all messages up to the end of its answer (netlink(7)).
+"""A netlink socket: one request at a time, returning all messages of its reply (netlink(7)).
 
-A listing and a change look like this:
+A dump and a change look like this:
 
     → RTM_GETADDR, number 7, DUMP      → RTM_NEWADDR, number 8, ACK
     ← RTM_NEWADDR, number 7            ← NLMSG_ERROR, number 8, errno 0: done
@@ -27,31 +27,30 @@ NETFILTER: Final = 12
 GENERIC: Final = 16
 _SOL_NETLINK: Final = 270
 _GET_STRICT_CHECK: Final = 12
-"""The kernel filters what it lists by the fields of the request (Linux 4.20)."""
+"""Makes the kernel filter dumps by the fields of the request (Linux 4.20)."""
 _CAP_ACK: Final = 10
 """Acknowledgements repeat only the header of the request, so that the errors of a batch stay small."""
 TIMEOUT_S: Final = 10.0
-"""The kernel answers within the system call; the limit is for a broken one."""
-_RECEIVE: Final = 1 << 18
-"""Bytes of one receive. The kernel fills datagrams with as many messages as fit, and what this has no room for is lost."""
-_LISTINGS: Final = 10
-"""Attempts at a listing that changes while it is read. Each blocks the caller for milliseconds."""
+"""The kernel replies within the system call; the timeout only guards against kernel bugs."""
+_RECEIVE_BYTES: Final = 1 << 18
+"""Receive size in bytes. The kernel packs as many messages as fit into a datagram, and any excess is lost."""
+_MAX_DUMP_ATTEMPTS: Final = 10
+"""Maximum attempts for a dump that is interrupted by changes. Each blocks the caller for milliseconds."""
 
 P = ParamSpec("P")
 
 
 class NetlinkError(OSError):
-    """The kernel's answer was an error number."""
+    """The kernel replied with an error number."""
 
     def __init__(self, number: int) -> None:
         super().__init__(number, os.strerror(number))
 
 
 def describe(error: Exception) -> str:
-    """Return the reason for a failed request, for a message to the operator."""
     if not isinstance(error, NetlinkError):
         return str(error)
-    return f"{error.strerror}{' (this needs CAP_NET_ADMIN)' if error.errno == errno.EPERM else ''}"
+    return f"{error.strerror}{' (CAP_NET_ADMIN is required)' if error.errno == errno.EPERM else ''}"
 
 
 class NetlinkSocket:
@@ -65,77 +64,76 @@ class NetlinkSocket:
         self._socket.settimeout(TIMEOUT_S)
 
     def filter_dumps(self) -> None:
-        """Have the kernel list only what requests ask for; one that cannot sends everything."""
+        """Enable kernel-side filtering of dumps. Older kernels still return everything."""
         with contextlib.suppress(OSError):
             self._socket.setsockopt(_SOL_NETLINK, _GET_STRICT_CHECK, 1)
 
     def next_sequence(self) -> int:
-        """Return the sequence number of the next request."""
         self._sequence += 1
         return self._sequence
 
-    def set_limit(self, limit_s: float) -> None:
-        """Set the time limit of an answer."""
-        self._socket.settimeout(limit_s)
+    def set_timeout(self, timeout_s: float) -> None:
+        self._socket.settimeout(timeout_s)
 
     def send(self, data: bytes) -> None:
         """Send one or more encoded requests."""
         self._socket.sendto(data, (0, 0))
 
-    def ask(self, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
-        """``converse`` with the request that ``encode`` makes of the next sequence number and these arguments."""
+    def request(self, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
+        """Call ``exchange`` with the request that ``encode`` builds from the next sequence number and these arguments."""
         sequence = self.next_sequence()
-        return self.converse(encode(sequence, *args, **kwargs), sequence)
+        return self.exchange(encode(sequence, *args, **kwargs), sequence)
 
-    def converse(self, request: bytes, sequence: int) -> list[Message]:
-        """Send a request; return its answers. ``NetlinkError`` if the acknowledgement, or the end of a dump, is an error.
+    def exchange(self, request: bytes, sequence: int) -> list[Message]:
+        """Send a request and return its replies. Raises ``NetlinkError`` if the acknowledgement or end of dump is an error.
 
-        A dump during which something changed may lack entries that were there all the time, so it is asked for again.
+        An interrupted dump may omit entries that existed throughout, so it is repeated.
         """
-        for _ in range(_LISTINGS):
-            answers = self._converse(request, sequence)
-            if not any(answer.flags & netlink.INTERRUPTED for answer in answers):
-                return [answer for answer in answers if answer.type >= netlink.LEAST_FAMILY]
+        for _ in range(_MAX_DUMP_ATTEMPTS):
+            replies = self._exchange_once(request, sequence)
+            if not any(reply.flags & netlink.INTERRUPTED for reply in replies):
+                return [reply for reply in replies if reply.type >= netlink.MIN_FAMILY_TYPE]
         raise NetlinkError(errno.EAGAIN)
 
-    def _converse(self, request: bytes, sequence: int) -> list[Message]:
+    def _exchange_once(self, request: bytes, sequence: int) -> list[Message]:
         self.send(request)
-        *answers, last = self.until(
+        *replies, last = self.receive_until(
             lambda message: message.sequence == sequence and message.type in (netlink.ERROR, netlink.DONE)
         )
         number = netlink.error_number(last)
         if number:
             raise NetlinkError(number)
-        # Before them there may be the answers to a request that was given up when its time was over.
-        return [message for message in (*answers, last) if message.sequence == sequence]
+        # Discard late replies to an earlier request that timed out.
+        return [message for message in (*replies, last) if message.sequence == sequence]
 
-    def until(self, ends: Callable[[Message], bool]) -> list[Message]:
-        """Return messages up to the one for which ``ends`` is true. Only the kernel's messages count."""
+    def receive_until(self, is_last: Callable[[Message], bool]) -> list[Message]:
+        """Return messages up to the one for which ``is_last`` is true. Messages that are not from the kernel are ignored."""
         received: list[Message] = []
         while True:
-            data, (port, _) = self._socket.recvfrom(_RECEIVE)
+            data, (port, _) = self._socket.recvfrom(_RECEIVE_BYTES)
             if port != 0:
                 continue  # processes with CAP_NET_ADMIN may send here too; the kernel's port is 0
             for message in netlink.messages(data):
                 received.append(message)
-                if ends(message):
+                if is_last(message):
                     return received
 
     def close(self) -> None:
-        """Close the socket."""
         self._socket.close()
 
 
-def ask_once(protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs) -> list[Message]:
-    """``NetlinkSocket.ask`` on a socket of its own."""
+def request_once(
+    protocol: int, encode: Callable[Concatenate[int, P], bytes], /, *args: P.args, **kwargs: P.kwargs
+) -> list[Message]:
+    """Call ``NetlinkSocket.request`` on a temporary socket."""
     with contextlib.closing(NetlinkSocket(protocol)) as sock:
-        return sock.ask(encode, *args, **kwargs)
+        return sock.request(encode, *args, **kwargs)
 
 
-def list_or_nothing(protocol: int, encode: Callable[[int], bytes]) -> list[Message]:
-    """Return a listing; it is empty if the kernel lacks the subsystem, or this process may not ask."""
+def dump_or_empty(protocol: int, encode: Callable[[int], bytes]) -> list[Message]:
+    """Return a dump; it is empty if the kernel does not have the subsystem, or permission is denied."""
     try:
-        return ask_once(protocol, encode)
+        return request_once(protocol, encode)
     except OSError:
         return []
 
@@ -145,4 +143,4 @@ def route_socket() -> NetlinkSocket:
     try:
         return NetlinkSocket(ROUTE)
     except OSError as error:
-        raise HostError(f"no netlink socket: {error.strerror}") from error
+        raise HostError(f"cannot open a netlink socket: {error.strerror}") from error

@@ -9,31 +9,31 @@ from collections.abc import Callable
 from relevo.errors import HostError
 from relevo.host.network.netlink import NetlinkError, describe, route_socket
 from relevo.model.routes import Route, Rule
-from relevo.node.director.effects import AddRoute, RemoveRoute
-from relevo.node.director.routes import is_same
-from relevo.wire import policy_rules, routes
+from relevo.node.vrrp.effects import AddRoute, RemoveRoute
+from relevo.node.vrrp.reconcile_routes import is_same
+from relevo.wire import rtnetlink_routes, rtnetlink_rules
 from relevo.wire.netlink import Malformed, Message
 
-_GONE = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
+_NOT_FOUND_ERRORS = (errno.ESRCH, errno.ENOENT, errno.ENODEV, errno.EAFNOSUPPORT)
 """No such route, no such rule, no such interface, no IPv6."""
 
 
 class RouteTable:
-    """The kernel's routes and rules, in the network namespace of the socket's creation. Failures are a ``HostError``."""
+    """The routes and rules of the network namespace in which this object was created. Failures raise ``HostError``."""
 
     def __init__(self) -> None:
         self._socket = route_socket()
         self._socket.filter_dumps()
 
     def listed(self) -> tuple[tuple[Route, ...], tuple[Rule, ...]]:
-        """Return the routes and rules that this program has set."""
+        """Return the routes and rules that Relevo has installed."""
         names = dict(socket.if_nameindex())
         own_routes: list[Route] = []
         own_rules: list[Rule] = []
         try:
             for ipv6 in (False, True):
-                own_routes += routes.decode_routes(self._list(routes.list_routes, ipv6=ipv6), names)
-                own_rules += policy_rules.decode_rules(self._list(policy_rules.list_rules, ipv6=ipv6))
+                own_routes += rtnetlink_routes.decode_routes(self._list(rtnetlink_routes.list_routes, ipv6=ipv6), names)
+                own_rules += rtnetlink_rules.decode_rules(self._list(rtnetlink_rules.list_rules, ipv6=ipv6))
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list routes: {error}") from error
         # Drop duplicates: a kernel without IPv6 may answer the request for IPv6 with the entries of IPv4.
@@ -41,14 +41,14 @@ class RouteTable:
 
     def _list(self, encode: Callable[..., bytes], *, ipv6: bool) -> list[Message]:
         try:
-            return self._socket.ask(encode, ipv6=ipv6)
+            return self._socket.request(encode, ipv6=ipv6)
         except NetlinkError as error:
             if ipv6 and error.errno in (errno.EAFNOSUPPORT, errno.EOPNOTSUPP):
                 return []  # this kernel has no IPv6
             raise
 
     def execute(self, operation: AddRoute | RemoveRoute) -> None:
-        """Add or remove a route or rule. Adding one that exists, or removing one that does not, is no error."""
+        """Add or remove a route or rule. Adding one that exists, or removing one that does not, is not an error."""
         if isinstance(operation, AddRoute):
             self._add(operation.entry)
         else:
@@ -57,29 +57,29 @@ class RouteTable:
     def _add(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.ask(policy_rules.add_rule, entry)
+                self._socket.request(rtnetlink_rules.add_rule, entry)
             else:
-                self._socket.ask(routes.add_route, entry, _interface_indices())
-        except routes.UnknownInterface as error:
-            raise _failure("add", entry, f"there is no interface {error}") from error
+                self._socket.request(rtnetlink_routes.add_route, entry, _interface_indices())
+        except rtnetlink_routes.UnknownInterface as error:
+            raise _failure("add", entry, f"interface {error} does not exist") from error
         except OSError as error:
             if error.errno != errno.EEXIST:
                 raise _failure("add", entry, describe(error)) from error
-            # IPv6 also answers EEXIST for a route with the same destination and metric, but another gateway.
+            # IPv6 also returns EEXIST for a route with the same destination and metric, but another gateway.
             if isinstance(entry, Route) and entry.is_ipv6 and not self._has(entry):
-                reason = "another one to this destination has the same metric: write another metric"
+                reason = "another route to this destination has the same metric: use a different metric"
                 raise _failure("add", entry, reason) from error
 
     def _remove(self, entry: Route | Rule) -> None:
         try:
             if isinstance(entry, Rule):
-                self._socket.ask(policy_rules.delete_rule, entry)
+                self._socket.request(rtnetlink_rules.delete_rule, entry)
             else:
-                self._socket.ask(routes.delete_route, entry, _interface_indices())
-        except routes.UnknownInterface:
+                self._socket.request(rtnetlink_routes.delete_route, entry, _interface_indices())
+        except rtnetlink_routes.UnknownInterface:
             pass  # the kernel has removed the route together with its interface
         except OSError as error:
-            if error.errno not in _GONE:
+            if error.errno not in _NOT_FOUND_ERRORS:
                 raise _failure("remove", entry, describe(error)) from error
 
     def _has(self, route: Route) -> bool:
@@ -87,7 +87,6 @@ class RouteTable:
         return any(is_same(route, own) for own in own_routes)
 
     def close(self) -> None:
-        """Close the netlink socket."""
         self._socket.close()
 
 

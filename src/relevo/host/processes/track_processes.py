@@ -1,6 +1,6 @@
-"""Counts processes by name (keepalived.conf(5), "vrrp_track_process"), by the events of the kernel's process connector.
+"""Counts processes by name (keepalived.conf(5), "vrrp_track_process"), using events from the kernel's process connector.
 
-Where the kernel has no connector, as in a network or PID namespace of one's own, ``sweep`` counts by reading /proc.
+Without the connector, for example in a separate network or PID namespace, ``sweep`` counts by reading /proc.
 """
 
 from __future__ import annotations
@@ -20,18 +20,17 @@ SOL_NETLINK: Final = 270
 NETLINK_ADD_MEMBERSHIP: Final = 1
 NETLINK_DROP_MEMBERSHIP: Final = 2
 INITIAL_PID_NAMESPACE: Final = "pid:[4026531836]"
-"""The first one of a kernel (PROC_PID_INIT_INO). The connector's numbers are those of processes there."""
+"""The kernel's initial PID namespace (PROC_PID_INIT_INO). The connector reports PIDs of this namespace."""
 BUFFER: Final = 1 << 20
-"""Receive buffer in bytes: some thousand events. When it overflows, all processes are counted anew."""
-MAX_COMMAND: Final = 4096
-"""Bytes of a command line that are read."""
+"""Receive buffer in bytes, enough for a few thousand events. After an overflow, all processes are recounted."""
+MAX_CMDLINE_BYTES: Final = 4096
 
 
 def connector() -> socket.socket | None:
-    """Return a socket to the process connector, which hears nothing yet; ``None`` where there is no connector.
+    """Return an unsubscribed process connector socket; ``None`` if the connector is unavailable.
 
-    The kernel sends events in the initial network namespace alone: a daemon that enters another one opens this before.
-    In a container the kernel refuses in silence, but events that a program outside asked for arrive, with PIDs from outside.
+    The kernel sends events only in the initial network namespace, so the daemon opens this before entering another one. In a
+    container the subscription fails silently, but events requested by a program on the host still arrive, with the host's PIDs.
     """
     if _pid_namespace() != INITIAL_PID_NAMESPACE:
         return None
@@ -42,26 +41,25 @@ def connector() -> socket.socket | None:
 
 
 class ProcessWatcher:
-    """Knows which processes belong to each of the declared kinds. ``opened`` is a ``connector`` that was opened before."""
+    """Tracks the processes that match each ``vrrp_track_process``. ``opened`` is a ``connector`` socket opened earlier."""
 
     def __init__(self, opened: socket.socket | None = None) -> None:
         self._opened = opened
-        self._kinds: tuple[TrackProcess, ...] = ()
-        self._names: dict[int, frozenset[str]] = {}  # by process: the names of the kinds that it is of, if of any
+        self._trackers: tuple[TrackProcess, ...] = ()
+        self._names: dict[int, frozenset[str]] = {}  # names of the matching trackers, by PID
         self._socket: socket.socket | None = None
-        self._connected = False
+        self._has_received_event = False
 
     @property
-    def by_events(self) -> bool:
-        """Whether the kernel reports events."""
-        return self._connected
+    def uses_events(self) -> bool:
+        return self._has_received_event
 
     def fileno(self) -> int | None:
-        """Return the descriptor that is readable when ``read_events`` has something to do; ``None`` if there is none."""
+        """Return the descriptor that is readable when events are pending; ``None`` without a connector."""
         return self._socket.fileno() if self._socket is not None else None
 
     def open(self) -> None:
-        """Ask the kernel for events; without them ``sweep`` has to be called every second."""
+        """Subscribe to process events. Without them, ``sweep`` must be called every second."""
         sock = connector() if self._opened is None else self._opened.dup()  # a copy: a later watcher needs it again
         if sock is None:
             return
@@ -76,35 +74,33 @@ class ProcessWatcher:
         self._socket = sock
 
     def close(self) -> None:
-        """Hear nothing more."""
         if self._socket is not None:  # closing a copy would leave the subscription in force
             with contextlib.suppress(OSError):
                 self._socket.setsockopt(SOL_NETLINK, NETLINK_DROP_MEMBERSHIP, proc_connector.CN_IDX_PROC)
             self._socket.close()
-            self._socket, self._connected = None, False
+            self._socket, self._has_received_event = None, False
 
-    def watch(self, kinds: Iterable[TrackProcess]) -> None:
-        """Count these kinds from now on."""
-        self._kinds = tuple(kinds)
+    def watch(self, trackers: Iterable[TrackProcess]) -> None:
+        """Replace the trackers and recount."""
+        self._trackers = tuple(trackers)
         self.sweep()
 
     def counts(self) -> dict[str, int]:
-        """Return the number of processes of each kind."""
-        counts = {kind.name: 0 for kind in self._kinds}
+        """Return the number of matching processes for each tracker."""
+        counts = {tracker.name: 0 for tracker in self._trackers}
         for names in self._names.values():
             for name in names:
                 counts[name] += 1
         return counts
 
     def sweep(self) -> None:
-        """Look at every process."""
+        """Scan all processes in /proc."""
         self._names = {}
         for entry in os.listdir("/proc"):
             if entry.isdecimal():
-                self._look(int(entry))
+                self._inspect(int(entry))
 
     def read_events(self) -> None:
-        """Process the waiting events."""
         assert self._socket is not None
         while True:
             try:
@@ -115,21 +111,23 @@ class ProcessWatcher:
                 self.sweep()
                 continue
             for event in proc_connector.decode_events(data):
-                self._take(event)
+                self._handle_event(event)
 
-    def _take(self, event: proc_connector.ProcessEvent) -> None:
-        self._connected = True  # only an event proves it: where the kernel does not listen, it refuses in silence
+    def _handle_event(self, event: proc_connector.ProcessEvent) -> None:
+        self._has_received_event = True  # only an event confirms the subscription, which can fail silently
         match event.kind:
             case Kind.FORK:
                 if event.parent in self._names:  # until it executes something, a child has the name and arguments of its parent
                     self._names[event.pid] = self._names[event.parent]
             case Kind.EXEC | Kind.COMM:
-                self._look(event.pid)
+                self._inspect(event.pid)
             case Kind.EXIT:
                 self._names.pop(event.pid, None)
 
-    def _look(self, pid: int) -> None:
-        names = frozenset(kind.name for kind in self._kinds if _matches(kind, pid)) if self._alive(pid) else frozenset()
+    def _inspect(self, pid: int) -> None:
+        names = (
+            frozenset(tracker.name for tracker in self._trackers if _matches(tracker, pid)) if self._alive(pid) else frozenset()
+        )
         if names:
             self._names[pid] = names
         else:
@@ -137,8 +135,8 @@ class ProcessWatcher:
 
     @staticmethod
     def _alive(pid: int) -> bool:
-        """Whether a process is there and no zombie."""
-        state = _read(pid, "stat").rpartition(b")")[2].split()[:1]  # the name before it may have blanks, and ")"
+        """Whether a process exists and is not a zombie."""
+        state = _read(pid, "stat").rpartition(b")")[2].split()[:1]  # the process name may contain spaces and ")"
         return bool(state) and state != [b"Z"]
 
 
@@ -152,23 +150,23 @@ def _pid_namespace() -> str:
 def _read(pid: int, name: str) -> bytes:
     try:
         with open(f"/proc/{pid}/{name}", "rb") as file:
-            return file.read(MAX_COMMAND)
+            return file.read(MAX_CMDLINE_BYTES)
     except OSError:  # any process may end at any moment
         return b""
 
 
-def _matches(kind: TrackProcess, pid: int) -> bool:
-    if not kind.full_command:
-        return _read(pid, "comm").rstrip(b"\n") == os.fsencode(kind.process)
+def _matches(tracker: TrackProcess, pid: int) -> bool:
+    if not tracker.full_command:
+        return _read(pid, "comm").rstrip(b"\n") == os.fsencode(tracker.process)
     command = _read(pid, "cmdline")
     name, _, rest = command.partition(b"\0")
-    return bool(command) and name == os.fsencode(kind.process) and parameters_match(kind, rest)
+    return bool(command) and name == os.fsencode(tracker.process) and parameters_match(tracker, rest)
 
 
-def parameters_match(kind: TrackProcess, rest: bytes) -> bool:
-    """Whether the parameters of a process, each with a NUL byte behind it, are those of ``kind``."""
-    declared = b"".join(os.fsencode(parameter) + b"\0" for parameter in kind.parameters)
-    match kind.match:
+def parameters_match(tracker: TrackProcess, rest: bytes) -> bool:
+    """Whether the NUL-terminated arguments of a process match those of ``tracker``."""
+    declared = b"".join(os.fsencode(parameter) + b"\0" for parameter in tracker.parameters)
+    match tracker.match:
         case ParameterMatch.ANY:
             return True
         case ParameterMatch.EXACT:
@@ -176,4 +174,4 @@ def parameters_match(kind: TrackProcess, rest: bytes) -> bool:
         case ParameterMatch.PARTIAL:
             return rest.startswith(declared)
         case ParameterMatch.INITIAL:
-            return rest.startswith(declared[:-1])  # without the NUL: the last parameter may go on
+            return rest.startswith(declared[:-1])  # without the NUL: the last argument is matched as a prefix

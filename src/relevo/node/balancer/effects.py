@@ -1,35 +1,35 @@
-"""Effects of a balancer. Those that say what has happened are the messages by which other processes hear of it."""
+"""Effects of a balancer. Those that report an event are also the messages that are sent to other processes."""
 
 from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.events import QuorumChanged, ServerChanged
-from relevo.machines.said import Said
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.fsm.reporting import Reportable
 from relevo.model import Check
-from relevo.node.balancer.bgp import Drained, RouteChanged
-from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.cluster import SendHello
-from relevo.node.balancer.shields import ShieldChanged
-from relevo.node.director.effects import DirectorChanged
-from relevo.node.director.observation import PlaneReady
+from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.hello_exchange import SendHello
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
+from relevo.node.vrrp.effects import PeerChanged
+from relevo.node.vrrp.inputs import PlaneReady
 
 
 class StartProbe(msgspec.Struct, frozen=True):
-    """Run ``check``; the answer is ``ProbeFinished`` with its ``key``."""
+    """Run ``check``; the worker responds with ``ProbeFinished`` and the same ``key``."""
 
     key: CheckKey
     check: Check
 
 
-class AbandonProbe(msgspec.Struct, frozen=True):
+class CancelProbe(msgspec.Struct, frozen=True):
     """Cancel this probe; its result is not needed."""
 
     key: CheckKey
 
 
-class MatchTable(msgspec.Struct, frozen=True):
-    """The plane's table may differ from the desired one: compare them now. The answer is ``TableMatched`` or ``PlaneFailed``."""
+class ReconcileTable(msgspec.Struct, frozen=True):
+    """Reconcile the data plane's table now. The worker responds with ``TableReconciled`` or ``PlaneFailed``."""
 
 
 class ServerFound(msgspec.Struct, frozen=True, tag=True):
@@ -40,17 +40,17 @@ class ServerFound(msgspec.Struct, frozen=True, tag=True):
 
 
 class ServiceFound(msgspec.Struct, frozen=True, tag=True):
-    """A virtual server that a VRRP instance tracks since now, and whether it has its quorum."""
+    """The initial quorum state of a virtual server that a VRRP instance has started to track."""
 
     service: str
     up: bool
 
 
 Effect = (
-    Said
+    Reportable
     | StartProbe
-    | AbandonProbe
-    | MatchTable
+    | CancelProbe
+    | ReconcileTable
     | ServerChanged
     | ServerFound
     | QuorumChanged
@@ -59,6 +59,6 @@ Effect = (
     | RouteChanged
     | Drained
     | SendHello
-    | DirectorChanged
+    | PeerChanged
     | ShieldChanged
 )

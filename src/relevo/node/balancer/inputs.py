@@ -1,60 +1,60 @@
-"""What a balancer hears: results of checks, the table of the data plane, other directors, and what people want of it.
+"""Inputs of a balancer: check results, the data plane's table, messages from peers, and operator commands.
 
-Those that come from other processes are the messages themselves.
+Inputs that come from other processes are the inter-process messages themselves.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from relevo.machines.check import Result
-from relevo.model import Configuration, ServerOrder
+from relevo.fsm.check import Result
+from relevo.model import Configuration, ServerOverride
 from relevo.model.bgp import BgpRoute
-from relevo.model.table import Operation, ServiceState
-from relevo.node.balancer.checks import CheckKey
-from relevo.node.balancer.cluster import Parting, Standing
-from relevo.node.director.effects import LocalAddresses
-from relevo.node.director.observation import Observation
+from relevo.model.service_table import Operation, ServiceState
+from relevo.node.balancer.hello_exchange import NodeHealth, StepDownReasons
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.node.vrrp.inputs import Observation
 from relevo.wire.hello import Hello
 
 
-class UseConfiguration(msgspec.Struct, frozen=True, tag=True):
-    """Use this configuration: a new one, or the present one with other discovered servers."""
+class UseConfiguration(msgspec.Struct, frozen=True, tag="UseConfiguration"):
+    """Apply this configuration: a new one, or the current one with different discovered servers."""
 
     configuration: Configuration
 
 
-class Masters(msgspec.Struct, frozen=True, tag=True):
+class MasterInstances(msgspec.Struct, frozen=True, tag="Masters"):
     """The VRRP instances that are master on this node now."""
 
     instances: frozenset[str]
 
 
-class Orders(msgspec.Struct, frozen=True, tag=True):
-    """What an administrator says of servers now: all of it."""
+class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
+    """The complete set of current server overrides."""
 
-    orders: tuple[ServerOrder, ...] = ()
+    orders: tuple[ServerOverride, ...] = ()
 
 
-class Recalled(msgspec.Struct, frozen=True):
-    """What the former balancer of this daemon knew: its ``Services.results``, and the services that had their quorum."""
+class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
+    """State from this daemon's previous balancer process: its ``Services.results``, and the services that had quorum."""
 
     results: tuple[tuple[CheckKey, Result], ...]
     with_quorum: frozenset[str]
 
 
-class ProbeFinished(msgspec.Struct, frozen=True):
-    """The probe that ``StartProbe`` asked for has a result."""
+class ProbeFinished(msgspec.Struct, frozen=True, tag="ProbeFinished"):
+    """The result of a probe that ``StartProbe`` requested."""
 
     key: CheckKey
     result: Result
 
 
-class TableMatched(msgspec.Struct, frozen=True):
-    """The plane has taken ``operations`` but for the ``refused`` ones, which have their reasons; ``observed`` is its table now.
+class TableReconciled(msgspec.Struct, frozen=True, tag="TableMatched"):
+    """The data plane has applied ``operations``, except the ``refused`` ones (with reasons); ``observed`` is its table now.
 
-    ``problem`` is the reason why connections cannot be synchronised. The table is not ``current`` if a reload came meanwhile: it
-    lacks what that has added.
+    ``problem`` is the reason why connection sync fails. The table is not ``current`` if a reload happened in the meantime: the
+    additions of that reload are missing.
     """
 
     observed: tuple[ServiceState, ...]
@@ -64,36 +64,36 @@ class TableMatched(msgspec.Struct, frozen=True):
     current: bool = True
 
 
-class PlaneFailed(msgspec.Struct, frozen=True):
-    """The plane does not answer."""
+class PlaneFailed(msgspec.Struct, frozen=True, tag="PlaneFailed"):
+    """The data plane does not respond."""
 
     reason: str
 
 
-class Leave(msgspec.Struct, frozen=True, tag=True):
-    """Withdraw the routes that lead here, in peace; the answer is ``Drained``. ``back`` ends that.
+class DrainRoutes(msgspec.Struct, frozen=True, tag="Leave"):
+    """Withdraw this node's routes gracefully; the balancer responds with ``Drained``. ``back`` cancels the drain.
 
-    ``gone``: a former balancer has done it already.
+    ``gone``: a previous balancer process has already drained the node.
     """
 
     back: bool = False
     gone: bool = False
 
 
-class RoutesPresent(msgspec.Struct, frozen=True):
-    """The program that speaks BGP has these routes from this node."""
+class RoutesInstalled(msgspec.Struct, frozen=True, tag="RoutesPresent"):
+    """This node's routes that are installed in the BGP speaker."""
 
     routes: frozenset[BgpRoute]
 
 
-class OthersKnown(msgspec.Struct, frozen=True):
-    """These directors should be heard: those of the file but this one."""
+class PeersConfigured(msgspec.Struct, frozen=True, tag="OthersKnown"):
+    """The peers from which hellos are expected: all configured nodes except this one."""
 
     addresses: tuple[str, ...]
 
 
-class HelloHeard(msgspec.Struct, frozen=True):
-    """What another director says of itself, or why that is refused."""
+class HelloReceived(msgspec.Struct, frozen=True, tag="HelloHeard"):
+    """A peer's hello, or the reason why it was rejected."""
 
     address: str
     said: Hello | str
@@ -101,18 +101,18 @@ class HelloHeard(msgspec.Struct, frozen=True):
 
 Input = (
     UseConfiguration
-    | Masters
-    | Orders
-    | Recalled
+    | MasterInstances
+    | UseOverrides
+    | RestoredState
     | LocalAddresses
     | Observation
     | ProbeFinished
-    | TableMatched
+    | TableReconciled
     | PlaneFailed
-    | Leave
-    | RoutesPresent
-    | OthersKnown
-    | HelloHeard
-    | Standing
-    | Parting
+    | DrainRoutes
+    | RoutesInstalled
+    | PeersConfigured
+    | HelloReceived
+    | NodeHealth
+    | StepDownReasons
 )

@@ -1,4 +1,4 @@
-"""Describes operations on the data plane's table as steps, each with what it costs the clients.
+"""Describes operations on the data plane's table as steps, each with its impact on clients.
 
 A deleted server or service breaks its connections. With a hashing scheduler, a change of the servers also sends some clients of
 the remaining servers elsewhere; their share is computed from the tables before and after.
@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from relevo.model import ServiceKey
-from relevo.model.plan import Do, Step
-from relevo.model.table import (
+from relevo.model.reload_plan import Step, StepAction
+from relevo.model.service_table import (
     AddServer,
     AddService,
     DeleteServer,
@@ -24,14 +24,13 @@ from relevo.model.table import (
     ServiceState,
 )
 from relevo.node.plan.settings import changed_settings
-from relevo.schedulers.moves import HASHING, moved_share
+from relevo.schedulers.remap_estimate import HASHING, moved_share
 
-LEAST_MOVE: Final = 0.0005
-"""If a smaller share of a service's clients gets another server, the plan omits it: it would be shown as 0.0 %."""
+MIN_MOVED_SHARE: Final = 0.0005
+"""The plan omits a smaller share of remapped clients, because it would be shown as 0.0 %."""
 
 
 def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) -> list[Step]:
-    """Describe operations on an observed table."""
     observed = {state.service.key: state for state in table}
     touched = {operation.key for operation in operations if isinstance(operation, EditServer | DeleteServer)}
     servers = {key: {server.server.endpoint: server for server in observed[key].servers} for key in touched}
@@ -39,20 +38,21 @@ def table_steps(operations: Sequence[Operation], table: Iterable[ServiceState]) 
     for operation in operations:
         match operation:
             case AddService(service=service):
-                steps.append(Step(Do.ADD_SERVICE, str(service.key), service.scheduler))
+                steps.append(Step(StepAction.ADD_SERVICE, str(service.key), service.scheduler))
             case EditService(service=service):
-                steps.append(Step(Do.EDIT_SERVICE, str(service.key), changed_settings(observed[service.key].service, service)))
+                settings = changed_settings(observed[service.key].service, service)
+                steps.append(Step(StepAction.EDIT_SERVICE, str(service.key), settings))
             case DeleteService(key=key):
                 broken = sum(map(_connections, observed[key].servers))
-                steps.append(Step(Do.DELETE_SERVICE, str(key), "", _breaks(broken)))
+                steps.append(Step(StepAction.DELETE_SERVICE, str(key), "", _breaks(broken)))
             case AddServer(key=key, server=server):
-                steps.append(Step(Do.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}"))
+                steps.append(Step(StepAction.ADD_SERVER, f"{server.endpoint} to {key}", f"weight {server.weight}"))
             case EditServer(key=key, server=server):
-                former = servers[key][server.endpoint].server
-                steps.append(Step(Do.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(former, server)))
+                previous = servers[key][server.endpoint].server
+                steps.append(Step(StepAction.EDIT_SERVER, f"{server.endpoint} of {key}", changed_settings(previous, server)))
             case DeleteServer(key=key, endpoint=endpoint):
                 broken = _connections(servers[key][endpoint])
-                steps.append(Step(Do.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
+                steps.append(Step(StepAction.DELETE_SERVER, f"{endpoint} of {key}", "", _breaks(broken)))
     return [*steps, *_rehash_steps(operations, observed)]
 
 
@@ -65,7 +65,7 @@ def _breaks(connections: int) -> str:
 
 
 def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey, ServiceState]) -> Iterator[Step]:
-    """Yield a step for each service with a hashing scheduler of which clients get another server."""
+    """Yield a step for each service with a hashing scheduler in which some clients move to another server."""
     by_service: dict[ServiceKey, list[Operation]] = {}
     for operation in operations:
         if isinstance(operation, AddServer | EditServer | DeleteServer) and operation.key in observed:
@@ -75,8 +75,9 @@ def _rehash_steps(operations: Sequence[Operation], observed: Mapping[ServiceKey,
         if scheduler in HASHING:
             before = [state.server for state in observed[key].servers]
             share = moved_share(scheduler, before, _servers_after(server_operations, before))
-            if share >= LEAST_MOVE:
-                yield Step(Do.EDIT_SERVICE, str(key), "hash table", f"about {share:.1%} of its clients get another server")
+            if share >= MIN_MOVED_SHARE:
+                impact = f"about {share:.1%} of its clients move to another server"
+                yield Step(StepAction.EDIT_SERVICE, str(key), "hash table", impact)
 
 
 def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry]) -> list[ServerEntry]:
@@ -91,4 +92,4 @@ def _servers_after(operations: Iterable[Operation], before: Iterable[ServerEntry
                 kept[server.endpoint] = server
             case DeleteServer(endpoint=endpoint):
                 kept.pop(endpoint, None)
-    return [*reversed(added), *kept.values()]  # an added one is at the head of the list, as in IPVS
+    return [*reversed(added), *kept.values()]  # an added server is at the head of the list, as in IPVS

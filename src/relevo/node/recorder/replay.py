@@ -1,11 +1,11 @@
-"""Replays a recording through a fresh node, and compares its decisions with the recorded ones (``relevo replay``).
+"""Replays a recording through a new node, and compares its decisions with the recorded ones (``relevo replay``).
 
     outcome = replay(segments)
-    outcome.moments     # what happened, in the order of time
-    outcome.difference  # the first call that was decided differently, or None
+    outcome.moments     # the events, in chronological order
+    outcome.difference  # the first call with different decisions, or None
 
-A segment may begin with the snapshot of a node that had been running for a while. The fresh node then needs a moment to catch up,
-for example until its timers run as the original's did. Until then the recorded decisions are shown, and nothing is compared.
+A segment may begin with the snapshot of a node that had been running for a while. The new node then needs some time to catch up,
+for example until its timers match the original's. Until then the recorded decisions are shown, but not compared.
 """
 
 from __future__ import annotations
@@ -16,75 +16,99 @@ from itertools import groupby, zip_longest
 from typing import Any, Final, get_args
 
 import msgspec
+from msgspec.structs import replace
 
-from relevo.node.recorder.balancer import BalancerStart
-from relevo.node.recorder.calls import Call, Decision, Segment
-from relevo.node.recorder.director import DirectorStart
-from relevo.node.recorder.notes import Gap
-from relevo.node.recorder.replayed_balancer import ReplayedBalancer
-from relevo.node.recorder.replayed_director import ReplayedDirector
+from relevo.fsm.events import ServerChanged
+from relevo.model.reason import Reason
+from relevo.node.balancer.select_bgp_routes import RouteChanged
+from relevo.node.recorder.decode_calls import Call, Decision, Segment
+from relevo.node.recorder.record_balancer import BalancerStart
+from relevo.node.recorder.record_vrrp import VrrpStart
+from relevo.node.recorder.records import Gap
+from relevo.node.recorder.replay_balancer import ReplayedBalancer
+from relevo.node.recorder.replay_vrrp import ReplayedEngine
+from relevo.node.vrrp.effects import InstanceChanged
 
 _DECISIONS: Final = frozenset(get_args(Decision))
 
 
-class Ended(msgspec.Struct, frozen=True):
-    """A call has raised this error, which would have ended the process."""
+class Crashed(msgspec.Struct, frozen=True):
+    """A call raised this error, which would have crashed the process."""
 
     error: str
 
 
-What = Decision | Gap | Ended
+EventDetail = Decision | Gap | Crashed
 
 
-class Moment(msgspec.Struct, frozen=True):
+class ReplayEvent(msgspec.Struct, frozen=True):
     """An event in a process at ``clock``, in Unix seconds: a decision, a crash, or a gap in the recording."""
 
     process: str
     clock: float
-    what: What
+    what: EventDetail
 
 
 class Difference(msgspec.Struct, frozen=True):
     """The first call whose decisions in the replay differ from the recorded ones."""
 
-    recorded: list[Moment]
-    replayed: list[Moment]
+    recorded: list[ReplayEvent]
+    replayed: list[ReplayEvent]
 
 
-class Outcome(msgspec.Struct):
+class ReplayResult(msgspec.Struct):
     """The result of a replay. ``compared`` counts the recorded decisions that it has reproduced."""
 
-    moments: list[Moment] = []
+    events: list[ReplayEvent] = []
     compared: int = 0
     difference: Difference | None = None
 
 
-def replay(segments: Iterable[Segment]) -> Outcome:
-    """Replay the segments of a recording, one process after the other."""
-    outcome = Outcome()
+def replay(segments: Iterable[Segment], *, ignore_wording: bool = False) -> ReplayResult:
+    """Replay the segments of a recording, one process after the other.
+
+    Use ``ignore_wording`` for a recording of another release, which may explain the same decision with a different text.
+    """
+    outcome = ReplayResult()
     for process, of_process in groupby(segments, lambda segment: segment.process):
-        _replay(process, list(_joined_calls(of_process)), outcome)
-    outcome.moments.sort(key=lambda moment: moment.clock)
+        _replay(process, list(_joined_calls(of_process)), outcome, ignore_wording)
+    outcome.events.sort(key=lambda event: event.clock)
     return outcome
 
 
-def _replay(process: str, calls: Sequence[Call], outcome: Outcome) -> None:
+def _replay(process: str, calls: Sequence[Call], outcome: ReplayResult, ignore_wording: bool) -> None:
     player = _Player()
     for call, following in zip_longest(calls, calls[1:]):
-        clock, decisions = player.clock(call), player.make(call)
-        recorded = [Moment(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
+        clock, decisions = player.clock(call), player.run(call)
+        recorded = [ReplayEvent(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
         if decisions is None:  # no node, or it has not caught up
-            outcome.moments += recorded
-            outcome.moments += [Moment(process, made.clock, decision) for made in call.meanwhile for decision in made.decisions]
+            outcome.events += recorded
+            outcome.events += [
+                ReplayEvent(process, gap_call.clock, decision) for gap_call in call.during_gap for decision in gap_call.decisions
+            ]
             continue
-        replayed = [Moment(process, clock, decision) for decision in decisions]
-        outcome.moments += replayed
-        # The last call of a process may lack its decisions: it was still running, or the process died in it.
+        replayed = [ReplayEvent(process, clock, decision) for decision in decisions]
+        outcome.events += replayed
+        # The decisions of a process's last call may be missing: it was still running, or the process died during it.
         is_unfinished = not recorded and (following is None or _start(following) is not None)
-        if replayed == recorded:
+        if replayed == recorded or (ignore_wording and _without_wording(replayed) == _without_wording(recorded)):
             outcome.compared += len(recorded)
         elif outcome.difference is None and not is_unfinished:
             outcome.difference = Difference(recorded, replayed)
+
+
+def _without_wording(events: Iterable[ReplayEvent]) -> list[EventDetail]:
+    """Return the decisions without their explanatory text. Of a reason, only the kind remains."""
+    decisions: list[EventDetail] = []
+    for event in events:
+        match event.what:
+            case RouteChanged() as changed:
+                decisions.append(replace(changed, text=""))
+            case InstanceChanged(reason=Reason(kind=kind)) | ServerChanged(reason=Reason(kind=kind)):
+                decisions.append(replace(event.what, reason=Reason(kind)))
+            case other:
+                decisions.append(other)
+    return decisions
 
 
 def _joined_calls(segments: Iterable[Segment]) -> Iterator[Call]:
@@ -100,17 +124,17 @@ def _joined_calls(segments: Iterable[Segment]) -> Iterator[Call]:
         previous = segment if segment.calls else None
 
 
-def _start(call: Call) -> DirectorStart | BalancerStart | None:
+def _start(call: Call) -> VrrpStart | BalancerStart | None:
     """Return the snapshot that a call has as its input, if it has one."""
     first = call.inputs[0] if call.inputs else None
-    return first if isinstance(first, DirectorStart | BalancerStart) else None
+    return first if isinstance(first, VrrpStart | BalancerStart) else None
 
 
 class _Player:
-    """Makes recorded calls on a node, which it creates at each snapshot and drops at each gap."""
+    """Replays recorded calls on a node, which it creates at each snapshot and discards at each gap."""
 
     def __init__(self) -> None:
-        self._node: ReplayedDirector | ReplayedBalancer | None = None
+        self._node: ReplayedEngine | ReplayedBalancer | None = None
         self._consumed: deque[float] = deque()
         self._offset = 0.0
 
@@ -120,13 +144,13 @@ class _Player:
             self._offset = call.clock - call.at
         return call.at + self._offset
 
-    def make(self, call: Call) -> tuple[What, ...] | None:
-        """Make a call and return its decisions; ``None`` if they cannot be compared."""
+    def run(self, call: Call) -> tuple[EventDetail, ...] | None:
+        """Replay a call and return its decisions; ``None`` if they cannot be compared."""
         start = _start(call)
         if call.gap is not None:
             self._node = None
-        elif isinstance(start, DirectorStart):
-            self._node = ReplayedDirector(start, self._next_consumed)
+        elif isinstance(start, VrrpStart):
+            self._node = ReplayedEngine(start, self._next_consumed)
         elif isinstance(start, BalancerStart):
             self._node = ReplayedBalancer(start, self._next_consumed)
         if self._node is None:
@@ -138,10 +162,10 @@ class _Player:
             raise  # the caller's limits on a replay
         except Exception as error:  # reproducing a crash is one purpose of a recording
             self._node = None
-            return (Ended(f"{type(error).__name__}: {error}"),)
+            return (Crashed(f"{type(error).__name__}: {error}"),)
         decisions: tuple[Any, ...] = tuple(effect for effect in effects if type(effect) in _DECISIONS)
         return decisions if call.at >= self._node.settled_at else None
 
     def _next_consumed(self) -> float:
-        """Return the next recorded random number or time. A replay that has diverged may ask for more than were recorded."""
+        """Return the next recorded random number or time. A replay that has diverged may consume more than were recorded."""
         return self._consumed.popleft() if self._consumed else 0.5

@@ -1,17 +1,18 @@
-"""The data plane ``ipvs``: the kernel's IP Virtual Server, configured over netlink. Packets never pass this process.
+"""The ``ipvs`` data plane: the kernel's IP Virtual Server, configured over netlink. Packets never pass through this process.
 
-The table is shared with other programs, and outlives the daemon. Netlink blocks, so every call runs in a thread
+The table is shared with other programs, and persists after the daemon exits. Netlink blocks, so every call runs in a thread
 (``_with_kernel``).
 
-The kernel stores less than a configuration declares, and may lack a scheduler. If ``observe`` returned what the kernel has, every
-reconciliation would find the same difference and try to mend it. So this plane remembers the entries that it has applied, and
-reports them as long as the kernel's entries are their equivalents.
+The kernel stores less than a configuration declares, and a scheduler may be missing. If ``observe`` returned the kernel's
+entries, every reconciliation would find the same difference and try to fix it. This data plane therefore remembers the entries
+that it has applied, and reports them as long as the kernel's entries are equivalent.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
+import os
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
@@ -20,7 +21,7 @@ import msgspec
 
 from relevo.errors import PlaneError
 from relevo.model import Endpoint, Forwarding, PlaneTimeouts, Protocol, ServiceKey, Sysctl, TunnelChecksum, TunnelKind, sysctls
-from relevo.model.table import (
+from relevo.model.service_table import (
     AddServer,
     AddService,
     Connection,
@@ -32,23 +33,24 @@ from relevo.model.table import (
     Flow,
     Operation,
     PlaneSettings,
+    RetainedServers,
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    Spared,
     SyncRole,
     SyncState,
     SyncTask,
     Trace,
 )
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Capabilities, PlaneEvent, Refused
 from relevo.planes.ipvs import convert, sync
-from relevo.planes.ipvs.kernel import PROC, Kernel
-from relevo.planes.ipvs.operations import command_of, refusal_of, unfit
+from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.planes.ipvs.trace import trace
-from relevo.planes.no_lists import NoLists
-from relevo.planes.port import Capabilities, PlaneEvent, Refused
-from relevo.planes.threads import in_thread
-from relevo.wire.ipvs_netlink import Destination, Timeouts
+from relevo.planes.no_access_lists import NoAccessLists
+from relevo.planes.run_in_thread import in_thread
+from relevo.wire import ipvs_netlink as wire
+from relevo.wire.ipvs_netlink import Command, Destination, Timeouts
 from relevo.wire.ipvs_proc import read_connections
 from relevo.wire.netlink import Malformed
 
@@ -58,14 +60,13 @@ FALLBACK: Final = "wlc"
 SYSCTLS: Final = Path("/proc/sys/net/ipv4/vs")
 TIME_WAIT_S: Final = 120.0
 """How long a closed connection stays in the table, and keeps its persistence template alive (ip_vs_proto_tcp.c)."""
-TEMPLATE_AGAIN_S: Final = 60.0
+TEMPLATE_EXTENSION_S: Final = 60.0
 """The kernel extends a template by this if it expires while it still has connections (ip_vs_conn_expire)."""
 
 Result = TypeVar("Result")
 
 
-def capabilities_of_ipvs() -> Capabilities:
-    """Return what the kernel's IPVS can do."""
+def ipvs_capabilities() -> Capabilities:
     return Capabilities(
         name="ipvs",
         transports=frozenset(Protocol),
@@ -76,29 +77,29 @@ def capabilities_of_ipvs() -> Capabilities:
         one_packet=True,
         tunnels=frozenset(TunnelKind),
         tunnel_checksums=frozenset(TunnelChecksum),
-        keeps_connections=True,
+        connection_sync=True,
         sysctls=frozenset(sysctls.RANGES),
-        template_lag_s=TIME_WAIT_S + TEMPLATE_AGAIN_S,
+        template_lag_s=TIME_WAIT_S + TEMPLATE_EXTENSION_S,
         shared=True,
     )
 
 
-class IpvsPlane(NoLists):
+class IpvsPlane(NoAccessLists):
     """IPVS of this network namespace. The netlink socket is opened at the first use."""
 
     def __init__(self, timeouts: PlaneTimeouts | None = None) -> None:
         self._timeouts = timeouts or PlaneTimeouts()
-        self._kernel: Kernel | None = None
-        self._busy = asyncio.Lock()  # one request at a time on the socket
+        self._kernel: KernelIpvs | None = None
+        self._lock = asyncio.Lock()  # one request at a time on the socket
         self._events: list[PlaneEvent] = []
         self._declared: dict[ServiceKey, ServiceEntry] = {}  # the services as they were applied
         self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
         self._task: SyncTask | None = None
         self._sync_problem = ""
-        self._former_sysctls: dict[str, Sysctl] = {}  # the values from before we changed them
+        self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
 
     def capabilities(self) -> Capabilities:
-        return capabilities_of_ipvs()
+        return ipvs_capabilities()
 
     def prepare(self, owner: tuple[int, int]) -> None:
         """Do nothing: the balancer keeps CAP_NET_ADMIN, which is all that the table needs."""
@@ -106,10 +107,10 @@ class IpvsPlane(NoLists):
     # -- the table ---------------------------------------------------------------------------------------------
 
     async def observe(self) -> list[ServiceState]:
-        """Return the kernel's services, including those of other programs, except for protocols that Relevo lacks."""
+        """Return the kernel's services, including those of other programs, except for unsupported protocols."""
         return await self._with_kernel(self._observe)
 
-    def _observe(self, kernel: Kernel) -> list[ServiceState]:
+    def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
         states = []
         for service in kernel.services():
             key = convert.key_of(service.identity)
@@ -119,8 +120,8 @@ class IpvsPlane(NoLists):
             declared = self._declared.get(key)
             if declared is not None and _matches(declared, entry):
                 if entry.scheduler == FALLBACK != declared.scheduler:
-                    text = f"the kernel has no scheduler '{declared.scheduler}': {key} is served by {FALLBACK}"
-                    self._events.append(PlaneEvent(text, about=f"lb_algo {declared.scheduler}"))
+                    text = f"scheduler '{declared.scheduler}' is not available in this kernel: {key} uses {FALLBACK} instead"
+                    self._events.append(PlaneEvent(text, subject=f"lb_algo {declared.scheduler}"))
                 entry = declared
             servers = tuple(
                 convert.server_state(destination, self._server_entry(key, destination))
@@ -137,15 +138,15 @@ class IpvsPlane(NoLists):
             return declared
         return entry
 
-    async def apply(self, operations: Sequence[Operation], spared: Spared | None = None) -> list[Refused]:
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
         """Change the table, in batches of netlink messages. The kernel keeps the connections of every removed server."""
         return await self._with_kernel(lambda kernel: self._apply(kernel, operations))
 
-    def _apply(self, kernel: Kernel, operations: Sequence[Operation]) -> list[Refused]:
+    def _apply(self, kernel: KernelIpvs, operations: Sequence[Operation]) -> list[Refused]:
         refused = {}  # the index of an operation → why it failed
         commands = {}
         for index, operation in enumerate(operations):
-            if reason := unfit(operation):
+            if reason := precheck(operation):
                 refused[index] = reason
             else:
                 commands[index] = command_of(operation)
@@ -158,7 +159,7 @@ class IpvsPlane(NoLists):
                 self._remember(operations[index])
         return [Refused(operations[index], refused[index]) for index in sorted(refused)]
 
-    def _apply_fallback(self, kernel: Kernel, operations: Sequence[Operation], errors: dict[int, int]) -> None:
+    def _apply_fallback(self, kernel: KernelIpvs, operations: Sequence[Operation], errors: dict[int, int]) -> None:
         """Retry with ``FALLBACK`` each service whose scheduler is missing, and then its servers. Update ``errors``."""
         retried: set[ServiceKey] = set()
         for index, error in errors.items():
@@ -172,7 +173,6 @@ class IpvsPlane(NoLists):
                 (errors[index],) = kernel.change([command_of(operation)])
 
     def _remember(self, operation: Operation) -> None:
-        """Keep the declared entry of an operation that succeeded."""
         match operation:
             case AddService(service=entry) | EditService(service=entry):
                 self._declared[entry.key] = entry
@@ -184,7 +184,7 @@ class IpvsPlane(NoLists):
             case DeleteServer(key=key, endpoint=endpoint):
                 self._servers.get(key, {}).pop(endpoint, None)
 
-    def _set_timeouts(self, kernel: Kernel) -> None:
+    def _set_timeouts(self, kernel: KernelIpvs) -> None:
         timeouts = Timeouts(self._timeouts.tcp_s, self._timeouts.tcp_fin_s, self._timeouts.udp_s)
         if timeouts != Timeouts():
             kernel.set_timeouts(timeouts)
@@ -192,35 +192,32 @@ class IpvsPlane(NoLists):
     # -- connections -------------------------------------------------------------------------------------------
 
     async def connections(self) -> list[Connection]:
-        """Return the connections and templates of ``/proc/net/ip_vs_conn``."""
         return await self._with_kernel(lambda kernel: list(_read_connections()))
 
     async def trace(self, flow: Flow) -> Trace:
-        """Work out from the table and the connections what the kernel would do with a packet."""
         return await self._with_kernel(lambda kernel: self._trace(kernel, flow))
 
-    def _trace(self, kernel: Kernel, flow: Flow) -> Trace:
+    def _trace(self, kernel: KernelIpvs, flow: Flow) -> Trace:
         keeps_quiesced = (SYSCTLS / "expire_quiescent_template").read_text(encoding="ascii").strip() == "0"
         return trace(flow, self._observe(kernel), list(_read_connections()), keeps_quiesced=keeps_quiesced)
 
     async def drop(self, selection: ConnectionFilter) -> int:
-        """Raise ``PlaneError``: IPVS has no such command."""
         raise PlaneError(
             "the kernel's IPVS cannot drop connections",
-            hint="give their server weight 0, or set net.ipv4.vs.expire_nodest_conn and remove it",
+            hint="set their server's weight to 0, or set net.ipv4.vs.expire_nodest_conn and remove the server",
         )
 
     # -- synchronisation ---------------------------------------------------------------------------------------
 
     async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
-        """Run exactly the kernel's sync daemons of the task. Until there has been a task, running daemons are left alone."""
+        """Make the kernel's sync daemons match the task. Until a task has been set, running daemons are left alone."""
         if task is not None or self._task is not None:
             self._task = task
-            self._sync_problem = await self._with_kernel(lambda kernel: sync.match_daemons(kernel, task))
+            self._sync_problem = await self._with_kernel(lambda kernel: sync.reconcile_daemons(kernel, task))
         return self._sync_problem
 
     async def complete_sync(self) -> int:
-        """Send all connections to the peers, before a hand-over; return their number.
+        """Send all connections to the peers, before a planned failover; return their number.
 
         The kernel's daemon would miss some: it buffers for two seconds, and sends a connection only after its third packet.
         """
@@ -230,7 +227,6 @@ class IpvsPlane(NoLists):
         return await self._with_kernel(lambda kernel: sync.send_connections(task))
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
-        """Return the state of the kernel's daemons, and how many connections came by synchronisation."""
         return await self._with_kernel(lambda kernel: sync.state(kernel, self._task, self._sync_problem, counted=counted))
 
     # -- settings and shutdown ---------------------------------------------------------------------------------
@@ -239,30 +235,28 @@ class IpvsPlane(NoLists):
         """Do nothing: the kernel serves the packets that reach this node."""
 
     async def settings(self) -> PlaneSettings:
-        """Return the size of the kernel's connection table, and its time-outs."""
         return await self._with_kernel(_settings)
 
     async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
-        """Change the time-outs, which hold for every service of the table, those of other programs included."""
+        """Change the timeouts. They apply to all services in the table, including those of other programs."""
         self._timeouts = timeouts
         await self._with_kernel(self._set_timeouts)
         return ""
 
     async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
-        """Set these sysctls, and restore those that were set earlier but are not listed now; return the errors."""
         # Through ``_with_kernel``, because the files exist only after opening the socket has loaded the module.
         return await self._with_kernel(lambda kernel: self._set_sysctls(sysctls))
 
     def _set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
         names = {sysctl.name for sysctl in sysctls}
-        restored = [self._former_sysctls.pop(name) for name in list(self._former_sysctls) if name not in names]
+        restored = [self._previous_sysctls.pop(name) for name in list(self._previous_sysctls) if name not in names]
         errors = []
         for sysctl in (*restored, *sysctls):
-            former, reason = _set_sysctl(sysctl)
+            previous, reason = _set_sysctl(sysctl)
             if reason:
                 errors.append(reason)
-            elif former is not None and sysctl.name in names:
-                self._former_sysctls.setdefault(sysctl.name, former)  # keep the first: a later value was set by us
+            elif previous is not None and sysctl.name in names:
+                self._previous_sysctls.setdefault(sysctl.name, previous)  # keep the first: a later value was set by us
         return errors
 
     def events(self) -> list[PlaneEvent]:
@@ -278,7 +272,6 @@ class IpvsPlane(NoLists):
         return {}
 
     async def close(self) -> None:
-        """Close the netlink socket; the table stays."""
         if self._kernel is not None:
             self._kernel.close()
             self._kernel = None
@@ -290,16 +283,16 @@ class IpvsPlane(NoLists):
             await self.apply(declared)
         await self.close()
 
-    async def _with_kernel(self, work: Callable[[Kernel], Result]) -> Result:
-        """Run ``work`` in a thread, as ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
-        async with self._busy:
+    async def _with_kernel(self, work: Callable[[KernelIpvs], Result]) -> Result:
+        """Run ``work`` in a thread, because ten thousand servers take 0.1 s; turn its errors into ``PlaneError``."""
+        async with self._lock:
             try:
                 if self._kernel is None:
-                    self._kernel = await in_thread(Kernel)
+                    self._kernel = await in_thread(KernelIpvs)
                     await in_thread(self._set_timeouts, self._kernel)
                 return await in_thread(work, self._kernel)
             except Malformed as error:
-                raise PlaneError(f"ipvs: the kernel's answer cannot be read: {error}") from error
+                raise PlaneError(f"ipvs: malformed reply from the kernel: {error}") from error
             except OSError as error:
                 # Start over with a new socket: a reloaded module has another netlink family id (genl_register_family).
                 await self.close()
@@ -307,21 +300,21 @@ class IpvsPlane(NoLists):
 
 
 def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:
-    """Set a sysctl; return its former value if that was different, and the error or an empty string."""
+    """Set a sysctl; return its previous value if that was different, and the error or an empty string."""
     path = SYSCTLS / sysctl.name
     try:
-        former = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
-        if former == sysctl:
+        previous = Sysctl(sysctl.name, tuple(map(int, path.read_text().split())))
+        if previous == sysctl:
             return None, ""
         path.write_text(" ".join(map(str, sysctl.values)))
     except FileNotFoundError:
-        return None, f"this kernel has no net.ipv4.vs.{sysctl.name}"
+        return None, f"net.ipv4.vs.{sysctl.name} does not exist in this kernel"
     except OSError as error:
-        return None, f"net.ipv4.vs.{sysctl}: {error.strerror}"
-    return former, ""
+        return None, f"cannot set net.ipv4.vs.{sysctl}: {error.strerror}"
+    return previous, ""
 
 
-def _settings(kernel: Kernel) -> PlaneSettings:
+def _settings(kernel: KernelIpvs) -> PlaneSettings:
     timeouts = kernel.timeouts()
     return PlaneSettings(kernel.info().table_size, PlaneTimeouts(timeouts.tcp_s, timeouts.tcp_fin_s, timeouts.udp_s))
 
@@ -343,3 +336,64 @@ def _read_connections() -> Iterable[Connection]:
             connection = convert.connection_of(line)
             if connection is not None:
                 yield connection
+
+
+# -- operations as IPVS commands, and the meaning of their error numbers -------------------------------------------------
+
+
+MAX_WEIGHT: Final = 65_535
+"""The limit of released ipvsadm versions. The kernel accepts 2³¹ - 1, but its products overflow (ip_vs_twos_schedule)."""
+_SERVICE_REFUSALS: Final = {
+    errno.EEXIST: Kind.SERVICE_EXISTS,
+    errno.ESRCH: Kind.NO_SERVICE,
+    errno.ENOENT: Kind.NO_SCHEDULER,
+    errno.EPERM: Kind.NO_PERMISSION,
+}
+_SERVER_REFUSALS: Final = {
+    errno.EEXIST: Kind.DESTINATION_EXISTS,
+    errno.ENOENT: Kind.NO_DESTINATION,
+    errno.ESRCH: Kind.UNDEFINED_SERVICE,
+    errno.EINVAL: Kind.INVALID_ADDRESS,
+    errno.ERANGE: Kind.INVALID_THRESHOLDS,
+}
+
+
+def command_of(operation: Operation) -> tuple[Command, bytes]:
+    match operation:
+        case AddService(service=entry):
+            return Command.NEW_SERVICE, wire.encode_service(convert.service_of(entry))
+        case EditService(service=entry):
+            return Command.SET_SERVICE, wire.encode_service(convert.service_of(entry))
+        case DeleteService(key=key):
+            return Command.DEL_SERVICE, wire.encode_service_key(convert.identity_of(key))
+        case AddServer(key=key, server=server):
+            return Command.NEW_DEST, wire.encode_destination(convert.identity_of(key), convert.destination_of(server))
+        case EditServer(key=key, server=server):
+            return Command.SET_DEST, wire.encode_destination(convert.identity_of(key), convert.destination_of(server))
+        case DeleteServer(key=key, endpoint=endpoint):
+            return Command.DEL_DEST, wire.encode_destination_key(convert.identity_of(key), endpoint.address, endpoint.port)
+
+
+def refusal_of(operation: Operation, error: int) -> Refusal:
+    # The service is missing, and so is the server. Report the server, as the other data planes do.
+    if isinstance(operation, EditServer | DeleteServer) and error == errno.ESRCH:
+        return Refusal(Kind.NO_DESTINATION)
+    kinds = _SERVER_REFUSALS if isinstance(operation, AddServer | EditServer | DeleteServer) else _SERVICE_REFUSALS
+    return Refusal(kinds[error]) if error in kinds else Refusal(Kind.SYSTEM, os.strerror(error))
+
+
+def precheck(operation: Operation) -> Refusal | None:
+    """Return why an operation is invalid, or ``None``. IPVS would accept some that cannot work, or reject them unclearly."""
+    match operation:
+        case AddService(service=entry) | EditService(service=entry):
+            # ip_vs_schedule() never assigns a server to connections of such a service.
+            if not (entry.key.mark or entry.key.endpoint.port or entry.persistence_timeout_s):
+                return Refusal(Kind.NOT_PERSISTENT)
+        case AddServer(server=server) | EditServer(server=server):
+            if server.forwarding not in convert.METHODS:
+                return Refusal(Kind.NO_FORWARDING, server.forwarding.value)
+            if not 0 <= server.weight <= MAX_WEIGHT:
+                return Refusal(Kind.INVALID_WEIGHT, str(server.weight), MAX_WEIGHT)
+            if server.tunnel.kind is TunnelKind.GUE and not server.tunnel.port:
+                return Refusal(Kind.NO_TUNNEL_PORT)  # the kernel returns EINVAL, as for an invalid address
+    return None

@@ -1,7 +1,7 @@
-"""Connection synchronisation on the IPVS plane, which the kernel's own sync daemons do (``ipvsadm --start-daemon``).
+"""Connection sync for the IPVS data plane, using the kernel's sync daemons (``ipvsadm --start-daemon``).
 
-``match_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees packets of
-it, so ``send_connections`` sends the whole table in the kernel's protocol, for a peer that must have every connection now.
+``reconcile_daemons`` starts and stops them, and ``state`` reports on them. The kernel sends a connection only when it sees its
+packets, so ``send_connections`` sends the whole table in the kernel's protocol when a peer needs all connections immediately.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from collections import Counter
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.host.sockets.sync_port import SyncSender
-from relevo.model.table import SyncRole, SyncState, SyncTask
+from relevo.host.sockets.sync_socket import SyncSender
+from relevo.model.service_table import SyncRole, SyncState, SyncTask
 from relevo.planes.ipvs import convert
-from relevo.planes.ipvs.kernel import PROC, Kernel
+from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.wire import ipvs_netlink as wire
 from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
@@ -32,7 +32,7 @@ _INVALID_PORT: Final = 65_535
 _ROLES: Final[dict[int, SyncRole]] = {DaemonState.MASTER: SyncRole.MASTER, DaemonState.BACKUP: SyncRole.BACKUP}
 
 
-def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool) -> SyncState | None:
+def state(kernel: KernelIpvs, task: SyncTask | None, problem: str, *, counted: bool) -> SyncState | None:
     """Return the state of the kernel's daemons; ``None`` if none runs and none is configured.
 
     With ``counted``, the connections are counted by origin, local or received from a peer. That reads the whole table.
@@ -61,7 +61,7 @@ def state(kernel: Kernel, task: SyncTask | None, problem: str, *, counted: bool)
     )
 
 
-def match_daemons(kernel: Kernel, task: SyncTask | None) -> str:
+def reconcile_daemons(kernel: KernelIpvs, task: SyncTask | None) -> str:
     """Start and stop the kernel's daemons so that they match the task; return the error, or an empty string."""
     if task is not None and task.peers:
         return "the kernel's sync daemons send to a multicast group only: remove 'peer'"
@@ -79,7 +79,7 @@ def match_daemons(kernel: Kernel, task: SyncTask | None) -> str:
         try:
             kernel.start_daemon(daemon)
         except OSError as error:
-            return f"the kernel's {_ROLES[number]} daemon on {daemon.interface} does not start: {error.strerror or error}"
+            return f"cannot start the kernel's {_ROLES[number]} sync daemon on {daemon.interface}: {error.strerror or error}"
     return ""
 
 
@@ -96,8 +96,7 @@ def _daemon(task: SyncTask, number: int) -> Daemon:
 
 
 def _matches(running: Daemon, desired: Daemon) -> bool:
-    """Whether a running daemon has the desired settings."""
-    if desired.max_length and running.max_length != desired.max_length:  # for 0, the kernel reports a length of its own choice
+    if desired.max_length and running.max_length != desired.max_length:  # for 0, the kernel reports the length that it chose
         return False
     return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))
 
@@ -116,7 +115,7 @@ def send_connections(task: SyncTask) -> int:
 def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
     """Return the sync entry for a line of /proc/net/ip_vs_conn; ``None`` if no peer would accept it.
 
-    The line lacks the forwarding method. The peer uses that of its own real server, as it does for the kernel's messages.
+    The line has no forwarding method. The peer uses that of its own real server, as it does for the kernel's messages.
     """
     template = line.client_port == 0  # a persistence template stands for all ports of a client
     states = _TEMPLATE_STATES if template else _STATES.get(line.protocol, {})
@@ -133,6 +132,6 @@ def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
         server_port=line.server_port,
         state=states[line.state],
         flags=(ipvs_sync.TEMPLATE if template else 0) | (ipvs_sync.INACTIVE if inactive else 0),
-        seconds=max(1, line.expires_s) if template else 0,  # 0: the peer gives it the time-out of its state (ip_vs_proc_conn)
+        seconds=max(1, line.expires_s) if template else 0,  # 0: the peer uses the timeout of the state (ip_vs_proc_conn)
         mark=convert.mark_of(line),
     )

@@ -1,4 +1,4 @@
-"""Predicts where IPVS would send a connection. The kernel cannot be asked, so this repeats its steps on the listed table."""
+"""Predicts where IPVS would send a connection. The kernel has no such query, so this repeats its steps on the table."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from ipaddress import ip_network
 from typing import Final
 
 from relevo.model import Endpoint, ServiceKey
-from relevo.model.table import Connection, Flow, ServerEntry, ServiceState, Trace, Traced
-from relevo.planes.servers import Server, folded
-from relevo.planes.table import find_connection
+from relevo.model.service_table import Connection, Flow, ServerEntry, ServiceState, Trace, TraceDecision
+from relevo.planes.user_space_server import Server, folded
+from relevo.planes.user_space_table import find_connection
 from relevo.schedulers import SCHEDULERS
 from relevo.schedulers.base import eligible
 
 PREDICTABLE: Final = frozenset(("lc", "wlc", "sed", "nq", "fo", "ovf", "sh"))
-"""Schedulers that pick by what the kernel shows. The others go on from the last pick, or look into a table of their own."""
+"""Schedulers whose choice follows from the visible table. The others depend on their last pick or on an internal table."""
 FTP_PORT: Final = 21
-"""For a service at this port, the kernel makes templates with port 0: they hold for every port."""
+"""For a service on this port, the kernel creates templates with port 0, which apply to every port."""
 CLOSED_STATES: Final = ("TIME_WAIT", "CLOSE")
-"""States in which a new connection may have the ports of the former one (conn_reuse_mode 1)."""
+"""States in which a new connection may reuse the ports of the previous one (conn_reuse_mode 1)."""
 
 
 def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Connection], *, keeps_quiesced: bool) -> Trace:
-    """Return what the kernel would do, by the order of ip_vs_in(): connection, service, template, scheduler.
+    """Return what the kernel would do, in the order of ip_vs_in(): connection, service, template, scheduler.
 
     With ``keeps_quiesced``, templates of a server with weight 0 are still used (``expire_quiescent_template`` 0).
     """
@@ -31,14 +31,14 @@ def trace(flow: Flow, services: Sequence[ServiceState], connections: Sequence[Co
     known = find_connection(flow, (connection for connection in connections if connection.state not in CLOSED_STATES))
     if known is not None:
         if state is not None and _server_of(state, known) is None:
-            return Trace(by=Traced.NO_SERVER, service=key)  # it was removed: packets of its connections are dropped
-        return Trace(by=Traced.CONNECTION, service=key, server=known.server, expires_s=known.expires_s)
+            return Trace(by=TraceDecision.NO_SERVER, service=key)  # it was removed: packets of its connections are dropped
+        return Trace(by=TraceDecision.CONNECTION, service=key, server=known.server, expires_s=known.expires_s)
     if state is None:
-        return Trace(by=Traced.NO_SERVICE)
+        return Trace(by=TraceDecision.NO_SERVICE)
     template = _template(flow, state, connections)
     server = _server_of(state, template) if template is not None else None
     if template is not None and server is not None and (server.weight or keeps_quiesced):
-        return Trace(by=Traced.TEMPLATE, service=key, server=server.endpoint, expires_s=template.expires_s)
+        return Trace(by=TraceDecision.TEMPLATE, service=key, server=server.endpoint, expires_s=template.expires_s)
     return _schedule(flow, state)
 
 
@@ -48,17 +48,17 @@ def _schedule(flow: Flow, state: ServiceState) -> Trace:
     servers = _servers(state)
     candidates = tuple(server.entry.endpoint for server in servers if eligible(server))
     if not candidates:
-        return Trace(by=Traced.NO_SERVER, service=key)
+        return Trace(by=TraceDecision.NO_SERVER, service=key)
     if state.service.scheduler not in PREDICTABLE:
-        return Trace(by=Traced.SCHEDULER, service=key, candidates=candidates)
+        return Trace(by=TraceDecision.SCHEDULER, service=key, candidates=candidates)
     # Relevo's schedulers pick as the kernel's do: the conformance suite compares their sequences.
     scheduler = SCHEDULERS[state.service.scheduler](state.service.scheduler_flags)
     scheduler.changed(servers)
     picked = scheduler.pick(servers, folded(flow.client.address), flow.client.port)
     if picked is None:
-        return Trace(by=Traced.NO_SERVER, service=key)
+        return Trace(by=TraceDecision.NO_SERVER, service=key)
     assert isinstance(picked, Server)
-    return Trace(by=Traced.SCHEDULER, service=key, server=picked.entry.endpoint)
+    return Trace(by=TraceDecision.SCHEDULER, service=key, server=picked.entry.endpoint)
 
 
 def _service(flow: Flow, services: dict[ServiceKey, ServiceState]) -> ServiceState | None:
@@ -70,7 +70,7 @@ def _service(flow: Flow, services: dict[ServiceKey, ServiceState]) -> ServiceSta
 
 
 def _server_of(state: ServiceState, connection: Connection) -> ServerEntry | None:
-    """Return the server of a connection if the service still has it. A service of every port has it without a port."""
+    """Return the server of a connection if it is still in the service. In a wildcard-port service, servers have no port."""
     ends = (connection.server, Endpoint(connection.server.address))
     return next((present.server for present in state.servers if present.server.endpoint in ends), None)
 

@@ -1,10 +1,10 @@
-"""The proxy's UDP services. Each client has a session (``sessions.py``), with a socket that is connected to its server.
+"""The proxy's UDP services. Each client has a session (``udp_sessions.py``), with a socket that is connected to its server.
 
     client ─▶ the service's socket ─▶ _receive ─▶ _forward ─▶ _flush ─▶ the session's socket ─▶ server
     client ◀─ the service's socket ◀───────────── _reply ◀───────────── the session's socket ◀─ server
 
 A client keeps its server while its session lasts, as with IPVS. If a server's port turns out to be closed before its first
-answer, ``_pass_on`` sends the client's requests to another server. ``Host.unserved`` hears of every client that gets no server.
+reply, ``_redispatch`` resends the client's requests to another server. ``on_unserved`` is called for clients with no server.
 
 A batch of datagrams is first read, then assigned, then sent, because the interpreter is slower right after a system call.
 """
@@ -21,58 +21,58 @@ from typing import Final, Protocol
 
 from relevo.model import Endpoint
 from relevo.model import Protocol as Transport
-from relevo.model.table import Connection
-from relevo.planes.port import PickRefusal
+from relevo.model.service_table import Connection
+from relevo.planes.interface import RejectReason
+from relevo.planes.proxy.event_loop import Loop
 from relevo.planes.proxy.listener import bound_socket
-from relevo.planes.proxy.loop import Loop
-from relevo.planes.proxy.mover import MAX_TRIES
-from relevo.planes.proxy.sessions import BRIEF, Address, Session, Sessions
-from relevo.planes.proxy.shortages import Shortages, reason_of
-from relevo.planes.servers import Server, address_number
-from relevo.planes.table import Assignment, Service, ServiceTable
+from relevo.planes.proxy.relay_interface import MAX_TRIES
+from relevo.planes.proxy.resource_exhaustion import ExhaustionLog, reason_for_errno
+from relevo.planes.proxy.udp_sessions import SHORT_FLOW_DATAGRAMS, Address, Session, Sessions
+from relevo.planes.user_space_server import Server, address_number
+from relevo.planes.user_space_table import Assignment, Service, ServiceTable
 from relevo.wire.proxy_protocol import header
 
-DATAGRAMS: Final = 64
-"""Datagrams read from one socket before the other sockets get their turn."""
+MAX_BATCH: Final = 64
+"""Maximum datagrams read from one socket before the others are served."""
 MAX_DATAGRAM: Final = 65_535
 RECEIVE_BUFFER: Final = 4 << 20
-"""Bytes of datagrams that may wait for a service; net.core.rmem_max caps it. The usual size is full after 256 small ones."""
-KEPT_SIZE: Final = 1500
-"""Requests of up to this size are kept for another server."""
-MANY_DROPS: Final = 100
-"""Drops between two sweeps that count as overload. A few are normal: the kernel also counts wrong checksums."""
+"""Receive buffer of a service, capped by net.core.rmem_max. The default size is full after 256 small datagrams."""
+MAX_RESEND_SIZE: Final = 1500
+"""Requests up to this size are kept, so that they can be resent to another server."""
+OVERLOAD_DROPS: Final = 100
+"""Drops between two sweeps that indicate overload. A few are normal: the kernel also counts bad checksums."""
 _SO_MEMINFO: Final = 55
 _DROPS: Final = struct.Struct("=32xI")  # the field SK_MEMINFO_DROPS of that option
 
 
-class Host(Protocol):
-    """What a listener needs of the engine that made it."""
+class SessionOwner(Protocol):
+    """The engine members that a UDP listener uses."""
 
     table: ServiceTable
     sessions: Sessions
-    shortages: Shortages
-    unserved: Callable[[Address, Endpoint], None]
+    exhaustion: ExhaustionLog
+    on_unserved: Callable[[Address, Endpoint], None]
 
-    def room_for_sessions(self) -> int:
-        """Return how many sessions there are descriptors for, with those that are open."""
+    def session_capacity(self) -> int:
+        """Return how many sessions the descriptors allow, including the open ones."""
 
-    def refuse(self, service: Service, reason: PickRefusal, at: Endpoint) -> None:
+    def reject(self, service: Service, reason: RejectReason, endpoint: Endpoint) -> None:
         """Count a client that gets no server."""
 
 
 class UdpListener:
-    """The socket of a UDP service, and the way of its datagrams."""
+    """The socket of a UDP service, and the forwarding of its datagrams."""
 
-    def __init__(self, loop: Loop, host: Host, service: Service) -> None:
+    def __init__(self, loop: Loop, owner: SessionOwner, service: Service) -> None:
         self.loop = loop
-        self.host = host
+        self.owner = owner
         self.service = service
         self.socket: socket.socket | None = None
-        self._sessions = host.sessions
+        self._sessions = owner.sessions
         self._by_client: dict[Address, Session] = {}
-        self._readable: list[Session | None] = []  # in this turn of the loop; ``None`` is the service's own socket
+        self._readable: list[Session | None] = []  # in this loop iteration; ``None`` is the service's own socket
         self._unsent: list[tuple[Session, bytes]] = []
-        self._dropped = 0  # the kernel's counter at the last look
+        self._dropped = 0  # the kernel's counter when it was last read
 
     def open(self) -> None:
         """Bind; ``OSError`` when the address cannot be bound."""
@@ -81,7 +81,6 @@ class UdpListener:
         self.loop.watch(self.socket.fileno(), select.EPOLLIN, partial(self._on_event, None))
 
     def close(self) -> None:
-        """Close the socket and every session."""
         self._sessions.close_spare()
         for session in list(self._by_client.values()):
             self._sessions.close(session)
@@ -91,39 +90,39 @@ class UdpListener:
             self.socket = None
 
     def _on_event(self, session: Session | None, mask: int) -> None:
-        """Note a readable socket for the end of the batch of events: only then may new sockets be opened (``loop.py``)."""
+        """Queue a readable socket until the end of the batch, when new sockets may be opened (``event_loop.py``)."""
         if not self._readable:
-            self.loop.later(self._serve)
+            self.loop.defer(self._serve)
         self._readable.append(session)
 
     def _serve(self) -> None:
         readable, self._readable = self._readable, []
         if self.socket is not None:
-            # Replies first: ``_receive`` may give the socket of an answered session away.
+            # Replies first: ``_receive`` may reuse the socket of an answered session.
             self._reply(self.socket, filter(None, readable))
             if None in readable:
                 self._receive(self.socket)
 
     def _receive(self, listener: socket.socket) -> None:
         datagrams = []
-        with contextlib.suppress(OSError):  # as a rule EAGAIN: there are no more
-            for _ in range(DATAGRAMS):
+        with contextlib.suppress(OSError):  # normally EAGAIN: no more datagrams
+            for _ in range(MAX_BATCH):
                 datagrams.append(listener.recvfrom(MAX_DATAGRAM))
         self._forward(datagrams)
 
     def _forward(self, datagrams: Iterable[tuple[bytes, Address]], tried: tuple[Server, ...] = ()) -> None:
         """Send datagrams to the servers of their clients."""
         sessions, virtual = self._sessions, self.service.entry.key.endpoint
-        limit = min(sessions.max_sessions, self.host.room_for_sessions())
+        limit = min(sessions.max_sessions, self.owner.session_capacity())
         for data, client in datagrams:
             session = self._by_client.get(client)
             if session is not None:
                 session.from_client += 1
-                sessions.used(session)
+                sessions.touch(session)
             elif (session := self._open(client, tried, limit)) is None:
-                self.host.unserved(client[:2], virtual)
+                self.owner.on_unserved(client[:2], virtual)
                 continue
-            if not session.from_server and session.from_client <= BRIEF and len(data) <= KEPT_SIZE:
+            if not session.from_server and session.from_client <= SHORT_FLOW_DATAGRAMS and len(data) <= MAX_RESEND_SIZE:
                 session.requests += (data,)
             version = session.assignment.server.entry.proxy_protocol  # not in the kept requests: the next server may have none
             preface = header(version, Endpoint(*client[:2]), virtual, stream=False) if version else b""
@@ -142,17 +141,17 @@ class UdpListener:
                 pass  # the buffer is full: UDP may lose datagrams
 
     def _open(self, client: Address, tried: tuple[Server, ...], limit: int) -> Session | None:
-        """Return a new session with a server that was not ``tried``; ``None`` after counting why there is none."""
-        host, sessions, service = self.host, self._sessions, self.service
+        """Return a new session with a server that was not ``tried``; on failure, count the reason and return ``None``."""
+        owner, sessions, service = self.owner, self._sessions, self.service
         while sessions.count >= limit:
-            if not sessions.make_room():
-                lack = PickRefusal.NO_PORT if limit == sessions.max_sessions else PickRefusal.TOO_MANY
-                host.refuse(service, lack, service.entry.key.endpoint)
+            if not sessions.evict():
+                reason = RejectReason.NO_PORT if limit == sessions.max_sessions else RejectReason.TOO_MANY_CONNECTIONS
+                owner.reject(service, reason, service.entry.key.endpoint)
                 return None
-        assignment = host.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
+        assignment = owner.table.open(service, address_number(client[0]), client[1], self.loop.now, active=False, tried=tried)
         if not isinstance(assignment, Assignment):
-            if tried:  # else the table has counted it
-                service.refused[PickRefusal.CONNECT_FAILED] += 1
+            if tried:  # otherwise the table has counted it
+                service.refused[RejectReason.CONNECT_FAILED] += 1
             return None
         server = assignment.server
         if spare := sessions.spare.get(server):
@@ -161,8 +160,8 @@ class UdpListener:
             try:
                 session = Session(self._connect(server.entry.endpoint), self._by_client)
             except OSError as error:
-                host.refuse(service, reason_of(error.errno), server.entry.endpoint)
-                host.table.close(assignment)
+                owner.reject(service, reason_for_errno(error.errno), server.entry.endpoint)
+                owner.table.close(assignment)
                 return None
             server.connections.add(session)
             self.loop.watch(session.socket.fileno(), select.EPOLLIN, partial(self._on_event, session))
@@ -176,9 +175,9 @@ class UdpListener:
         try:
             try:
                 sock.connect((server.address, server.port))
-            except BlockingIOError:  # no port is free, as other programs have too many: give up one of ours
+            except BlockingIOError:  # other programs have used up the ports: release one of ours
                 self._flush()
-                self._sessions.make_room()
+                self._sessions.evict()
                 self._sessions.close_spare()
                 sock.connect((server.address, server.port))
         except OSError:
@@ -187,59 +186,58 @@ class UdpListener:
         return sock
 
     def _reply(self, listener: socket.socket, sessions: Iterable[Session]) -> None:
-        """Send the clients what their servers have answered."""
-        answers, refused = [], []
+        """Forward the servers' replies to their clients."""
+        replies, refused = [], []
         for session in sessions:
-            if session.has_ended:  # its next client must not get what has come for the last one
+            if session.has_ended:  # its next client must not receive replies meant for the previous one
                 self._sessions.close_spare()
                 continue
             try:
-                # A first answer seldom has more behind it. If it has, epoll reports the socket again.
-                for _ in range(DATAGRAMS if session.from_server else 1):
+                # A first reply is rarely followed by more. If it is, epoll reports the socket again.
+                for _ in range(MAX_BATCH if session.from_server else 1):
                     data = session.socket.recv(MAX_DATAGRAM)
-                    answers.append((session, len(data)))
+                    replies.append((session, len(data)))
                     listener.sendto(data, session.client)
             except ConnectionRefusedError:
                 refused.append(session)
             except OSError:
                 pass  # nothing more, another ICMP error of an earlier datagram, or a full buffer
-        for session, size in answers:
+        for session, size in replies:
             session.from_server += 1
-            session.requests = ()  # this server works: no other will need them
-            self._sessions.used(session)
+            session.requests = ()  # the server works, so they will not be resent
+            self._sessions.touch(session)
             session.assignment.server.bytes_out += size
         for session in refused:
             self._refused(session)
 
     def _refused(self, session: Session) -> None:
         """End a session whose server's port is closed."""
-        if not session.has_ended:  # ``make_room`` may have ended it meanwhile
+        if not session.has_ended:  # ``evict`` may have ended it meanwhile
             self._sessions.close(session)
-            self.loop.later(lambda: self._pass_on(session))
+            self.loop.defer(lambda: self._redispatch(session))
 
-    def _pass_on(self, session: Session) -> None:
-        """Send the requests of a refused session to another server, so that the client need not wait for its time-out."""
+    def _redispatch(self, session: Session) -> None:
+        """Resend the requests of a refused session to another server, so that the client does not have to time out."""
         tried = (*session.tried, session.assignment.server)
         if self.socket is None or not session.requests or len(tried) == MAX_TRIES:
-            self.service.refused[PickRefusal.CONNECT_FAILED] += 1
-            self.host.unserved(session.client[:2], self.service.entry.key.endpoint)
+            self.service.refused[RejectReason.CONNECT_FAILED] += 1
+            self.owner.on_unserved(session.client[:2], self.service.entry.key.endpoint)
             return
         self._forward([(request, session.client) for request in session.requests], tried)
 
     def count_dropped(self) -> None:
-        """Count the datagrams that the kernel has dropped since the last time, as this process did not read fast enough."""
+        """Count the datagrams that the kernel has dropped since the last call because this process read too slowly."""
         assert self.socket is not None
-        with contextlib.suppress(OSError, struct.error):  # a kernel in a sandbox may not tell
+        with contextlib.suppress(OSError, struct.error):  # a sandboxed kernel may not support this
             (dropped,) = _DROPS.unpack(self.socket.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, _DROPS.size))
-            lately = (dropped - self._dropped) % 2**32  # the counter wraps around
+            new_drops = (dropped - self._dropped) % 2**32  # the counter wraps around
             self._dropped = dropped
-            if lately:
-                self.service.refused[PickRefusal.TOO_BUSY] += lately
-            if lately >= MANY_DROPS:
-                self.host.shortages.note(PickRefusal.TOO_BUSY, self.service.entry.key.endpoint, refused=True)
+            if new_drops:
+                self.service.refused[RejectReason.TOO_BUSY] += new_drops
+            if new_drops >= OVERLOAD_DROPS:
+                self.owner.exhaustion.record(RejectReason.TOO_BUSY, self.service.entry.key.endpoint, refused=True)
 
     def connections(self) -> list[Connection]:
-        """Return the sessions as connections."""
         return [self._to_connection(session) for session in self._by_client.values()]
 
     def drop(self, matches: Callable[[Connection], bool]) -> int:
@@ -256,5 +254,5 @@ class UdpListener:
             virtual=self.service.entry.key.endpoint,
             server=session.assignment.server.entry.endpoint,
             state="UDP",
-            expires_s=max(0.0, self._sessions.ends_at(session) - self.loop.now),
+            expires_s=max(0.0, self._sessions.expires_at(session) - self.loop.now),
         )

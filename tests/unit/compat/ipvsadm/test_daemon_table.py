@@ -1,4 +1,4 @@
-"""The table of a daemon's plane, as ``relevo-ipvsadm`` lists it."""
+"""``relevo-ipvsadm`` on the data plane table of a running daemon."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from relevo.compat.ipvsadm import daemon_table
 from relevo.compat.ipvsadm.daemon_table import DaemonTable
 from relevo.compat.ipvsadm.program import Program
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.model.table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
+from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState, Traffic
 from relevo.wire.ipvs_netlink import Daemon, DaemonState, Timeouts
 from relevo.wire.ipvs_proc import ConnectionLine
-from tests.unit.growth import grows_evenly
-from tests.unit.running import FIRST, SECOND, VIRTUAL, Running, connection, relevo
+from tests.unit.complexity import grows_linearly
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, RunningDaemon, connection, relevo
 
 RATES = """\
 Prot LocalAddress:Port                 CPS    InPPS   OutPPS    InBPS   OutBPS
@@ -41,35 +41,35 @@ def listed(*options: str) -> str:
     return out.getvalue()
 
 
-def answering(monkeypatch: pytest.MonkeyPatch, tables: Iterator[list[ServiceState]]) -> None:
+def mock_daemon_tables(monkeypatch: pytest.MonkeyPatch, tables: Iterator[list[ServiceState]]) -> None:
     def ask(_run_dir: Path, _request: Any) -> TableAnswer:
         return TableAnswer(table=TableView(next(tables)))
 
-    monkeypatch.setattr(daemon_table, "ask", ask)
+    monkeypatch.setattr(daemon_table, "send_request", ask)
 
 
-def test_rates_are_what_came_between_two_readings(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rates_are_computed_from_two_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     times = iter((100.0, 102.0))
     monkeypatch.setattr(daemon_table.time, "monotonic", lambda: next(times))
     monkeypatch.setattr(daemon_table.time, "sleep", lambda seconds: None)
     readings = (Traffic(connections=5, bytes_in=1000), Traffic(connections=25, bytes_in=9000))
-    answering(monkeypatch, iter([states(1, traffic) for traffic in readings]))
+    mock_daemon_tables(monkeypatch, iter([states(1, traffic) for traffic in readings]))
     assert listed("--rate").partition("\n")[2] == RATES
 
 
-def test_a_listing_without_a_daemon_says_so(tmp_path: Path) -> None:
+def test_listing_reports_that_no_daemon_is_running(tmp_path: Path) -> None:
     ran = relevo("status", "-L", "--run-dir", tmp_path)
     assert (ran.status, "no daemon is running" in ran.err) == (1, True)
 
 
-def test_a_change_without_an_answer_is_not_called_unsupported(tmp_path: Path) -> None:
+def test_change_without_daemon_reports_that_no_daemon_is_running(tmp_path: Path) -> None:
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(tmp_path), io.StringIO(), io.StringIO(), errors).run(["-A", "-f", "7"]) == 255
     assert "no daemon is running" in errors.getvalue()
 
 
-def test_refused_timeouts_have_the_reason_of_the_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(daemon_table, "ask", lambda *_: TableAnswer(problem="the proxy has ended"))
+def test_rejected_timeouts_print_the_daemons_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(daemon_table, "send_request", lambda *_: TableAnswer(problem="the proxy has ended"))
     errors = io.StringIO()
     assert Program(lambda: DaemonTable(Path()), io.StringIO(), io.StringIO(), errors).run(["--set", "1", "2", "3"]) == 255
     assert errors.getvalue() == "the proxy has ended\n"
@@ -90,24 +90,24 @@ def test_connections_timeouts_and_daemons_are_listed_as_json(monkeypatch: pytest
     assert [daemon["interface"] for daemon in as_json("--daemon")] == ["eth0"]
 
 
-def test_saving_says_that_fullnat_becomes_nat(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_save_warns_that_fullnat_is_restored_as_nat(monkeypatch: pytest.MonkeyPatch) -> None:
     server = ServerState(server=ServerEntry(endpoint=Endpoint("10.0.0.1", 80), forwarding=Forwarding.FULLNAT))
-    answering(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))
+    mock_daemon_tables(monkeypatch, iter([[ServiceState(service=states(1)[0].service, servers=(server,))]]))
     out, errors = io.StringIO(), io.StringIO()
     assert Program(lambda: DaemonTable(Path()), io.StringIO(), out, errors).run(["-S", "-n"]) == 0
     assert (out.getvalue().endswith(" -m -w 1\n"), "would be restored as NAT" in errors.getvalue()) == (True, True)
 
 
-def test_each_of_many_services_is_listed_at_the_same_cost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_time_is_linear_in_the_number_of_services(monkeypatch: pytest.MonkeyPatch) -> None:
     def listing(count: int) -> Callable[[], object]:
-        answering(monkeypatch, iter([states(count)]))
+        mock_daemon_tables(monkeypatch, iter([states(count)]))
         return lambda: listed("--nosort")
 
-    assert grows_evenly(listing, times=3)
+    assert grows_linearly(listing, times=3)
 
 
-def test_the_table_of_a_running_daemon_is_changed_as_the_kernels(
-    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
+def test_daemon_table_supports_the_same_changes_as_the_kernel_table(
+    running: RunningDaemon, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RELEVO_RUN_DIR", str(running.run_dir))
     manual = f"-t 127.0.41.101:{served_port}"
@@ -130,17 +130,22 @@ def test_the_table_of_a_running_daemon_is_changed_as_the_kernels(
     for zero, connections in ((f"-Z -t {VIRTUAL}:{served_port}", "1"), ("-Z", "0")):
         assert (ipvsadm(zero), ipvsadm(f"-Ln {manual} --stats").split()[-5]) == ("", connections)
     assert ipvsadm(f"-D {manual}") + ipvsadm("-L --daemon") + ipvsadm(f"-Z {manual}") == "No such service\n"
-    for impossible in (
+    for unsupported in (
         f"-A {manual} -p --pe sip",
         "-A --sctp-service 127.0.41.101:80",
         "--start-daemon master",
         "--stop-daemon master",
     ):
-        assert ipvsadm(impossible) != ""
+        assert ipvsadm(unsupported) != ""
     assert running.relevo("status", "-L").out == ipvsadm("-Ln")
     assert ipvsadm("-Ln --nosort").split()[-5] == f"{FIRST}:{served_port}", "the newest comes first"
     assert ipvsadm(f"-A {manual}") == ""
-    for undone in (f"-e -t {VIRTUAL}:{served_port} -r {FIRST} -m -w 0", "-C"):
-        status, out, err = relevo("ipvsadm", *undone.split())
-        assert (status, out, f"TCP {VIRTUAL}:{served_port} is in the daemon's file" in err, "drain" in err) == (0, "", True, True)
+    for reverted in (f"-e -t {VIRTUAL}:{served_port} -r {FIRST} -m -w 0", "-C"):
+        status, out, err = relevo("ipvsadm", *reverted.split())
+        assert (status, out, f"TCP {VIRTUAL}:{served_port} is in the daemon's configuration" in err, "drain" in err) == (
+            0,
+            "",
+            True,
+            True,
+        )
     assert manual not in ipvsadm("-Sn")

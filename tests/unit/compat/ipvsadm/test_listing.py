@@ -1,22 +1,22 @@
-"""Listings with what a simulated kernel cannot have: counters, and long names."""
+"""Listings with data that the simulated kernel does not provide: counters and long names."""
 
 from __future__ import annotations
 
 import pytest
 
 from relevo.compat.ipvsadm import listing
-from relevo.compat.ipvsadm.grammar import Names, parse
-from relevo.wire.ipvs_netlink import TCP, Counters, Destination, Identity, Service
+from relevo.compat.ipvsadm.parse_command_line import Resolvers, parse
+from relevo.wire.ipvs_netlink import TCP, Counters, Destination, Service, ServiceId
 
-WEB = Identity(protocol=TCP, address="192.0.2.10", port=80)
-NUMBERS = listing.Naming()
+WEB = ServiceId(protocol=TCP, address="192.0.2.10", port=80)
+NUMBERS = listing.NameFormatter()
 
 
-def listed(options: str, counters: Counters, naming: listing.Naming = NUMBERS) -> list[str]:
+def listed(options: str, counters: Counters, naming: listing.NameFormatter = NUMBERS) -> list[str]:
     """Return the lines of a service and of its server."""
     server = Destination(address="10.0.0.1", port=80, weight=21, active=22, inactive=23, persistent=24, counters=counters)
     table = [(Service(identity=WEB, counters=counters), [server])]
-    return listing.services(table, parse(["-L", *options.split()], Names()), naming).splitlines()[2:]
+    return listing.services(table, parse(["-L", *options.split()], Resolvers()), naming).splitlines()[2:]
 
 
 @pytest.mark.parametrize(
@@ -48,11 +48,11 @@ def test_each_number_is_in_its_column(option: str, cells: str) -> None:
         (10**14, "     100T"),
     ],
 )
-def test_a_number_keeps_to_nine_columns_unless_it_is_to_be_exact(number: int, scaled: str) -> None:
+def test_counter_is_scaled_to_nine_columns_unless_exact(number: int, scaled: str) -> None:
     assert [line[33:42] for line in listed("--stats", Counters(number))] == [scaled, scaled]
     assert listed("--stats --exact", Counters(number))[0][33:].startswith(f" {number} ")
 
 
-def test_a_long_name_is_cut_where_its_column_ends() -> None:
-    service, server = listed("", Counters(), listing.Naming(lambda address: "n" * 40))
+def test_long_name_is_truncated_to_column_width() -> None:
+    service, server = listed("", Counters(), listing.NameFormatter(lambda address: "n" * 40))
     assert (service.split()[1], server.split()[1]) == ("n" * 33, "n" * 28)

@@ -1,4 +1,4 @@
-"""``ipvsadm -R``: tables as people save them."""
+"""``ipvsadm -R``: file encodings, line endings and batching."""
 
 from __future__ import annotations
 
@@ -15,70 +15,70 @@ from relevo.compat.ipvsadm.daemon_table import BATCH, Change
 from relevo.compat.ipvsadm.options import REFUSED
 from relevo.compat.ipvsadm.program import Program
 from relevo.wire.ipvs_netlink import Command
-from tests.unit.running import until
+from tests.unit.in_process_daemon import until
 
 SAVED = "-A -t 192.0.2.1:80 -s rr\n-a -t 192.0.2.1:80 -r 10.0.0.1:80 -m -w 1\n"
-WAYS = {
+ENCODINGS = {
     "plain": SAVED.encode(),
-    "with a mark": codecs.BOM_UTF8 + SAVED.encode(),
+    "with BOM": codecs.BOM_UTF8 + SAVED.encode(),
     "Windows": SAVED.replace("\n", "\r\n").encode(),
     "old Mac": SAVED.replace("\n", "\r").encode(),
     "UTF-16": codecs.BOM_UTF16_LE + SAVED.encode("utf-16-le"),
-    "UTF-16 without a mark": SAVED.encode("utf-16-be"),
+    "UTF-16 without BOM": SAVED.encode("utf-16-be"),
 }
 
 
-class Recorded:
-    """A table that keeps what it is told."""
+class RecordingTable:
+    """A fake table that records the changes."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[Command, str]] = []
+        self.changes_made: list[tuple[Command, str]] = []
         self.batches: list[int] = []
 
     def change(self, changes: Sequence[Change]) -> list[int]:
         self.batches.append(len(changes))
         for command, service, server in changes:
             of_service = f"{service.identity.address}:{service.identity.port} {service.scheduler}"
-            self.told.append((command, f"{server.address}:{server.port}" if server else of_service))
+            self.changes_made.append((command, f"{server.address}:{server.port}" if server else of_service))
         return [0] * len(changes)
 
     def flush(self) -> None:
         self.batches.append(0)
 
 
-def restore(data: bytes) -> tuple[int, Recorded, str]:
-    table, errors = Recorded(), io.StringIO()
-    inside = io.TextIOWrapper(io.BytesIO(data), "ascii")
-    return Program(lambda: cast(Any, table), inside, io.StringIO(), errors).run(["-R"]), table, errors.getvalue()
+def restore(data: bytes) -> tuple[int, RecordingTable, str]:
+    table, errors = RecordingTable(), io.StringIO()
+    stdin = io.TextIOWrapper(io.BytesIO(data), "ascii")
+    return Program(lambda: cast(Any, table), stdin, io.StringIO(), errors).run(["-R"]), table, errors.getvalue()
 
 
-@pytest.mark.parametrize("data", WAYS.values(), ids=WAYS)
-def test_a_saved_table_is_restored_however_it_is_saved(data: bytes) -> None:
+@pytest.mark.parametrize("data", ENCODINGS.values(), ids=ENCODINGS)
+def test_restore_accepts_any_encoding_and_line_ending(data: bytes) -> None:
     status, table, errors = restore(data)
     assert (status, errors) == (0, "")
-    assert table.told == [(Command.NEW_SERVICE, "192.0.2.1:80 rr"), (Command.NEW_DEST, "10.0.0.1:80")]
+    assert table.changes_made == [(Command.NEW_SERVICE, "192.0.2.1:80 rr"), (Command.NEW_DEST, "10.0.0.1:80")]
 
 
-def test_what_is_no_text_is_refused_with_its_cause() -> None:
+def test_undecodable_input_is_rejected_with_the_cause() -> None:
     status, table, errors = restore(codecs.BOM_UTF16_LE + b"-")
-    assert (status, table.told) == (REFUSED, [])
-    assert errors == "the saved table cannot be read: it begins as UTF-16, and byte 3 is none: save it as UTF-8\n"
+    assert (status, table.changes_made) == (REFUSED, [])
+    assert errors == "cannot read the saved table: invalid UTF-16 at byte 3: save the file as UTF-8\n"
 
 
-def test_changes_go_together_up_to_another_command_or_a_wrong_line() -> None:
+def test_changes_are_batched_until_another_command_or_a_syntax_error() -> None:
     status, table, errors = restore(f"{SAVED * (BATCH // 2 + 1)}-C\n\n{SAVED}--nonsense\n{SAVED}".encode())
     assert table.batches == [BATCH, 2, 0, 2]
     assert status
     assert "ipvsadm -h" in errors
 
 
-def test_lines_count_while_their_writer_keeps_the_pipe_open() -> None:
-    table, (ours, theirs) = Recorded(), os.pipe()
-    with open(ours) as inside:
-        program = Program(lambda: cast(Any, table), inside, io.StringIO(), io.StringIO())
+def test_lines_are_applied_while_the_input_pipe_stays_open() -> None:
+    table, (ours, theirs) = RecordingTable(), os.pipe()
+    with open(ours) as stdin:
+        program = Program(lambda: cast(Any, table), stdin, io.StringIO(), io.StringIO())
         restoring = threading.Thread(target=program.run, args=(["-R"],))
         restoring.start()
         with open(theirs, "wb", 0) as writer:
             writer.write(SAVED.encode())
-            until(lambda: len(table.told) == 2, "both lines")
+            until(lambda: len(table.changes_made) == 2, "both lines")
         restoring.join()

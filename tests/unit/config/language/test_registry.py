@@ -4,22 +4,22 @@ from typing import get_args
 import msgspec
 import pytest
 
-from relevo.config import Findings, Severity
-from relevo.config.language.arguments import Argument, entries, integer, text, word_list
-from relevo.config.language.cursor import Cursor
-from relevo.config.language.fields import Fields
-from relevo.config.language.inheritance import NO_BLOCKS, Outer
-from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, known
-from relevo.config.language.reading import evaluate, in_braces, read
-from relevo.config.language.registry import OURS, Again, Block, Keyword
-from relevo.config.root import ROOT
+from relevo.config import Diagnostics, Severity
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, entries, integer, text, word_list
+from relevo.config.language.block_values import Fields
+from relevo.config.language.evaluate import evaluate, in_braces, read
+from relevo.config.language.inheritance import NO_BLOCKS, EnclosingBlocks
+from relevo.config.language.keepalived_keywords import KEEPALIVED_KEYWORDS, REMOVED, added_in
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.root_block import ROOT
 from relevo.config.services import checkers
-from relevo.config.services.checks import KINDS
+from relevo.config.services.checks import CHECK_TYPES
 from relevo.config.services.keywords import REAL_SERVER
-from relevo.config.text.source import Line
-from relevo.config.text.tree import Statement, parse
+from relevo.config.text.parse_tree import Statement, parse
+from relevo.config.text.tokenizer import Line
 from relevo.model import Check
-from tests.unit.config.compiling import INSTANCE, compiled, with_globals, with_server, with_service
+from tests.unit.config.compile_shortcuts import INSTANCE, compiled, with_globals, with_server, with_service
 from tests.unit.config.test_corpus import blocks
 
 ALL = blocks(ROOT)
@@ -30,28 +30,28 @@ OUTER = Block(
         Keyword("colour", text("a colour"), "help"),
         Keyword("color", text("a colour"), "help", alias_of="colour", note="'color' is American"),
         Keyword("shade", text("a shade"), "help", note="'shade' is vague"),
-        Keyword("tag", text("a tag"), "help", again=Again.EACH),
-        Keyword("first", text("a word"), "help", again=Again.FIRST),
+        Keyword("tag", text("a tag"), "help", repeat=Repeat.EACH),
+        Keyword("first", text("a word"), "help", repeat=Repeat.FIRST),
         Keyword("level", integer(1, 9, "a level"), "help", default=5, resets=True),
-        Keyword("lid", text("a lid"), "help", below=("colour", "red")),
-        Keyword("inner", in_braces(INNER), "help", again=Again.EACH),
-        Keyword("whole", in_braces(INNER), "help", again=Again.JOIN),
-        Keyword("names", word_list("NAME"), "help", again=Again.JOIN),
+        Keyword("lid", text("a lid"), "help", prerequisite=("colour", "red")),
+        Keyword("inner", in_braces(INNER), "help", repeat=Repeat.EACH),
+        Keyword("whole", in_braces(INNER), "help", repeat=Repeat.JOIN),
+        Keyword("names", word_list("NAME"), "help", repeat=Repeat.JOIN),
     ),
     header=lambda cursor, fields: fields.__setitem__("head", cursor.word("a head")),
 )
-TOP = Block("", (Keyword("outer", in_braces(OUTER), "help", again=Again.EACH),))
+TOP = Block("", (Keyword("outer", in_braces(OUTER), "help", repeat=Repeat.EACH),))
 
 
-def evaluated(body: str) -> tuple[dict, Findings]:
-    findings = Findings()
-    tree = parse(f"outer x {{\n{body}\n}}", "f", lambda pattern, including: [], findings)
-    cursor = Cursor(tree.statements[0], findings)
-    return read(OUTER, cursor), findings
+def evaluated(body: str) -> tuple[dict, Diagnostics]:
+    diagnostics = Diagnostics()
+    tree = parse(f"outer x {{\n{body}\n}}", "f", lambda pattern, including: [], diagnostics)
+    cursor = Cursor(tree.statements[0], diagnostics)
+    return read(OUTER, cursor), diagnostics
 
 
-def reported(findings: Findings) -> list[tuple[str, str]]:
-    return [(found.severity, found.message) for found in findings]
+def reported(diagnostics: Diagnostics) -> list[tuple[str, str]]:
+    return [(found.severity, found.message) for found in diagnostics]
 
 
 @pytest.mark.parametrize(
@@ -69,12 +69,12 @@ def reported(findings: Findings) -> list[tuple[str, str]]:
     ],
 )
 def test_a_block_collects_its_keywords(body, expected):
-    fields, findings = evaluated(body)
+    fields, diagnostics = evaluated(body)
     assert fields == {"head": "x", **expected}
-    assert len(findings) == 0
+    assert len(diagnostics) == 0
 
 
-FIRST_COUNTS = "'first' is given already: the first one counts, in keepalived too"
+DUPLICATE_MESSAGE = "duplicate 'first' is ignored: the first occurrence applies, as in keepalived"
 
 
 @pytest.mark.parametrize(
@@ -82,26 +82,32 @@ FIRST_COUNTS = "'first' is given already: the first one counts, in keepalived to
     [
         ("color red", {"colour": "red"}, "warning", "'color' is American", "write 'colour' instead"),
         ("shade red", {"shade": "red"}, "warning", "'shade' is vague", ""),
-        ("tag a b c", {"tag": ["a"]}, "note", "'b' and what follows on this line is ignored", ""),
+        ("tag a b c", {"tag": ["a"]}, "note", "the text from 'b' onwards on this line is ignored", ""),
         ("tag", {}, "missing", "'tag' needs a tag", "write: tag <tag>"),
         ("colour red {\n}", {"colour": "red"}, "error", "'colour' takes no block: ignored", ""),
         ("inner", {}, "error", "'inner' needs a block", "open it with '{' and close it with '}'"),
         ("names a b", {}, "error", "'names' needs a block", "open it with '{'"),
-        ("names {\na {\n}\n}", {"names": ("a",)}, "error", "no block is expected here: ignored", ""),
-        ("inner {\nsize 10\n}", {"inner": [{}]}, "error", "10 is out of range", "a size lies in 0..9"),
-        ("first a\nfirst b", {"first": "a"}, "warning", FIRST_COUNTS, "remove one of the two"),
-        ("level 10", {"level": 5}, "error", "10 is out of range: 5 is used", "a level lies in 1..9"),
-        ("lid x", {}, "warning", "'lid' counts only below 'colour red': ignored, in keepalived too", "move or remove the line"),
+        ("names {\na {\n}\n}", {"names": ("a",)}, "error", "unexpected block in this list: ignored", ""),
+        ("inner {\nsize 10\n}", {"inner": [{}]}, "error", "10 is out of range", "a size must be in the range 0..9"),
+        ("first a\nfirst b", {"first": "a"}, "warning", DUPLICATE_MESSAGE, "remove one of the two"),
+        ("level 10", {"level": 5}, "error", "10 is out of range: using 5", "a level must be in the range 1..9"),
+        (
+            "lid x",
+            {},
+            "warning",
+            "'lid' is ignored because it must come after 'colour red', as in keepalived",
+            "move or remove the line",
+        ),
         ("colur red", {}, "warning", "unknown keyword 'colur' in 'outer': ignored", "did you mean 'colour'?"),
         ("colur {\n}", {}, "warning", "unknown keyword 'colur' in 'outer': ignored with its block", "did you mean 'colour'?"),
         ("zzz 1", {}, "warning", "unknown keyword 'zzz' in 'outer': ignored", "see relevo.conf(5)"),
         ("nat_mask 1", {}, "warning", f"keyword 'nat_mask' is ignored: {REMOVED['nat_mask']}", "remove the line"),
     ],
 )
-def test_what_is_odd_in_a_block_is_reported_and_the_rest_stands(body, expected, severity, message, hint):
-    fields, findings = evaluated(f"{body}\ntag last")
+def test_invalid_line_is_reported_and_the_rest_of_the_block_applies(body, expected, severity, message, hint):
+    fields, diagnostics = evaluated(f"{body}\ntag last")
     assert fields == {"head": "x", **expected, "tag": [*expected.get("tag", []), "last"]}
-    assert [(found.severity, found.message, found.hint) for found in findings] == [(severity, message, hint)]
+    assert [(found.severity, found.message, found.hint) for found in diagnostics] == [(severity, message, hint)]
 
 
 @pytest.mark.parametrize(
@@ -109,12 +115,12 @@ def test_what_is_odd_in_a_block_is_reported_and_the_rest_stands(body, expected, 
     [
         (
             compiled(f"net_namespace_ipvs x\n{INSTANCE}"),
-            "'net_namespace_ipvs' comes with a later version: virtual servers are where the daemon is (net_namespace)",
-            "relevo.conf(5) has the standing of every keyword",
+            "'net_namespace_ipvs' is not implemented yet: virtual servers are created in the daemon's namespace (net_namespace)",
+            "see relevo.conf(5) for the support level of each keyword",
         ),
         (
             with_globals("vrrp_ipsets"),
-            "'vrrp_ipsets' has no effect here: no_accept uses nftables",
+            "'vrrp_ipsets' has no effect in Relevo: no_accept is implemented with Relevo's own nftables rules",
             "",
         ),
         (
@@ -134,8 +140,8 @@ def test_what_is_odd_in_a_block_is_reported_and_the_rest_stands(body, expected, 
         ),
     ],
 )
-def test_a_word_of_keepalived_s_is_judged_by_the_block_it_stands_in(result, message, hint):
-    assert [(found.message, found.hint) for found in result.findings] == [(message, hint)]
+def test_diagnostic_for_a_keepalived_keyword_depends_on_its_block(result, message, hint):
+    assert [(found.message, found.hint) for found in result.diagnostics] == [(message, hint)]
 
 
 @pytest.mark.parametrize(
@@ -143,26 +149,26 @@ def test_a_word_of_keepalived_s_is_judged_by_the_block_it_stands_in(result, mess
     [("garp_master_delay", "vrrp_instance"), ("connect_port", "TCP_CHECK"), ("router_id", "global_defs")],
 )
 def test_a_misplaced_keyword_is_not_reported_as_unsupported(word, home):
-    _, findings = evaluated(f"{word} 1")
-    assert "not supported" not in findings.items[0].message
-    assert home in findings.items[0].hint
+    _, diagnostics = evaluated(f"{word} 1")
+    assert "not supported" not in diagnostics.items[0].message
+    assert home in diagnostics.items[0].hint
 
 
-def test_a_block_without_its_header_is_left_out_whole():
-    findings = Findings()
-    tree = parse("outer {\ntag a\n}\nouter y {\n}", "f", lambda pattern, including: [], findings)
-    fields = Fields(Cursor(tree.statements[0], findings), TOP)
+def test_block_without_its_header_is_ignored():
+    diagnostics = Diagnostics()
+    tree = parse("outer {\ntag a\n}\nouter y {\n}", "f", lambda pattern, including: [], diagnostics)
+    fields = Fields(Cursor(tree.statements[0], diagnostics), TOP)
     evaluate(tree.statements, fields)
     assert fields == {"outer": [{"head": "y"}]}
-    assert reported(findings) == [("missing", "'outer' needs a head")]
+    assert reported(diagnostics) == [("missing", "'outer' needs a head")]
 
 
-def test_findings_about_fields_stand_at_the_value_or_the_keyword_or_the_head():
-    fields, findings = evaluated("colour red\ninner {\n}")
+def test_field_diagnostic_points_at_value_keyword_or_block_header():
+    fields, diagnostics = evaluated("colour red\ninner {\n}")
     for name in ("colour", "inner", "head", "absent"):
         fields.report(Severity.NOTE, name, name)
-    assert fields.findings is findings
-    assert [(found.message, str(found.place)) for found in findings] == [
+    assert fields.diagnostics is diagnostics
+    assert [(found.message, str(found.position)) for found in diagnostics] == [
         ("colour", "f:2:8"),
         ("inner", "f:3:1"),
         ("head", "f:1:1"),
@@ -195,12 +201,12 @@ COAT = Block(
 
 
 def coat(**values: object) -> Fields:
-    fields = Fields(Cursor(Statement("coat", [], Line("f", 1, "coat"), 0), Findings()), COAT)
+    fields = Fields(Cursor(Statement("coat", [], Line("f", 1, "coat"), 0), Diagnostics()), COAT)
     fields.update(values)
     return fields
 
 
-def shop(**values: object) -> Outer:
+def shop(**values: object) -> EnclosingBlocks:
     fields = Fields(coat().cursor, SHOP)
     fields.update(values)
     return NO_BLOCKS.with_block(fields)
@@ -214,14 +220,14 @@ def shop(**values: object) -> Outer:
         ({}, {"size": 9, "hue": "blue"}, Coat("blue", 9)),
     ],
 )
-def test_values_go_to_the_model_given_or_inherited(own, above, expected):
+def test_model_receives_own_and_inherited_values(own, above, expected):
     fields = coat(**own)
-    fields.above = shop(**above)
+    fields.enclosing = shop(**above)
     assert fields.into(Coat) == expected
     assert fields.into(Coat, colour="none").colour == "none"
 
 
-def test_a_row_s_default_stands_in_where_the_model_has_none():
+def test_keyword_default_applies_if_the_model_has_none():
     assert coat().into(Lining) == Lining(7)
     assert coat(heavy=2).into(Lining) == Lining(2)
 
@@ -229,12 +235,12 @@ def test_a_row_s_default_stands_in_where_the_model_has_none():
 def test_the_effective_value_is_the_nearest_one():
     size, heavy, pocket = COAT.table["size"], COAT.table["heavy"], COAT.table["pocket"]
     fields = coat()
-    fields.above = shop(size=4)
+    fields.enclosing = shop(size=4)
     assert (fields.effective(size), fields.effective(heavy), fields.effective(pocket)) == (4, 7, None)
     assert coat(size=1).effective(size) == 1
 
 
-def test_a_target_that_no_model_has_is_refused():
+def test_unknown_target_field_is_rejected():
     with pytest.raises(AssertionError, match="no model of the block has a field 'nowhere'"):
         Block("b", (Keyword("k", text("x"), "help", target="nowhere"),), (Coat,))
 
@@ -248,21 +254,21 @@ def test_entries_read_from_the_first_word_of_their_line(body):
             line.warn("first", word=1)
             seen.append(line.rest())
 
-    findings = Findings()
-    reader(Cursor(parse(body, "f", lambda pattern, including: [], findings).statements[0], findings))
+    diagnostics = Diagnostics()
+    reader(Cursor(parse(body, "f", lambda pattern, including: [], diagnostics).statements[0], diagnostics))
     assert seen[0] == ["a", "b"]
-    places = [found.place for found in findings if found.message == "first"]
+    places = [found.position for found in diagnostics if found.message == "first"]
     lines = body.split("\n")
     assert [lines[place.line - 1][place.column - 1] for place in places] == [words[0] for words in seen]
 
 
 @pytest.mark.parametrize(("body", "column"), [("names { eth0 weight }", 9), ("names {\n eth0 weight x y\n}", 2)])
-def test_what_an_entry_lacks_is_reported_at_its_first_word(body, column):
-    findings = Findings()
-    cursor = Cursor(parse(body, "f", lambda pattern, including: [], findings).statements[0], findings)
+def test_missing_value_of_an_entry_is_reported_at_its_first_word(body, column):
+    diagnostics = Diagnostics()
+    cursor = Cursor(parse(body, "f", lambda pattern, including: [], diagnostics).statements[0], diagnostics)
     line = next(entries(cursor))
-    line.report(Severity.MISSING, "lacks", word=0)
-    assert findings.items[0].place.column == column
+    line.report(Severity.MISSING, "missing", word=0)
+    assert diagnostics.items[0].position.column == column
 
 
 # -- the tables themselves --------------------------------------------------------------------------------------------
@@ -296,15 +302,15 @@ def test_every_alias_names_a_keyword_of_its_block(block):
 
 
 @every_block
-def test_every_keyword_is_keepalived_s_in_this_block_or_deprecated_or_our_own(block):
-    ours = any(row.since == OURS and row.argument.block is block for other in ALL for row in other.keywords)
+def test_every_keyword_is_from_keepalived_an_alias_or_a_relevo_extension(block):
+    ours = any(row.since == RELEVO_ONLY and row.argument.block is block for other in ALL for row in other.keywords)
     for keyword in block.keywords:
-        origins = [bool(known(block.name, keyword.name)), ours or keyword.since == OURS, bool(keyword.alias_of)]
+        origins = [bool(added_in(block.name, keyword.name)), ours or keyword.since == RELEVO_ONLY, bool(keyword.alias_of)]
         assert any(origins) and not (origins[0] and origins[1]), keyword.name
 
 
 @every_block
-def test_what_a_keyword_inherits_is_a_keyword(block):
+def test_inherited_keywords_exist(block):
     named = {found.name: found for found in ALL}
     for keyword in block.keywords:
         for outer, name in keyword.sources:
@@ -315,7 +321,7 @@ def test_the_table_has_every_keyword_of_keepalived_and_none_that_was_removed():
     words = {word for block in KEEPALIVED_KEYWORDS.values() for word in block}
     assert len(words) == 363
     assert not words & set(REMOVED)
-    assert (known("", "vrrp_instance"), known("HTTP_GET", "sni_name")) == ("0.5.3", "after 2.4.3")
+    assert (added_in("", "vrrp_instance"), added_in("HTTP_GET", "sni_name")) == ("0.5.3", "after 2.4.3")
 
 
 @pytest.mark.parametrize(
@@ -331,11 +337,11 @@ def test_the_table_has_every_keyword_of_keepalived_and_none_that_was_removed():
     ],
 )
 def test_the_table_is_per_block(block, word, release):
-    assert known(block, word) == release
+    assert added_in(block, word) == release
 
 
 @every_block
-def test_every_argument_describes_itself(block):
+def test_every_argument_has_consistent_metadata(block):
     for keyword in block.keywords:
         argument = keyword.argument
         assert isinstance(argument, Argument)
@@ -347,10 +353,10 @@ def test_every_argument_describes_itself(block):
 
 
 def test_each_type_of_check_has_a_kind_and_each_kind_a_type():
-    assert {kind.block.models[0] for kind in KINDS.values()} == set(get_args(Check))
+    assert {kind.block.models[0] for kind in CHECK_TYPES.values()} == set(get_args(Check))
 
 
-@pytest.mark.parametrize("kind", KINDS.values(), ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", CHECK_TYPES.values(), ids=lambda kind: kind.name)
 def test_a_kind_is_a_keyword_of_a_real_server_and_makes_checks_of_its_type(kind):
     assert REAL_SERVER.table[kind.name].argument.block is kind.block
     bodies = {
@@ -365,6 +371,6 @@ def test_a_kind_is_a_keyword_of_a_real_server_and_makes_checks_of_its_type(kind)
     assert [type(check) for check in server.checks] == [kind.block.models[0]]
 
 
-def test_every_file_of_checkers_registers_itself():
+def test_every_checker_module_registers_itself():
     files = {module.name for module in pkgutil.iter_modules(checkers.__path__)}
-    assert files - {"missing"} == {kind.build.__module__.rpartition(".")[2] for kind in KINDS.values()}
+    assert files - {"missing"} == {kind.build.__module__.rpartition(".")[2] for kind in CHECK_TYPES.values()}

@@ -1,4 +1,4 @@
-"""A speaker without a network."""
+"""An in-memory BGP speaker."""
 
 from __future__ import annotations
 
@@ -10,42 +10,42 @@ from relevo.model.bgp import BgpRoute
 
 
 class MemorySpeaker:
-    """Tells one neighbour everything. ``refuses`` is an error with which it answers."""
+    """Advertises every route to one neighbour. If ``error`` is set, each call fails with that error."""
 
     name = "memory"
 
     def __init__(self) -> None:
         self.present: frozenset[BgpRoute] = frozenset()
-        self.refuses = ""
-        self.odd: set[str] = set()
+        self.error = ""
+        self.unparsed_lines: set[str] = set()
         self.touched = asyncio.Event()
 
-    def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Prepare nothing."""
+    def prepare(self, routes: Collection[BgpRoute]) -> None:
+        """Do nothing."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Keep the routes."""
-        self._answer()
+        """Store the routes."""
+        self._raise_if_failing()
         self.present = frozenset(routes)
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Return them."""
-        self._answer()
+        """Return the stored routes."""
+        self._raise_if_failing()
         return self.present
 
-    async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Say that the neighbour hears all."""
-        self._answer()
+    async def exports(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
+        """Report that the neighbour receives all routes."""
+        self._raise_if_failing()
         return {"neighbour": True}, {route.prefix: ("neighbour",) for route in routes}
 
-    async def changed(self) -> None:
-        """Wait for whoever sets ``touched``."""
+    async def wait_for_change(self) -> None:
+        """Wait until ``touched`` is set."""
         await self.touched.wait()
         self.touched.clear()
 
     async def close(self) -> None:
-        """Forget nothing."""
+        """Do nothing."""
 
-    def _answer(self) -> None:
-        if self.refuses:
-            raise SpeakerError(self.refuses)
+    def _raise_if_failing(self) -> None:
+        if self.error:
+            raise SpeakerError(self.error)

@@ -1,27 +1,27 @@
-"""The BGP worker with the speaker in memory: what is told to whom, and what is set right."""
+"""The BGP worker with an in-memory speaker: announcements, reports and repairs."""
 
 import asyncio
 import socket
 
 import pytest
 
-from relevo.daemon.bgp.messages import AnnounceRoutes, FromWorker, SpeakerReport, ToWorker
+from relevo.daemon.bgp.ipc_messages import AnnounceRoutes, FromWorker, SpeakerReport, ToWorker
 from relevo.daemon.bgp.worker import BgpWorker
-from relevo.daemon.channel import AsyncChannel
-from relevo.daemon.messages import Stop
+from relevo.daemon.ipc_channel import AsyncChannel
+from relevo.daemon.ipc_messages import Stop
 from relevo.errors import SpeakerRefusal
-from relevo.machines.events import Log
+from relevo.fsm.events import Log
 from relevo.model.bgp import BgpRoute
 from tests.unit.daemon.bgp.memory_speaker import MemorySpeaker
 
 ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")
 
 
-class Rig:
+class Harness:
     """A worker on one end of a channel."""
 
     def __init__(self, monkeypatch):
-        monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 0.01)
+        monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.01)
         ours, theirs = socket.socketpair()
         self.speaker = MemorySpeaker()
         self.supervisor = AsyncChannel(ours, FromWorker)
@@ -57,130 +57,134 @@ class Rig:
 
 @pytest.fixture
 def rig(monkeypatch):
-    return lambda: Rig(monkeypatch)
+    return lambda: Harness(monkeypatch)
 
 
-def test_routes_are_announced_and_all_are_withdrawn_at_the_end(rig):
-    async def story():
-        async with rig() as made:
-            made.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-            await made.until(lambda: made.speaker.present == {ONE, OTHER})
-            await made.until(lambda: "192.0.2.1/32 is announced to neighbour" in made.lines)
-        assert made.speaker.present == frozenset()
+def test_routes_are_announced_and_withdrawn_at_stop(rig):
+    async def scenario():
+        async with rig() as harness:
+            harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
+            await harness.until(lambda: harness.speaker.present == {ONE, OTHER})
+            await harness.until(lambda: "192.0.2.1/32 is announced to neighbour" in harness.lines)
+        assert harness.speaker.present == frozenset()
 
-    asyncio.run(story())
-
-
-@pytest.mark.parametrize(("by_hand", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 surplus")])
-def test_what_somebody_changes_is_set_right_and_told(rig, by_hand, what):
-    async def story():
-        async with rig() as made:
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: made.reports and made.reports[-1].present.told)
-            made.speaker.present = by_hand
-            await made.until(lambda: made.speaker.present == {ONE})
-            await made.until(lambda: f"memory was changed by somebody else: {what}; set right" in made.lines)
-
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_an_error_is_told_once_and_its_end_too(rig):
-    async def story():
-        async with rig() as made:
-            made.speaker.refuses = "no answer"
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: "no answer" in made.lines)
-            made.speaker.refuses = ""
-            await made.until(lambda: "memory takes our routes again" in made.lines)
-            await made.until(lambda: made.speaker.present == {ONE})
-            assert made.lines.count("no answer") == 1
+@pytest.mark.parametrize(
+    ("changed_routes", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 unexpected")]
+)
+def test_external_change_is_reverted_and_reported(rig, changed_routes, what):
+    async def scenario():
+        async with rig() as harness:
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+            harness.speaker.present = changed_routes
+            await harness.until(lambda: harness.speaker.present == {ONE})
+            await harness.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in harness.lines)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_a_speaker_that_shows_routes_in_its_own_way_is_not_told_them_again_and_again(rig, monkeypatch):
-    """Whatever it is that we do not understand: neighbours would hear it each time."""
+def test_error_and_recovery_are_each_logged_once(rig):
+    async def scenario():
+        async with rig() as harness:
+            harness.speaker.error = "no answer"
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: "no answer" in harness.lines)
+            harness.speaker.error = ""
+            await harness.until(lambda: "memory accepts Relevo's routes again" in harness.lines)
+            await harness.until(lambda: harness.speaker.present == {ONE})
+            assert harness.lines.count("no answer") == 1
 
-    async def story():
-        async with rig() as made:
-            told, announce = [], made.speaker.announce
+    asyncio.run(scenario())
 
-            async def otherwise(routes):
+
+def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig, monkeypatch):
+    """Each announcement would send an update to the neighbours."""
+
+    async def scenario():
+        async with rig() as harness:
+            told, announce = [], harness.speaker.announce
+
+            async def alter_routes(routes):
                 told.append(routes)
                 await announce({BgpRoute(route.prefix, med=1) for route in routes})
 
-            made.speaker.announce = otherwise
-            monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 0.001)
-            monkeypatch.setattr("relevo.daemon.bgp.worker.FIRST_PAUSE_S", 60)
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: "memory does not take our routes: 192.0.2.1/32 with other attributes" in made.lines)
-            looks, routes = [], made.speaker.routes
+            harness.speaker.announce = alter_routes
+            monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 0.001)
+            monkeypatch.setattr("relevo.daemon.bgp.worker.INITIAL_BACKOFF_S", 60)
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(
+                lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in harness.lines
+            )
+            reads, routes = [], harness.speaker.routes
 
             async def counted():
-                looks.append(1)
+                reads.append(1)
                 return await routes()
 
-            made.speaker.routes = counted
+            harness.speaker.routes = counted
             before = len(told)
-            await made.until(lambda: len(looks) > 20)
+            await harness.until(lambda: len(reads) > 20)
             assert len(told) == before
-            made.speaker.present = frozenset()  # something has changed
-            await made.until(lambda: len(told) > before)
+            harness.speaker.present = frozenset()  # something has changed
+            await harness.until(lambda: len(told) > before)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_what_is_refused_hides_neither_the_routes_that_are_there_nor_the_refusal(rig):
-    async def story():
-        async with rig() as made:
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: made.reports and made.reports[-1].present.told)
+def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
+    async def scenario():
+        async with rig() as harness:
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
 
             async def refuse(routes):
                 raise SpeakerRefusal("not that one")
 
-            announce, made.speaker.announce = made.speaker.announce, refuse
-            made.supervisor.send(AnnounceRoutes((ONE, OTHER)))
-            await made.until(lambda: made.reports[-1].error == "not that one")
-            assert made.reports[-1].present.routes == {ONE}
-            made.speaker.announce = announce
+            announce, harness.speaker.announce = harness.speaker.announce, refuse
+            harness.supervisor.send(AnnounceRoutes((ONE, OTHER)))
+            await harness.until(lambda: harness.reports[-1].error == "not that one")
+            assert harness.reports[-1].present.routes == {ONE}
+            harness.speaker.announce = announce
 
-    asyncio.run(story())
-
-
-def test_a_change_is_looked_at_when_the_speaker_tells_it(rig, monkeypatch):
-    async def story():
-        async with rig() as made:
-            monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 3600)
-            made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: made.reports and made.reports[-1].present.told)
-            made.speaker.present = frozenset()
-            made.speaker.touched.set()
-            await made.until(lambda: made.speaker.present == {ONE})
-
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_a_line_that_is_not_understood_is_named_once(rig):
-    async def story():
-        async with rig() as made:
+def test_speaker_change_notification_triggers_reconciliation(rig, monkeypatch):
+    async def scenario():
+        async with rig() as harness:
+            monkeypatch.setattr("relevo.daemon.bgp.worker.RECONCILE_INTERVAL_S", 3600)
+            harness.supervisor.send(AnnounceRoutes((ONE,)))
+            await harness.until(lambda: harness.reports and harness.reports[-1].present.exported_to)
+            harness.speaker.present = frozenset()
+            harness.speaker.touched.set()
+            await harness.until(lambda: harness.speaker.present == {ONE})
+
+    asyncio.run(scenario())
+
+
+def test_unparsable_line_is_logged_once(rig):
+    async def scenario():
+        async with rig() as harness:
             for line in ("odd", "odd", "strange"):
-                made.speaker.odd = {line}
-                await made.until(lambda: not made.speaker.odd)
-            await made.until(lambda: any("'strange'" in line for line in made.lines))
-            assert sum("'odd'" in line for line in made.lines) == 1
+                harness.speaker.unparsed_lines = {line}
+                await harness.until(lambda: not harness.speaker.unparsed_lines)
+            await harness.until(lambda: any("'strange'" in line for line in harness.lines))
+            assert sum("'odd'" in line for line in harness.lines) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_a_worker_with_nothing_to_report_still_ends_the_error_of_the_one_before(rig):
+def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
     async def told(_routes):
         return {}, {}
 
-    async def story():
-        made = rig()
-        made.speaker.told = told
-        async with made:
-            await made.until(lambda: made.reports == [SpeakerReport()])
+    async def scenario():
+        harness = rig()
+        harness.speaker.exports = told
+        async with harness:
+            await harness.until(lambda: harness.reports == [SpeakerReport()])
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""Interfaces as the kernel has them, and its word that something has changed."""
+"""Interface state, and netlink change notifications."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from contextlib import closing
 
 import pytest
 
-from relevo.host.network.changes import PAUSE_S, Changes
 from relevo.host.network.interfaces import Interfaces, change_monitor, drain, watch_routes
 from relevo.host.network.netlink import ROUTE
+from relevo.host.network.netlink_monitor import DEBOUNCE_S, NetlinkMonitor
 from relevo.model.routes import PROTOCOL
 from tests.conftest import shell
-from tests.unit.daemon.house import until
+from tests.unit.daemon.fake_daemon import until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 
 IPV4_ADDRESSES = 0x10
 
 
-def test_an_interface_is_up_with_a_carrier_and_has_neighbours_with_arp() -> None:
+def test_link_state_reflects_carrier_and_arp_flags() -> None:
     shell("ip link add left address 02:00:00:00:00:07 type veth peer right")
     shell("ip link set left up")
     shell("ip link set right arp off")
@@ -34,12 +34,12 @@ def test_an_interface_is_up_with_a_carrier_and_has_neighbours_with_arp() -> None
 
 
 @pytest.mark.parametrize("routes_too", [False, True])
-def test_a_monitor_hears_of_links_and_addresses_and_on_request_of_rules_and_our_routes(routes_too: bool) -> None:
-    shell("ip link del eth0")  # its carrier and its addresses would come at any time
+def test_monitor_reports_links_addresses_and_optionally_rules_and_own_routes(routes_too: bool) -> None:
+    shell("ip link del eth0")  # its carrier and address events could arrive at any time
     with change_monitor() as monitor:
         if routes_too:
             watch_routes(monitor)
-        for change, heard in (
+        for change, reported in (
             ("link set lo mtu 9000", True),
             ("-4 rule add from 10.1.0.0/16 table 5", routes_too),
             ("-6 rule add from fd01::/64 table 5", routes_too),
@@ -51,23 +51,23 @@ def test_a_monitor_hears_of_links_and_addresses_and_on_request_of_rules_and_our_
         ):
             drain(monitor)
             shell(f"ip {change}")
-            assert bool(select.select([monitor], [], [], 5 if heard else 0)[0]) is heard, change
+            assert bool(select.select([monitor], [], [], 5 if reported else 0)[0]) is reported, change
 
 
-def test_changes_that_come_together_are_one_call_and_the_beginning_is_one_too() -> None:
+def test_monitor_calls_back_on_subscribe_and_once_per_burst() -> None:
     calls: list[None] = []
-    changes = Changes(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
+    changes = NetlinkMonitor(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
 
     async def follow() -> None:
         for burst in (1, 2):
-            changes.follow()
+            changes.subscribe()
             assert len(calls) == burst
             for host in (1, 2):
                 shell(f"ip address add 10.0.{burst}.{host}/32 dev eth0")
             await until(lambda burst=burst: len(calls) > burst)
         changes.close()
         shell("ip address add 10.0.3.1/32 dev eth0")
-        await asyncio.sleep(2 * PAUSE_S)
+        await asyncio.sleep(2 * DEBOUNCE_S)
 
     asyncio.run(follow())
     assert len(calls) == 3

@@ -1,4 +1,4 @@
-"""A filter of system calls: what is kept works, and all else is an error and no crash."""
+"""The seccomp filter: allowed calls work, and all others fail with EPERM instead of killing the process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import threading
 
 import pytest
 
-from relevo.daemon.confinement import DESCRIPTORS, RUN
+from relevo.daemon.sandbox import BASE_CALLS, IO_CALLS
 from relevo.host import libc
 from relevo.host.processes import seccomp
 from tests.forked import errno_of, in_child
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(not seccomp.available(), reason="libseccomp is n
 
 
 @pytest.mark.parametrize("threads", [False, True])
-def test_only_what_was_named_is_kept(threads: bool) -> None:
+def test_only_listed_calls_are_allowed(threads: bool) -> None:
     def thread() -> bool:
         try:
             threading.Thread(target=int).start()
@@ -30,7 +30,7 @@ def test_only_what_was_named_is_kept(threads: bool) -> None:
         return True
 
     def filtered() -> tuple[dict[str, int | None], bool]:
-        calls = [*RUN, *DESCRIPTORS, "getcwd", "a call of another architecture"]
+        calls = [*BASE_CALLS, *IO_CALLS, "getcwd", "a call of another architecture"]
         kept = seccomp.prepare(calls, [socket.AF_UNIX], [termios.FIONREAD], threads=threads)
         assert kept is not None
         libc.no_new_privileges()

@@ -1,4 +1,4 @@
-"""Two machines on a cable, for sockets that must hear another one."""
+"""Two network namespaces joined by a veth pair, for sockets that need a peer."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, in
 from relevo.model.link import Link
 from relevo.wire.rtnetlink import NODAD
 
-OURS, MASTER, STRANGER = "10.3.0.1", "10.3.0.2", "10.3.0.3"
-ADDRESSES = {"here": (OURS, "fe80::1", "fd03::1"), "there": (MASTER, STRANGER, "fe80::2", "fe80::3", "fd03::2")}
+OURS, MASTER, UNKNOWN_HOST = "10.3.0.1", "10.3.0.2", "10.3.0.3"
+ADDRESSES = {"here": (OURS, "fe80::1", "fd03::1"), "there": (MASTER, UNKNOWN_HOST, "fe80::2", "fe80::3", "fd03::2")}
 Cable = tuple[NetworkNamespaces, Link]
 
 
@@ -33,7 +33,7 @@ def await_input(*sockets: Any) -> None:
 
 @pytest.fixture(scope="session")
 def laid() -> Iterator[list[Cable]]:
-    """The cable, once a test has asked for it."""
+    """Caches the veth pair after its first use."""
     cables: list[Cable] = []
     yield cables
     for made, _ in cables:
@@ -42,11 +42,11 @@ def laid() -> Iterator[list[Cable]]:
 
 @pytest.fixture
 def cable(namespaces: None, laid: list[Cable]) -> Cable:
-    """The namespaces of ``ADDRESSES``, and eth0 of "here". All tests have the same ones, and change nothing in them."""
+    """The namespaces of ``ADDRESSES``, and eth0 of "here". All tests share them, and must not change them."""
     if not laid:
         made = NetworkNamespaces()
         for name in ADDRESSES:
-            made.make(name)
+            made.create(name)
         with made.inside("here"), netlink() as net:
             net.link("add", ifname="eth0", kind="veth", peer={"ifname": "eth0", "net_ns_fd": made.descriptor("there")})
         for name, addresses in ADDRESSES.items():

@@ -1,4 +1,4 @@
-"""What a recorder keeps of extraordinary times: floods, faults that end the process, rehearsals, nodes of any size."""
+"""The recorder in exceptional situations: floods, crashes, dry runs and very large nodes."""
 
 from __future__ import annotations
 
@@ -14,51 +14,58 @@ from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
 from relevo.model.configuration import Directors
 from relevo.model.link import Link
-from relevo.model.table import EditServer
-from relevo.node.balancer.bgp import RouteChanged, Withheld
-from relevo.node.balancer.inputs import HelloHeard, Leave, OthersKnown, PlaneFailed, TableMatched, UseConfiguration
-from relevo.node.director.director import Director
-from relevo.node.director.effects import DirectorChanged, InstanceChanged, OpenPort, SessionChanged
-from relevo.node.director.observation import (
+from relevo.model.service_table import EditServer
+from relevo.node.balancer.inputs import (
+    DrainRoutes,
+    HelloReceived,
+    PeersConfigured,
+    PlaneFailed,
+    TableReconciled,
+    UseConfiguration,
+)
+from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
+from relevo.node.plan.vrrp import dry_run_vrrp
+from relevo.node.recorder.decode_calls import Segment
+from relevo.node.recorder.record_balancer import BalancerRecorder, BalancerStart
+from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
+from relevo.node.recorder.recorder import PAUSE_S
+from relevo.node.recorder.records import Gap
+from relevo.node.recorder.replay import Crashed, replay
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.vrrp.effects import InstanceChanged, OpenSocket, PeerChanged, SessionChanged
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.inputs import (
     BfdReceived,
     Configure,
     Confirmed,
+    InterfaceAddress,
+    NetworkState,
     Observation,
     ObservedAddress,
     PacketReceived,
-    PortOpened,
-    SetAddress,
-    World,
+    SocketOpened,
 )
-from relevo.node.plan.director import rehearse_director
-from relevo.node.recorder.balancer import BalancerRecorder, BalancerStart
-from relevo.node.recorder.calls import Segment
-from relevo.node.recorder.director import DirectorRecorder, DirectorStart
-from relevo.node.recorder.notes import Gap
-from relevo.node.recorder.recorder import PAUSE_S
-from relevo.node.recorder.replay import Ended, replay
-from relevo.node.recorder.tape import SIZE
-from relevo.sim.services import ServiceHost
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings
+from tests.sim.service_host import ServiceHost
 
-WORLD = World({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(SetAddress(1, "10.0.0.1", 24)),))
+NETWORK = NetworkState({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(InterfaceAddress(1, "10.0.0.1", 24)),))
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))
 
 
 class Recorded:
-    """A director that has its socket, and its recording."""
+    """A VRRP engine with an open socket, and its recording."""
 
     def __init__(self, configuration: Configuration) -> None:
         self.memory = bytearray(SIZE)
-        start = DirectorStart(configuration=configuration, world=WORLD)
+        start = VrrpStart(configuration=configuration, world=NETWORK)
         numbers = count(1)
-        self.node = DirectorRecorder(start, self.memory, draw=lambda: next(numbers) % 97 / 97, utc=lambda: 1000.0)
+        self.node = VrrpRecorder(start, self.memory, draw=lambda: next(numbers) % 97 / 97, utc=lambda: 1000.0)
         effects = self.node.start(0.0)
-        self.node.receive_all([PortOpened(each.router) for each in effects if isinstance(each, OpenPort)], 0.0)
+        self.node.receive_all([SocketOpened(each.router) for each in effects if isinstance(each, OpenSocket)], 0.0)
 
     def segments(self) -> list[Segment]:
         return recordings.segments(director=self.memory)
@@ -70,7 +77,7 @@ def packet(priority: int, vrid: int = 51) -> PacketReceived:
     return PacketReceived(frozenset({"V"}), payload, Envelope("10.0.0.2", "224.0.0.18", 255))
 
 
-def test_a_flood_is_counted_and_the_recording_says_where() -> None:
+def test_flood_is_recorded_as_a_gap_with_a_count() -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(packet(150), 1.0)
     for number in range(60_000):
@@ -81,87 +88,87 @@ def test_a_flood_is_counted_and_the_recording_says_where() -> None:
     recorded.node.expire(210.0)
     recorded.node.receive(Confirmed(), 210.0)
     outcome = replay(recorded.segments())
-    (flood,) = (moment.what for moment in outcome.moments if isinstance(moment.what, Gap))
+    (flood,) = (moment.what for moment in outcome.events if isinstance(moment.what, Gap))
     assert 50_000 < flood.inputs < 60_010
-    assert PAUSE_S <= flood.until - flood.since <= 2 * PAUSE_S + 1.0, "after the flood it looks once more"
-    *_, master = (moment.what for moment in outcome.moments if isinstance(moment.what, InstanceChanged))
-    assert str(master.reason).startswith("master 10.0.0.2 was silent for ")
+    assert PAUSE_S <= flood.until - flood.since <= 2 * PAUSE_S + 1.0, "recording resumes at the first check after the flood"
+    *_, master = (moment.what for moment in outcome.events if isinstance(moment.what, InstanceChanged))
+    assert str(master.reason).startswith("master 10.0.0.2 timed out after ")
     assert outcome.difference is None
 
 
-def test_the_input_that_ends_the_process_is_there_and_ends_the_replay(monkeypatch: pytest.MonkeyPatch) -> None:
-    present = Director.receive_all
+def test_crashing_input_is_recorded_and_crashes_the_replay(monkeypatch: pytest.MonkeyPatch) -> None:
+    present = VrrpEngine.receive_all
 
-    def receive_all(self: Director, inputs: object, now: float) -> object:
+    def receive_all(self: VrrpEngine, inputs: object, now: float) -> object:
         found = list(inputs)  # type: ignore[call-overload]
         if packet(13) in found:
             raise ZeroDivisionError("a fault")
         return present(self, found, now)
 
-    monkeypatch.setattr(Director, "receive_all", receive_all)
+    monkeypatch.setattr(VrrpEngine, "receive_all", receive_all)
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     with pytest.raises(ZeroDivisionError):
         recorded.node.receive(packet(13), 5.0)
     outcome = replay(recorded.segments())
-    assert outcome.moments[-1].what == Ended("ZeroDivisionError: a fault")
+    assert outcome.events[-1].what == Crashed("ZeroDivisionError: a fault")
     assert outcome.difference is None
 
 
-def test_a_rehearsal_is_not_recorded_and_takes_no_number_of_the_node() -> None:
-    """A BFD session draws its discriminator: one that the neighbour has not heard of would be refused."""
+def test_dry_run_is_not_recorded_and_consumes_no_random_numbers() -> None:
+    """A BFD session draws a random discriminator: a replay with a different one would reject the recorded packets."""
     session = BfdSession(name="B", neighbour="10.0.0.2")
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
-    with_session = Configure(Configuration(vrrp_instances=(INSTANCE,), bfd_sessions=(session,)), WORLD)
-    rehearse_director(recorded.node.director, with_session, 1.0)
+    with_session = Configure(Configuration(vrrp_instances=(INSTANCE,), bfd_sessions=(session,)), NETWORK)
+    dry_run_vrrp(recorded.node.engine, with_session, 1.0)
     recorded.node.receive(with_session, 2.0)
-    (machine,) = recorded.node.director.sessions.machines.values()
+    (machine,) = recorded.node.engine.sessions.machines.values()
     for state in (SessionState.DOWN, SessionState.UP):
         answer = ControlPacket(state, 3, 7, machine.discriminator, 0.1, 0.1)
         recorded.node.receive(BfdReceived("10.0.0.2", 255, encode(answer)), 2.5)
     outcome = replay(recorded.segments())
     assert outcome.difference is None
-    assert outcome.moments[-1].what == SessionChanged("B", up=True)
+    assert outcome.events[-1].what == SessionChanged("B", up=True)
 
 
-def test_a_session_stays_up_where_a_replay_begins_later() -> None:
+def test_bfd_session_stays_up_when_a_replay_starts_later() -> None:
     session = BfdSession(name="B", neighbour="10.0.0.2")
     recorded = Recorded(Configuration(bfd_sessions=(session,)))
-    (machine,) = recorded.node.director.sessions.machines.values()
+    (machine,) = recorded.node.engine.sessions.machines.values()
 
-    def hear(state: SessionState, now: float) -> None:
+    def receive_bfd(state: SessionState, now: float) -> None:
         answer = ControlPacket(state, 3, 7, machine.discriminator, 0.1, 0.1)
         recorded.node.receive(BfdReceived("10.0.0.2", 255, encode(answer)), now)
 
-    hear(SessionState.DOWN, 1.0)
-    hear(SessionState.UP, 1.0)
+    receive_bfd(SessionState.DOWN, 1.0)
+    receive_bfd(SessionState.UP, 1.0)
     recorded.node.begin(1.1)
     for tenth in range(11, 1000):
-        hear(SessionState.UP, tenth / 10)
+        receive_bfd(SessionState.UP, tenth / 10)
         recorded.node.expire(tenth / 10)
     recorded.node.expire(110.0)
     outcome = replay([each for each in recorded.segments() if each.number > 1])
     assert outcome.difference is None
-    assert [moment.what for moment in outcome.moments] == [SessionChanged("B", up=False)]
+    assert [moment.what for moment in outcome.events] == [SessionChanged("B", up=False)]
 
 
-def test_a_node_that_has_no_room_says_so_and_keeps_what_it_decides() -> None:
-    noise = random.Random(1).randbytes(SIZE).hex()  # which nothing makes shorter than it was
+def test_oversized_snapshot_is_reported_and_decisions_are_still_recorded() -> None:
+    noise = random.Random(1).randbytes(SIZE).hex()  # incompressible
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)))
-    missing, started = (moment.what for moment in replay(recorded.segments()).moments)
+    missing, started = (moment.what for moment in replay(recorded.segments()).events)
     assert isinstance(missing, Gap)
-    assert missing.reason.startswith("the state of the node alone takes ")
+    assert missing.reason.startswith("the node's state is too large (")
     assert isinstance(started, InstanceChanged)
 
 
-def test_a_fault_of_the_recorder_ends_no_master(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recorder_error_does_not_crash_the_master(monkeypatch: pytest.MonkeyPatch) -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(Observation(TrackerKind.FILE, 1, "half a surrogate \udc80"), 1.0)
-    monkeypatch.setattr("relevo.node.recorder.director.snapshot", lambda *_: 1 // 0)
+    monkeypatch.setattr("relevo.node.recorder.record_vrrp.snapshot", lambda *_: 1 // 0)
     recorded.node.begin(2.0)
     recorded.node.expire(5.0)
     recorded.node.receive(Confirmed(), 5.0)
-    assert str(recorded.node.director.routers["V"].machine.state) == "MASTER"
-    happened = [moment.what for moment in replay(recorded.segments()).moments]
+    assert str(recorded.node.engine.routers["V"].machine.state) == "MASTER"
+    happened = [moment.what for moment in replay(recorded.segments()).events]
     assert {gap.reason.partition("(")[0] for gap in happened if isinstance(gap, Gap)} == {
         "UnicodeEncodeError",
         "ZeroDivisionError",
@@ -169,19 +176,19 @@ def test_a_fault_of_the_recorder_ends_no_master(monkeypatch: pytest.MonkeyPatch)
     assert {change.state for change in happened if isinstance(change, InstanceChanged)} == {"BACKUP", "MASTER"}
 
 
-def test_a_director_that_falls_silent_is_told_again() -> None:
-    """Each of its messages has another number, which is not noted: a replay counts by itself."""
+def test_silent_peer_is_reproduced_by_a_replay() -> None:
+    """Each hello has a new number, which is not recorded: the replay generates the numbers itself."""
     memory = bytearray(SIZE)
     node = BalancerRecorder(BalancerStart(name="lb1", started_at=1.0), memory, draw=lambda: 0.5, utc=lambda: 1000.0)
     node.receive(UseConfiguration(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2"))))), 0.0)
-    node.receive(OthersKnown(("10.0.0.2",)), 0.0)
+    node.receive(PeersConfigured(("10.0.0.2",)), 0.0)
     for second in range(1, 20):
-        node.receive(HelloHeard("10.0.0.2", Hello("lb2", 1.0, second, connections=17 * second)), float(second))
+        node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, second, connections=17 * second)), float(second))
         node.expire(float(second))
     for second in range(20, 30):
         node.expire(float(second))
-    node.receive(HelloHeard("10.0.0.2", Hello("lb2", 1.0, 77)), 30.0)
-    changes = recordings.decisions(recordings.segments(balancer=memory), DirectorChanged)
+    node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, 77)), 30.0)
+    changes = recordings.decisions(recordings.segments(balancer=memory), PeerChanged)
     assert [change.heard for change in changes] == [False, True]
 
 
@@ -192,7 +199,7 @@ def started_balancer(configuration: Configuration, utc=lambda: 1000.0) -> tuple[
     return node, memory
 
 
-def test_frequent_configurations_do_not_grow_a_segment_until_it_loses_its_beginning() -> None:
+def test_frequent_reconfigurations_do_not_evict_the_start_of_a_segment() -> None:
     """Each change of discovered servers is a new configuration."""
     node, memory = started_balancer(Configuration())
     noise = random.Random(1)
@@ -204,56 +211,56 @@ def test_frequent_configurations_do_not_grow_a_segment_until_it_loses_its_beginn
 
 def test_decisions_in_a_gap_keep_their_own_times() -> None:
     noise = random.Random(1).randbytes(SIZE).hex()
-    start = DirectorStart(
-        configuration=Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)), world=WORLD
+    start = VrrpStart(
+        configuration=Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)), world=NETWORK
     )
     memory, now = bytearray(SIZE), 0.0
-    node = DirectorRecorder(start, memory, utc=lambda: 1000.0 + now)
+    node = VrrpRecorder(start, memory, utc=lambda: 1000.0 + now)
     node.start(now)
-    for now, observed in ((1.0, PortOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
+    for now, observed in ((1.0, SocketOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
         node.expire(now) if observed is None else node.receive(observed, now)
-    moments = replay(recordings.segments(director=memory)).moments
+    moments = replay(recordings.segments(director=memory)).events
     times = [(moment.clock, getattr(moment.what, "state", "gap")) for moment in moments]
     assert times == [(1000.0, "gap"), (1001.0, "BACKUP"), (1010.0, "MASTER"), (1050.0, "BACKUP")]
 
 
-def test_a_socket_that_had_nothing_to_read_is_no_call_of_the_timers() -> None:
+def test_empty_input_batch_is_not_recorded_as_a_timer_call() -> None:
     recorded = Recorded(Configuration(bfd_sessions=(BfdSession(name="B", neighbour="10.0.0.2"),)))
     recorded.node.receive_all([], 10.0)
     recorded.node.expire(10.0)
     assert recordings.decisions(recorded.segments(), SessionChanged) == [SessionChanged("B", up=False)]
 
 
-def test_routes_stay_withdrawn_where_a_replay_begins_after_a_hand_over() -> None:
+def test_routes_stay_withdrawn_when_a_replay_starts_after_a_drain() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
-    node.receive(Leave(), 1.0)
+    node.receive(DrainRoutes(), 1.0)
     for second in range(2, 30):
-        node.receive(TableMatched(()), float(second))
+        node.receive(TableReconciled(()), float(second))
     node.begin(30.0)
-    node.receive(TableMatched(()), 31.0)
-    node.receive(Leave(back=True), 200.0)
-    node.receive(TableMatched(()), 200.0)
+    node.receive(TableReconciled(()), 31.0)
+    node.receive(DrainRoutes(back=True), 200.0)
+    node.receive(TableReconciled(()), 200.0)
     (change,) = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
     assert change.route is not None
 
 
-def test_a_route_that_has_flapped_before_a_replay_begins_waits_there_too() -> None:
+def test_flap_damping_is_restored_from_the_snapshot() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
 
     def flap(at: float) -> None:
-        node.receive(TableMatched(()), at)
+        node.receive(TableReconciled(()), at)
         node.receive(PlaneFailed("no answer"), at + 1.0)
         node.receive(PlaneFailed("no answer"), at + 2.0)
-        node.receive(TableMatched(()), at + 3.0)
+        node.receive(TableReconciled(()), at + 3.0)
 
     flap(10.0)
     node.begin(30.0)
     flap(200.0)
     *_, last = recordings.decisions(recordings.segments(balancer=memory)[1:], RouteChanged)
-    assert last.why == Withheld.FLAPPING
+    assert last.why == WithholdReason.FLAPPING
 
 
-def test_a_slow_start_that_runs_where_a_replay_begins_is_no_difference() -> None:
+def test_slow_start_in_the_snapshot_causes_no_replay_difference() -> None:
     server = "real_server 10.0.0.1 80 {\n weight 20\n slow_start 300\n TCP_CHECK {\n }\n }"
     text = f"virtual_server 192.0.2.1 80 {{\n protocol TCP\n alpha\n {server}\n }}"
     host = ServiceHost(lambda check: True)

@@ -1,10 +1,10 @@
 import asyncio
 
 from relevo.model import Endpoint
-from relevo.model.table import AddServer, AddService, Connection, DeleteServer, DeleteService
+from relevo.model.service_table import AddServer, AddService, Connection, DeleteServer, DeleteService
+from relevo.planes.errors import Kind, Refusal
+from relevo.planes.interface import Refused, RejectReason
 from relevo.planes.memory import MemoryPlane
-from relevo.planes.port import PickRefusal, Refused
-from relevo.planes.refusals import Kind, Refusal
 from tests.unit.planes.tables import KEY, OTHER, at, entry, server
 
 CLIENT = Endpoint("198.51.100.7", 40000)
@@ -84,11 +84,11 @@ def test_templates_are_listed_and_expire_by_the_clock():
     assert asyncio.run(made.connections()) == []
 
 
-def test_a_client_is_refused_with_the_reason():
-    assert MemoryPlane().connect(KEY, CLIENT) is PickRefusal.NO_SERVICE
+def test_rejected_client_gets_the_reason():
+    assert MemoryPlane().connect(KEY, CLIENT) is RejectReason.NO_SERVICE
     made = plane()
     asyncio.run(made.apply([DeleteServer(KEY, at("A")), DeleteServer(KEY, at("B"))]))
-    assert made.connect(KEY, CLIENT) is PickRefusal.NO_DESTINATION
+    assert made.connect(KEY, CLIENT) is RejectReason.NO_DESTINATION
     assert observed(made)[0].refused == {"no_destination": 1}
 
 

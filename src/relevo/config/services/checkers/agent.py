@@ -1,6 +1,6 @@
-"""``AGENT_CHECK``: a program on the server says how much the server takes, in the words of HAProxy's agent-check.
+"""``AGENT_CHECK``: an agent on the real server reports its weight and state, in HAProxy's agent-check protocol.
 
-keepalived has nothing of it. An agent that does not answer changes nothing: the other checks of the server say whether it lives.
+keepalived has no equivalent. An unresponsive agent changes nothing: the server's other checks determine whether it is up.
 
 ::
 
@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config.language.arguments import text
-from relevo.config.language.fields import Fields
-from relevo.config.language.registry import OURS, Block, Keyword
-from relevo.config.services.checks import CONNECT_PORT, CONNECTION, Common, Kind, register, timing
+from relevo.config.language.argument_types import text
+from relevo.config.language.block_values import Fields
+from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword
+from relevo.config.services.checks import CONNECT_PORT, CONNECTION, CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import AgentCheck, CheckTiming
 
@@ -26,17 +26,26 @@ AGENT_CHECK: Final = Block(
     (
         *CONNECTION,
         *timing(retry=0),
-        Keyword("send", text("a line"), "line that the agent is sent", default_text="none", since=OURS),
+        Keyword("send", text("a line"), "line to send to the agent after connecting", default_text="none", since=RELEVO_ONLY),
     ),
     (AgentCheck, CheckTiming),
 )
 
 
-def _build(fields: Fields, common: Common) -> AgentCheck | None:
+def _build(fields: Fields, common: CommonSettings) -> AgentCheck | None:
     if CONNECT_PORT.key not in fields:
-        fields.report(Severity.ERROR, "", "'AGENT_CHECK' without the port of the agent: left out", "write connect_port N")
+        message = "AGENT_CHECK has no connect_port: the check is ignored"
+        fields.report(Severity.ERROR, "", message, "add connect_port with the agent's port")
         return None
     return fields.into(AgentCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(Kind("AGENT_CHECK", "weight and state that an agent on the server says", AGENT_CHECK, _build, since=OURS))
+register(
+    CheckType(
+        "AGENT_CHECK",
+        "health check that reads the server's weight and state from an agent (HAProxy's agent-check protocol)",
+        AGENT_CHECK,
+        _build,
+        since=RELEVO_ONLY,
+    )
+)

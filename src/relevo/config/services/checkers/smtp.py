@@ -1,4 +1,4 @@
-"""``SMTP_CHECK``: a server is up when it greets as a mail server, and accepts HELO.
+"""``SMTP_CHECK``: a server is up when it sends an SMTP greeting and accepts HELO.
 
 ::
 
@@ -6,7 +6,7 @@
         helo_name monitor.example.org
     }
 
-Old files have a block for each address that is checked. keepalived makes a check of each, and so does this page::
+Old files have a ``host`` block for each address. As in keepalived, each block becomes a separate check::
 
     SMTP_CHECK {
         host {
@@ -24,50 +24,60 @@ from typing import Any, Final
 
 import msgspec
 
-from relevo.config.language.arguments import text
-from relevo.config.language.fields import Fields
+from relevo.config.language.argument_types import text
+from relevo.config.language.block_values import Fields
+from relevo.config.language.evaluate import in_braces
 from relevo.config.language.inheritance import NO_BLOCKS, plan_of
-from relevo.config.language.reading import in_braces
-from relevo.config.language.registry import Again, Block, Keyword
-from relevo.config.services.checks import CONNECTION, Common, Kind, bind_to, connect_to, register, timing
+from relevo.config.language.registry import Block, Keyword, Repeat
+from relevo.config.services.checks import CONNECTION, CheckType, CommonSettings, bind_to, connect_to, register, timing
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Check
 from relevo.model.checks import CheckTiming, SmtpCheck
 
-_OF_CHECK: Final = tuple(
-    msgspec.structs.replace(row, inherits=(f"SMTP_CHECK.{row.name}", *row.inherits), default=None) for row in timing()
+_INHERITED_TIMING: Final = tuple(
+    msgspec.structs.replace(keyword_def, inherits=(f"SMTP_CHECK.{keyword_def.name}", *keyword_def.inherits), default=None)
+    for keyword_def in timing()
 )
-_HOST: Final = Block("host", (*CONNECTION, *_OF_CHECK), (SmtpCheck, CheckTiming))
-HOSTS: Final[Keyword[Any]] = Keyword("host", in_braces(_HOST), "old way to name what is checked", again=Again.EACH)
+_HOST: Final = Block("host", (*CONNECTION, *_INHERITED_TIMING), (SmtpCheck, CheckTiming))
+HOSTS: Final[Keyword[Any]] = Keyword(
+    "host",
+    in_braces(_HOST),
+    "deprecated: an address and port to check; use one SMTP_CHECK per address instead",
+    repeat=Repeat.EACH,
+)
 SMTP_CHECK: Final = Block(
     "SMTP_CHECK",
-    (*CONNECTION, *timing(), Keyword("helo_name", text("a name"), "name given to the server"), HOSTS),
+    (*CONNECTION, *timing(), Keyword("helo_name", text("a name"), "name that the check sends in HELO"), HOSTS),
     (SmtpCheck, CheckTiming),
 )
 
 
-def _build(fields: Fields, common: Common) -> list[Check]:
-    """Return one check, and one for each ``host``; the first only if there is no host, or it has a connection of its own."""
+def _build(fields: Fields, common: CommonSettings) -> list[Check]:
+    """Return one check per ``host``, and one for the block itself if it has no ``host`` or has its own connection settings."""
     hosts = fields.given(HOSTS, ())
     if hosts:
-        message = "'host' is deprecated: a check for each; keepalived's fails unless it has a connect_timeout of its own"
-        fields.report(Severity.NOTE, HOSTS.key, message, "write an SMTP_CHECK for each host, with its settings in it")
-    own = not hosts or any(row.key in fields for row in CONNECTION)
+        message = (
+            "'host' is deprecated: each becomes a separate check, which in keepalived fails unless it has its own connect_timeout"
+        )
+        fields.report(Severity.NOTE, HOSTS.key, message, "use a separate SMTP_CHECK for each host")
+    own = not hosts or any(keyword_def.key in fields for keyword_def in CONNECTION)
     checks: list[Check] = [_check(fields, common, fields)] if own else []
     for host in hosts:
-        host.above = fields.above
-        connect = connect_to(host, "SMTP_CHECK", common.declared, common.without_port)
+        host.enclosing = fields.enclosing
+        connect = connect_to(host, "SMTP_CHECK", common.declared, common.fallback_port)
         times = {field: host[key] for key, field in plan_of(host.block, CheckTiming).targets.items() if key in host}
         timing = msgspec.structs.replace(common.timing, **times)
-        settings = Common(timing, connect, bind_to(host, connect), common.declared, common.without_port)
+        settings = CommonSettings(timing, connect, bind_to(host, connect), common.declared, common.fallback_port)
         checks.append(_check(host, settings, fields))
-        host.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
+        host.enclosing = NO_BLOCKS  # a cycle would keep the whole tree in memory
     return checks
 
 
-def _check(connection: Fields, common: Common, named: Fields) -> SmtpCheck:
+def _check(connection: Fields, common: CommonSettings, named: Fields) -> SmtpCheck:
     values = {"helo_name": named["helo_name"]} if "helo_name" in named else {}
     return connection.into(SmtpCheck, timing=common.timing, connect=common.connect, bind=common.bind, **values)
 
 
-register(Kind("SMTP_CHECK", "up when a mail server greets", SMTP_CHECK, _build))
+register(
+    CheckType("SMTP_CHECK", "health check that passes if the server sends an SMTP greeting and accepts HELO", SMTP_CHECK, _build)
+)

@@ -1,19 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Replies of the balancer itself: ICMP errors and TCP resets, built in place of the packet that caused them.
- * TC only: XDP passes such packets on to TC. Each CPU sends a limited number per second, as the kernel does,
- * so that forged packets cannot turn the balancer into a flood source.
+ * Replies that the load balancer generates itself: ICMP errors and TCP resets, built in place of the packet that caused them. TC
+ * only: XDP passes such packets on to TC. Each CPU sends a limited number per second, as the kernel does, so that forged packets
+ * cannot turn the load balancer into a flood source.
  *
- * A packet from a neighbour on the same machine may carry a partial checksum (offload); the kernel completes it after this
- * program, over the bytes that the program leaves. The programs detect a partial checksum by bpf_l4_csum_replace, which
- * ignores a change of anything but the pseudo-header then.
+ * A packet from a container or VM on the same host may carry a partial checksum (offload). The kernel completes it after this
+ * program, over the bytes that the program has written. The programs detect a partial checksum with bpf_l4_csum_replace, which
+ * then ignores all changes except those to the pseudo-header.
  */
 #pragma once
 #include "count.h"
 #include "parse.h"
-#include "question.h"
+#include "syn_challenge_reply.h"
 
-#define REPLY_READY TC_ACT_REDIRECT /* the frame is the reply now; else the functions return TC_ACT_SHOT */
+#define REPLY_READY TC_ACT_REDIRECT /* the frame now holds the reply; on failure the functions return TC_ACT_SHOT */
 
 INLINE int may_reply(const struct settings *s, const struct packet *p)
 {
@@ -47,17 +47,17 @@ INLINE void write_reset(struct tcphdr *tcp, const struct packet *p)
 	tcp->ack_seq = p->tcp_flags & TCP_ACK ? 0 : be32(sequence + sent);
 }
 
-/* Turns a TCP segment into a reset or, for a stranger's SYN, into a question. */
+/* Turns a TCP segment into a reset or, for a SYN from an unverified client, into a SYN challenge. */
 NOINLINE int reply_segment(frame_t *frame)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct tcphdr *tcp;
 	__u64 sum;
-	int begun;
+	int is_partial;
 
 	if (!p)
 		return TC_ACT_SHOT;
-	begun = checksum_begun(frame, p);
+	is_partial = has_partial_checksum(frame, p);
 
 	/* With IP options or extension headers the TCP header has no fixed offset: drop without a reply. */
 	if (p->l4 != ETHERNET + ip_header(p) || p->tcp_flags & TCP_RST || p->fragment != WHOLE)
@@ -71,24 +71,24 @@ NOINLINE int reply_segment(frame_t *frame)
 		return TC_ACT_SHOT;
 	if (p->reason != REFUSED_STRANGER)
 		write_reset(tcp, p);
-	else if (!write_question(tcp, p))
+	else if (!write_challenge(tcp, p))
 		return TC_ACT_SHOT;
 	tcp->check = 0;
 	sum = sum_pseudo(&p->source, &p->destination, IPPROTO_TCP, sizeof(*tcp));
-	tcp->check = begun ? fold_16(sum) : (__sum16)~fold_16(sum + sum_words((void *)tcp, 10));
+	tcp->check = is_partial ? fold_16(sum) : (__sum16)~fold_16(sum + sum_words((void *)tcp, 10));
 	return REPLY_READY;
 }
 
-#define ERROR_MOST_V4 576  /* largest ICMP error in bytes (RFC 1812 §4.3.2.3) */
-#define ERROR_MOST_V6 1280 /* (RFC 4443 §2.4) */
+#define MAX_ERROR_V4 576  /* largest ICMP error in bytes (RFC 1812 §4.3.2.3) */
+#define MAX_ERROR_V6 1280 /* (RFC 4443 §2.4) */
 #define SUM_CHUNK 256
-#define QUOTED_ROOM (5 * SUM_CHUNK)
-_Static_assert(QUOTED_ROOM >= ERROR_MOST_V6, "a whole error");
+#define QUOTED_BYTES (5 * SUM_CHUNK)
+_Static_assert(QUOTED_BYTES >= MAX_ERROR_V6, "the buffer must hold a whole error");
 
 /* The checksum of the draft's bytes from `from` on; the bytes after the quoted ones are zero. */
 GLOBAL __u32 sum_draft(__u32 from)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 	__s64 sum = 0;
 	__u32 i;
 
@@ -102,23 +102,23 @@ GLOBAL __u32 sum_draft(__u32 from)
 
 GLOBAL int clear_draft(void)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 	volatile __u64 *words;
 	__u32 i;
 
 	if (!draft)
 		return 0;
 	words = (void *)draft->bytes;
-	for (i = 0; i < 2 * QUOTED_ROOM / 8; i++)
+	for (i = 0; i < 2 * QUOTED_BYTES / 8; i++)
 		words[i] = 0;
 	return 1;
 }
 
 /*
- * What completing a partial checksum will add to the sum of the quoted packet: the kernel completes it after this program,
- * over the bytes from the transport header to the end.
+ * The amount that completing a partial checksum will add to the sum of the quoted packet. The kernel completes it after this
+ * program, over the bytes from the transport header to the end.
  */
-INLINE __u64 sum_of_finishing(frame_t *frame, const struct packet *p, __u32 begin)
+INLINE __u64 sum_of_completion(frame_t *frame, const struct packet *p, __u32 begin)
 {
 	__u16 field = 0, finished;
 
@@ -130,9 +130,9 @@ INLINE __u64 sum_of_finishing(frame_t *frame, const struct packet *p, __u32 begi
 /* Copies the first `length` bytes of the packet into the draft, followed by zeros. */
 INLINE int copy_quoted(frame_t *frame, __u32 length)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 
-	if (!draft || length > ERROR_MOST_V6 || !clear_draft())
+	if (!draft || length > MAX_ERROR_V6 || !clear_draft())
 		return 0;
 	return !bpf_skb_load_bytes(frame, ETHERNET, draft->bytes, LENGTH(length, 0x7ff));
 }
@@ -143,9 +143,9 @@ INLINE int copy_quoted(frame_t *frame, __u32 length)
  */
 NOINLINE int reply_icmp(frame_t *frame)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct icmp_header icmp = {};
-	__u32 header, quoted, most, begun;
+	__u32 header, quoted, maximum, is_partial;
 	__u64 sum;
 
 	if (!p)
@@ -155,17 +155,17 @@ NOINLINE int reply_icmp(frame_t *frame)
 	icmp.type = p->icmp_type;
 	icmp.code = p->icmp_code;
 	icmp.mtu = be16(p->mtu);
-	begun = p->fragment == WHOLE && checksum_begun(frame, p);
+	is_partial = p->fragment == WHOLE && has_partial_checksum(frame, p);
 	header = ip_header(p);
-	most = (p->family == 4 ? ERROR_MOST_V4 : ERROR_MOST_V6) - header - ICMP_ERROR_HEADER;
-	quoted = p->length < most ? p->length : most;
+	maximum = (p->family == 4 ? MAX_ERROR_V4 : MAX_ERROR_V6) - header - ICMP_ERROR_HEADER;
+	quoted = p->length < maximum ? p->length : maximum;
 	if (!copy_quoted(frame, quoted) || bpf_skb_change_tail(frame, ETHERNET + quoted, 0))
 		return TC_ACT_SHOT;
 	if (bpf_skb_adjust_room(frame, header + ICMP_ERROR_HEADER, BPF_ADJ_ROOM_MAC, 0))
 		return TC_ACT_SHOT;
 	sum = sum_words((void *)&icmp, 4) + sum_draft(0);
-	if (begun)
-		sum += sum_of_finishing(frame, p, ETHERNET + header + ICMP_ERROR_HEADER);
+	if (is_partial)
+		sum += sum_of_completion(frame, p, ETHERNET + header + ICMP_ERROR_HEADER);
 	if (p->family == 6)
 		sum += sum_pseudo(&p->destination, &p->source, IPPROTO_ICMPV6, ICMP_ERROR_HEADER + quoted);
 	icmp.checksum = (__sum16)~fold_16(sum);
@@ -176,17 +176,17 @@ NOINLINE int reply_icmp(frame_t *frame)
 	return REPLY_READY;
 }
 
-/* Builds the reply that belongs to the packet's `reason`. */
+/* Builds the reply for the packet's `reason`. */
 NOINLINE int reply(frame_t *frame)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 	__u32 v4;
 
 	if (!s || !p)
 		return TC_ACT_SHOT;
 	v4 = p->family == 4;
-	if (p->reason == REFUSED_STRANGER) /* no more bytes than the SYN had, and no limit: clients are among the strangers */
+	if (p->reason == REFUSED_STRANGER) /* not rate-limited: it is no larger than the SYN, and real clients need it */
 		return reply_segment(frame);
 	if (!may_reply(s, p)) {
 		count(DROP_REPLY_LIMIT);

@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Routes and neighbours. They come from the kernel's tables and are cached per CPU for a tenth of a second, during which a
- * packet needs no look-up. The packet that renews an entry is sent through the kernel's neighbour code, so that neighbours
- * in use are probed. XDP does no route look-up: without a cached entry it passes the packet to TC, which fills the cache for
- * both.
+ * Routes and neighbours. They come from the kernel's tables, and are cached per CPU for 0.1 s. The packet that refreshes an entry
+ * is sent through the kernel's neighbour code, so that neighbours in use are probed. XDP does no route lookup: without a cached
+ * entry it passes the packet to TC, which fills the cache for both.
  *
- * An entry is for frames to one hardware address. While somebody listens to the whole network, a card takes those of other hosts too,
- * and only TC is told which they are: it makes no entry for them, and so XDP forwards none.
+ * An entry applies only to frames with one destination MAC address. In promiscuous mode a NIC also receives frames for other
+ * hosts, which only TC can identify. TC creates no entry for them, so XDP never forwards them.
  */
 #pragma once
 #include "count.h"
@@ -15,15 +14,15 @@
 #include "rewrite.h"
 #endif
 
-#define NEIGHBOUR_LIFE_DIVISOR 10 /* of a second */
+#define NEIGHBOUR_LIFETIME_DIVISOR 10 /* of a second */
 
 INLINE struct neighbour *neighbour_of(const struct packet *p, const struct address *source, const struct address *destination)
 {
 	__u64 both = destination->half[0] ^ destination->half[1] ^ source->half[1];
-	__u32 key = (__u32)(both ^ both >> 32) + p->addressee;
+	__u32 key = (__u32)(both ^ both >> 32) + p->mac_suffix;
 
 	key = hash_32(key, 11);
-	_Static_assert(NEIGHBOURS == 1 << 11, "the hash has as many bits");
+	_Static_assert(NEIGHBOURS == 1 << 11, "the hash width must match NEIGHBOURS");
 	return bpf_map_lookup_elem(&neighbours, &key);
 }
 
@@ -31,21 +30,21 @@ INLINE int is_current(const struct neighbour *neighbour, const struct packet *p,
 		      const struct address *destination)
 {
 	return same_address(&neighbour->destination, destination) && same_address(&neighbour->source, source) &&
-	       neighbour->addressee == p->addressee && neighbour->expires - p->now <= neighbour->life;
+	       neighbour->mac_suffix == p->mac_suffix && neighbour->expires - p->now <= neighbour->lifetime;
 }
 
-/* Makes the entry that of these addresses, for a tenth of a second. */
+/* Assigns the cache entry to these addresses for 0.1 s. */
 INLINE void renew(struct neighbour *neighbour, const struct settings *s, const struct packet *p, const struct address *source,
 		  const struct address *destination)
 {
 	neighbour->destination = *destination;
 	neighbour->source = *source;
-	neighbour->addressee = p->addressee;
-	neighbour->life = s->hz / NEIGHBOUR_LIFE_DIVISOR;
-	neighbour->expires = p->now + neighbour->life;
+	neighbour->mac_suffix = p->mac_suffix;
+	neighbour->lifetime = s->hz / NEIGHBOUR_LIFETIME_DIVISOR;
+	neighbour->expires = p->now + neighbour->lifetime;
 }
 
-static const struct address anyone; /* the source of what a client sends to its server, for a route */
+static const struct address any_address; /* the unspecified source address, for routing a client's packet to its server */
 
 /* Writes destination and source MAC into the Ethernet header. */
 INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
@@ -53,9 +52,9 @@ INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
 	const __u16 *macs = (const void *)neighbour->destination_mac;
 	__u16 *to = ethernet;
 
-	_Static_assert(__builtin_offsetof(struct neighbour, source_mac) == __builtin_offsetof(struct neighbour, destination_mac) + 6, "in a row");
+	_Static_assert(__builtin_offsetof(struct neighbour, source_mac) == __builtin_offsetof(struct neighbour, destination_mac) + 6, "adjacent");
 	to[0] = macs[0];
-	*(__u32 *)&to[1] = *(const __u32 *)&macs[1]; /* both begin two bytes after a word */
+	*(__u32 *)&to[1] = *(const __u32 *)&macs[1]; /* both are two bytes past a word boundary */
 	*(__u32 *)&to[3] = *(const __u32 *)&macs[3];
 	to[5] = macs[5];
 }
@@ -124,8 +123,8 @@ INLINE __u8 flags_of(__u32 interface)
 }
 
 /*
- * PARTIAL_CHECKSUMS if the frame's interface has XDP, and has ever brought a checksum that was left to a device, as those of a container
- * are. XDP cannot tell such a frame from others, and would send it on with a wrong one. Segments that were merged here all look so.
+ * Returns PARTIAL_CHECKSUMS if the frame's interface has XDP and has ever received an offloaded checksum, as containers send. XDP
+ * cannot detect such frames, and would forward them with a wrong checksum. GRO packets always look partial, so they are ignored.
  */
 INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
 {
@@ -133,17 +132,17 @@ INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
 
 	if (!flags || !(*flags >> DEVICE_ADDRESS))
 		return 0;
-	if (!p->quoted && p->fragment == WHOLE && !frame->gso_size && checksum_begun(frame, p))
+	if (!p->quoted && p->fragment == WHOLE && !frame->gso_size && has_partial_checksum(frame, p))
 		*flags |= PARTIAL_CHECKSUMS;
 	return *flags & PARTIAL_CHECKSUMS;
 }
 
 /*
- * Looks up the route in the kernel. bpf_fib_lookup works only for interfaces that forward. Where the frame's interface does
- * not (ip_forward=0), the look-up is repeated for lo, as for a packet of this node, which is how IPVS sends too; the loader
- * enables forwarding on lo.
+ * Looks up the route in the kernel. bpf_fib_lookup works only for interfaces with forwarding enabled. If it is disabled on the
+ * frame's interface (ip_forward=0), the lookup is repeated for lo, as for a local packet, which is also how IPVS sends. The
+ * daemon enables forwarding on lo.
  */
-INLINE long look_up_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
+INLINE long lookup_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			  struct bpf_fib_lookup *fib)
 {
 	long result;
@@ -158,17 +157,17 @@ INLINE long look_up_route(frame_t *frame, const struct packet *p, const struct a
 }
 
 /* Whether the packet is addressed to this node. */
-NOINLINE int is_for_here(frame_t *frame, const struct packet *p)
+NOINLINE int is_local_destination(frame_t *frame, const struct packet *p)
 {
 	struct bpf_fib_lookup fib;
 
-	return fib_failure(look_up_route(frame, p, &p->source, &p->destination, &fib)) == PASS_LOCAL;
+	return fib_failure(lookup_route(frame, p, &p->source, &p->destination, &fib)) == PASS_LOCAL;
 }
 
 /* Whether the host has a policy (IPsec) for packets to the address. */
 INLINE int has_policy(const struct address *destination)
 {
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 
 	if (!work)
 		return 0;
@@ -178,26 +177,26 @@ INLINE int has_policy(const struct address *destination)
 }
 
 /* Looks up route and neighbour in the kernel, and caches them if the neighbour is resolved. */
-NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, const struct address *source,
+NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, const struct address *source,
 				const struct address *destination, struct route *route)
 {
 	struct bpf_fib_lookup fib;
-	struct settings *settings = the_settings();
+	struct settings *settings = get_settings();
 	struct neighbour *neighbour = route->neighbour;
 	long result;
 
-	result = look_up_route(frame, p, source, destination, &fib);
+	result = lookup_route(frame, p, source, destination, &fib);
 	if (result == BPF_FIB_LKUP_RET_FRAG_NEEDED)
 		result = BPF_FIB_LKUP_RET_NO_NEIGH; /* a route with an MTU of 1: only the MTU is needed here */
 	route->through_kernel = has_policy(destination);
-	if (result == BPF_FIB_LKUP_RET_UNSUPP_LWT) { /* the route adds a header: MPLS, a tunnel, segments */
+	if (result == BPF_FIB_LKUP_RET_UNSUPP_LWT) { /* the route adds a header: MPLS, a tunnel or segment routing */
 		route->through_kernel = 1;
 		result = BPF_FIB_LKUP_RET_NO_NEIGH;
 	}
 	if (result != BPF_FIB_LKUP_RET_SUCCESS && result != BPF_FIB_LKUP_RET_NO_NEIGH)
 		return fib_failure(result);
 	route->interface = fib.ifindex;
-	route->mtu = fib.mtu_result == 1 ? 0 : fib.mtu_result; /* kernels before 5.12 leave it as it was */
+	route->mtu = fib.mtu_result == 1 ? 0 : fib.mtu_result; /* kernels before 5.12 leave the field unchanged */
 	route->renewed = 1;
 	route->next.nh_family = fib.family;
 	if (fib.family == 2)
@@ -216,8 +215,8 @@ NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, c
 }
 
 /*
- * Finds the route to `destination`, before anything of the packet is changed. `source` is what rules of policy routing see: an address
- * of this node, or none for a client's packet to a server. IPVS looks up the same.
+ * Finds the route to `destination`, before the packet is modified. `source` is the address that policy routing rules match: an
+ * address of this node, or unspecified for a client's packet to a server. IPVS does the same lookup.
  */
 INLINE enum reason find_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			    struct route *route)
@@ -230,7 +229,7 @@ INLINE enum reason find_route(frame_t *frame, const struct packet *p, const stru
 		route->through_kernel = !!(route->neighbour->flags & THROUGH_KERNEL);
 		return GO_ON;
 	}
-	return look_up_neighbour(frame, p, source, destination, route);
+	return lookup_neighbour(frame, p, source, destination, route);
 }
 
 #endif
@@ -239,13 +238,13 @@ INLINE enum reason find_route(frame_t *frame, const struct packet *p, const stru
 GLOBAL __u32 path_mtu(__u32 number, __u32 mtu)
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &number);
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct path_mtu *path;
 
 	if (!s || !p)
 		return mtu;
 	path = bpf_map_lookup_elem(&path_mtus, &s->address);
-	return path && !past(path->expires, p->now) && (!mtu || path->mtu < mtu) ? path->mtu : mtu;
+	return path && !has_expired(path->expires, p->now) && (!mtu || path->mtu < mtu) ? path->mtu : mtu;
 }
 
 /* Whether the packet with `added` more bytes fits the route's MTU; of a GSO packet, each segment must fit. */
@@ -268,7 +267,7 @@ struct {
 	NUMBER(value_size, 4);
 } exits SEC(".maps"); /* interfaces that accept frames from XDP */
 
-INLINE int has_exit(const struct route *route)
+INLINE int can_redirect(const struct route *route)
 {
 	__u32 key = route->interface;
 
@@ -277,7 +276,7 @@ INLINE int has_exit(const struct route *route)
 #endif
 
 /* Sends the frame by `route`. Returns the program's return value. */
-INLINE int leave(frame_t *frame, struct route *route)
+INLINE int transmit(frame_t *frame, struct route *route)
 {
 	void *ethernet = frame_begin(frame);
 
@@ -290,13 +289,13 @@ INLINE int leave(frame_t *frame, struct route *route)
 	return bpf_redirect_map(&exits, route->interface, 0);
 #else
 	if (unlikely(route->through_kernel))
-		return hand_over(frame);
+		return send_through_stack(frame);
 	if (unlikely(route->renewed))
 		return bpf_redirect_neigh(route->interface, &route->next, sizeof(route->next), 0);
 	if (ethernet + ETHERNET > frame_end(frame) || !route->neighbour)
 		return TC_ACT_SHOT;
 	write_macs(ethernet, route->neighbour);
-	/* Straight to the peer: no queue, no second interrupt. Programs at this end's egress do not see the frame. */
+	/* Redirecting to the veth peer avoids a queue and a second softirq, but skips this end's egress programs. */
 	if (route->neighbour->flags & DEVICE_PEER)
 		return bpf_redirect_peer(route->interface, 0);
 	return bpf_redirect(route->interface, 0);

@@ -1,0 +1,29 @@
+"""Converts alerts that the first release left in the queue: complete RFC 5322 messages in files named ``N.eml``."""
+
+from __future__ import annotations
+
+import re
+import time
+from email.parser import BytesParser
+from email.policy import default
+from email.utils import parsedate_to_datetime
+
+import msgspec
+
+from relevo.alerts.alert_texts import StoredAlert
+
+SUFFIX = ".eml"
+_LABEL = re.compile(r"\[[^]]*\] ")
+"""The ``router_id`` prefix, which is added to the subject again when the email is sent."""
+
+
+def convert_eml(mail: bytes) -> bytes:
+    message = BytesParser(policy=default).parsebytes(mail)
+    try:
+        at = parsedate_to_datetime(str(message["Date"])).timestamp()
+    except ValueError:
+        at = time.time()
+    text = message.get_content() if message.get_content_maintype() == "text" else ""
+    return msgspec.json.encode(
+        StoredAlert(at, _LABEL.sub("", str(message["Subject"] or ""), count=1), text.rstrip("\r\n"), str(message["Message-ID"]))
+    )

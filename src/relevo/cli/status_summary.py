@@ -1,0 +1,67 @@
+"""The health lines of ``relevo status``, and the summary that replaces the details if they do not fit in the terminal."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from relevo.cli.colours import state_text
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Level
+from relevo.observe.explain import format_duration
+from relevo.observe.health import NodeHealth
+from relevo.observe.problem_grouping import truncate_fairly
+from relevo.observe.snapshot import Snapshot
+
+EXIT_STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
+"""Exit statuses; 1 means that the daemon does not respond, and 2 is a usage error."""
+MAX_PROBLEMS: Final = 10
+MAX_INSTANCES: Final = 10
+"""Maximum number of instances listed in a summary; beyond that, they are also counted by state."""
+
+
+def health_lines(health: NodeHealth, now: float, limit: int | None = None) -> list[str]:
+    """Format the overall health, then each problem with its duration and the command that shows its details."""
+    problems = health.problems  # the worst come first
+    if not problems:
+        return [all_is_well(health)]
+    counts = Counter(problem.level for problem in problems)
+    head = ", ".join(f"{counts[level]} {level}" for level in (Level.CRITICAL, Level.WARNING) if counts[level])
+    out = [f"{len(problems)} problem{'s' if len(problems) > 1 else ''}: {head}"]
+    for problem in truncate_fairly(problems, limit or len(problems)):
+        out.append(f"{state_text(problem.level.upper())} {problem}{age(problem, now)}")
+        # The advice is a shell comment, so that the whole line can be pasted.
+        next_steps = "    ".join(filter(None, (problem.ask, problem.advice and f"# {problem.advice}")))
+        if next_steps:
+            out.append(f"  {next_steps}")
+    if limit is not None and len(problems) > limit:
+        out.append(f"and {len(problems) - limit} more; see relevo status --problems")
+    return out
+
+
+def all_is_well(health: NodeHealth) -> str:
+    """Return the health line of a node without problems, with the number of servers that have not been checked yet."""
+    return f"all is well as far as is known; servers not checked yet: {health.unchecked}" if health.unchecked else "all is well"
+
+
+def age(problem: Condition, now: float) -> str:
+    """Return the duration of a problem as a suffix for its text; empty if the start is unknown."""
+    return f", for {format_duration(now - problem.since_at)}" if problem.since_at is not None else ""
+
+
+def summary_lines(snapshot: Snapshot) -> list[str]:
+    now = snapshot.taken_at
+    instances, services = snapshot.director.instances, snapshot.balancer.services
+    out = [
+        f"{instance.name}: {state_text(instance.state)} for {format_duration(now - instance.since_at)} (last "
+        f"transition: {instance.reason})"
+        for instance in instances[:MAX_INSTANCES]
+    ]
+    if len(instances) > MAX_INSTANCES:
+        states = Counter(instance.state for instance in instances)
+        out.append(f"{len(instances)} instances: {', '.join(f'{count} {state}' for state, count in states.items())}")
+    if services:
+        servers = [server for service in services for server in service.real_servers]
+        out.append(f"{sum(service.up for service in services)} of {len(services)} services are up")
+        out.append(f"{sum(server.up for server in servers)} of {len(servers)} servers are up")
+    return [*out, "for details, run relevo status --all or relevo status NAME"]

@@ -1,0 +1,173 @@
+"""Migration diagnostics of ``relevo check``, for a host on which keepalived is still running with the checked file.
+
+They cover aspects outside the configuration: keepalived's command line, systemd units that would start it again, and differences
+that affect monitoring or email alerts. The options are read from the process in ``/proc``, because every distribution and Ansible
+role stores them in a different place. Nothing is changed on the host.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+from relevo.compat.keepalived.options import OPTIONS, Arguments, BadOption, parse_arguments
+from relevo.config import Severity
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.daemon.config import list_references
+from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
+from relevo.model import Configuration
+from relevo.model.checks import MiscCheck
+from relevo.model.routes import Route
+
+UNIT_PIDS_FILE: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgroup.procs")
+"""The PIDs of keepalived.service. Its PID file may be anywhere, and other keepalived processes may belong to containers."""
+UNIT_ALIAS: Final = Path("/etc/systemd/system/keepalived.service")
+"""The symlink that ``systemctl enable relevo-keepalived`` creates. Drop-ins in its ``.d`` directory then apply to Relevo."""
+DEFAULTS_FILE: Final = Path("/etc/default/keepalived")
+"""The file from which ``relevo-keepalived.service`` reads its options."""
+LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
+"""The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
+ALWAYS_ON: Final = ("dont-fork", "log-detail")
+"""Options that always apply: the unit passes --dont-fork, and the log is always detailed."""
+SHELL: Final = "/bin/sh"
+BASH_ONLY: Final = ("</dev/tcp/", "</dev/udp/")
+"""Commands that keepalived passes to ``SHELL`` and that only work in bash."""
+
+
+def migration_diagnostics(configuration: Configuration, file: str, config_id: str | None) -> Iterator[ModelDiagnostic]:
+    """Yield warnings for obstacles to replacing keepalived, and notes for visible changes in behaviour."""
+    words = _options_of_keepalived()
+    if words is None or (running := _parsed(words)) is None:
+        return
+    if not running.has("use-file") and _is_same_file(file, LOCAL_CONFIGURATION) and not os.path.exists(DEFAULT_CONFIGURATION):
+        words += ["-f", LOCAL_CONFIGURATION]
+        running.given["use-file"] = LOCAL_CONFIGURATION
+    if not _is_same_file(file, running.value("use-file", DEFAULT_CONFIGURATION)):
+        return
+    yield from _conflicting_units()
+    if _effective(running) != _effective(_parsed(_daemon_args()) or Arguments()):
+        options = " ".join(word for word in words if word not in ("-n", "--dont-fork"))
+        message = (
+            f"keepalived is running with options that differ from those in {DEFAULTS_FILE}, which relevo-keepalived.service uses"
+        )
+        yield _diagnostic(Severity.WARNING, message, f'set DAEMON_ARGS="{options}" in that file')
+    for name, reason in running.without_effect():
+        yield _diagnostic(
+            Severity.NOTE, f"keepalived is running with the option '{name}', which has no effect in Relevo: {reason}"
+        )
+    if (keepalived_id := running.given.get("config-id", config_id)) != config_id:
+        yield _diagnostic(
+            Severity.NOTE,
+            "keepalived is running with a different config ID, so it uses other @ID lines than this check did",
+            f"add -i {keepalived_id}",
+        )
+    for message in _visible_differences(configuration, has_umask=running.has("umask")):
+        yield _diagnostic(Severity.NOTE, message)
+
+
+def _options_of_keepalived() -> list[str] | None:
+    """Return the arguments of the keepalived process in ``UNIT_PIDS_FILE``; ``None`` if there is none."""
+    for pid in _text(UNIT_PIDS_FILE).split():
+        process = Path("/proc", pid)
+        with contextlib.suppress(OSError):  # a script has exited, or the process belongs to another user
+            if (process / "exe").readlink().name in ("keepalived", "keepalived (deleted)"):  # "(deleted)" after an upgrade
+                return os.fsdecode((process / "cmdline").read_bytes()).split("\0")[1:-1]
+    return None
+
+
+def _conflicting_units() -> Iterator[ModelDiagnostic]:
+    """Yield a warning for each systemd file that would still start keepalived."""
+    if UNIT_ALIAS.is_file() and not UNIT_ALIAS.is_symlink():
+        message = f"cannot enable relevo-keepalived.service: {UNIT_ALIAS} already uses the name that it needs as an alias"
+        yield _diagnostic(Severity.WARNING, message, "move that file to /usr/local/lib/systemd/system")
+    for drop_in in sorted(Path(f"{UNIT_ALIAS}.d").glob("*.conf")):
+        if re.search(r"^\s*ExecStart\s*=(?!.*relevo).*\S", _text(drop_in), re.MULTILINE):
+            message = f"{drop_in} also applies to relevo-keepalived.service: its ExecStart would start keepalived again"
+            yield _diagnostic(
+                Severity.WARNING, message, f"remove ExecStart from that file, and put the options in {DEFAULTS_FILE}"
+            )
+
+
+def _daemon_args() -> list[str]:
+    """Return the options that the unit would pass. systemd removes the quotes and splits their contents at whitespace."""
+    values = re.findall(r"^\s*DAEMON_ARGS\s*=(.*)", _text(DEFAULTS_FILE), re.MULTILINE)
+    try:
+        return " ".join(shlex.split(values[-1])).split() if values else []
+    except ValueError:  # unterminated quote
+        return []
+
+
+def _effective(arguments: Arguments) -> dict[str, str]:
+    """Return the options that affect Relevo."""
+    options = {"use-file": DEFAULT_CONFIGURATION} | arguments.given
+    return {name: value for name, value in options.items() if name not in ALWAYS_ON and not OPTIONS[name].no_effect_reason}
+
+
+def _visible_differences(configuration: Configuration, *, has_umask: bool) -> Iterator[str]:
+    """Yield the differences in behaviour from keepalived for this file; see ``docs/reference/keepalived-differences.md``."""
+    yield (
+        "keepalived is running with this file. After migration to Relevo, worker processes will run as separate users, "
+        "keepalived.data will have fewer lines, and 'systemctl is-enabled keepalived' will print 'alias'"
+    )
+    settings = configuration.global_defs
+    if settings.mail.server is not None:
+        yield (
+            "emails will keep keepalived's sender and subjects but have different bodies; additional emails report a "
+            "shutdown, and problems such as a notify script with a non-zero exit status"
+        )
+        if any(isinstance(check, MiscCheck) for check, _ in list_references.checks(configuration)):
+            yield "the first success of a MISC_CHECK will not send an email, because its server is already up"
+    if any(fifo.script for fifo in (settings.fifos.everything, settings.fifos.vrrp, settings.fifos.services)):
+        yield "a reload will not restart a notify FIFO script"
+    if configuration.sync_groups and (settings.fifos.everything.path or settings.fifos.vrrp.path):
+        yield (
+            "a notify FIFO may list the members of a sync group in a different order; the group's line follows theirs, "
+            "also at startup"
+        )
+    if configuration.trackers.scripts:
+        yield "an instance added by a reload will wait for the first result of its track_script, as it does at startup"
+    if not has_umask and settings.processes.umask is None and any(list_references.scripts(configuration)):
+        yield "scripts will have the umask 0022, not 0177: others can read what they create, unless global_defs has umask 0177"
+    routes = chain(configuration.static.routes, *(instance.routes for instance in configuration.vrrp_instances))
+    if any(_gets_link_scope(route) for route in routes):
+        yield "routes without a gateway will have scope link, as with ip route; keepalived gives them scope global"
+    if not os.path.realpath(SHELL).endswith("bash"):
+        for tracker in configuration.trackers.scripts:
+            if tracker.script.argv[0].startswith(BASH_ONLY):
+                yield (
+                    f"vrrp_script '{tracker.name}' will attempt its connection; under keepalived it always fails, because "
+                    "/bin/sh is not bash on this host"
+                )
+
+
+def _gets_link_scope(route: Route) -> bool:
+    direct = bool(route.next_hops) and not any(hop.gateway for hop in route.next_hops)
+    return direct and route.scope is None and not route.is_ipv6
+
+
+def _diagnostic(severity: Severity, message: str, hint: str = "") -> ModelDiagnostic:
+    return ModelDiagnostic(severity, message, hint, ("global_defs",), public=True)
+
+
+def _parsed(words: list[str]) -> Arguments | None:
+    try:
+        return parse_arguments(words)
+    except BadOption:
+        return None
+
+
+def _text(file: Path) -> str:
+    try:
+        return file.read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _is_same_file(first: str, second: str) -> bool:
+    return os.path.realpath(first) == os.path.realpath(second)

@@ -1,0 +1,100 @@
+"""Builds the model of ``global_defs``: identity, alerts, and daemon-wide settings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from relevo.config.global_defs.data_plane import SYNC_KEY
+from relevo.config.global_defs.keywords import (
+    DIRECTORS,
+    DIRECTORS_KEY,
+    ENABLE_SCRIPT_SECURITY,
+    FENCE_SCRIPT,
+    NO_QUORUM_POLICY,
+    SCRIPT_USER,
+    WITNESS,
+)
+from relevo.config.global_defs.process import fifos, processes
+from relevo.config.language.block_values import Fields
+from relevo.config.services.checkers.misc import MISC_CHECK
+from relevo.config.services.checks import CHECKS
+from relevo.config.services.keywords import REAL_SERVERS, SERVICES
+from relevo.config.text.diagnostics import Severity
+from relevo.config.trackers.keywords import SCRIPTS
+from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED
+from relevo.config.vrrp.sync_groups import SYNC_GROUPS
+from relevo.model import GlobalDefs, Mail, Script, SyncDaemon
+from relevo.model.configuration import Directors, DumpFiles, Firewall
+from relevo.model.process import ReloadSettings
+
+
+def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, instances: Sequence[Fields]) -> GlobalDefs:
+    """Build the model's ``global_defs``. ``daemon`` is the connection sync, from ``global_defs`` or from an instance."""
+    identity = defaults.given(SCRIPT_USER)
+    key_file = defaults.given(SYNC_KEY, "")
+    if daemon is None or not key_file:
+        _check_preempt_when_synced(instances)
+    else:
+        daemon = msgspec.structs.replace(daemon, key_file=key_file)
+    return defaults.into(
+        GlobalDefs,
+        mail=defaults.into(Mail),
+        lvs_sync_daemon=daemon,
+        processes=processes(root, defaults),
+        fifos=fifos(defaults),
+        reload=defaults.into(ReloadSettings),
+        dumps=defaults.into(DumpFiles),
+        directors=_directors(defaults),
+        firewall=defaults.into(Firewall),
+        **({} if identity is None else {"script_user": identity[0], "script_group": identity[1]}),
+    )
+
+
+def _directors(defaults: Fields) -> Directors:
+    """Build ``Directors``, and warn about related keywords that have no effect."""
+    directors = Directors(
+        tuple(dict.fromkeys(defaults.given(DIRECTORS, ()))),  # a duplicate must not count twice for a majority
+        defaults.given(DIRECTORS_KEY, ""),
+        defaults.given(WITNESS, ()),
+        defaults.given(NO_QUORUM_POLICY, False),
+        defaults.given(FENCE_SCRIPT),
+    )
+    if not directors.addresses:
+        for keyword in (WITNESS, NO_QUORUM_POLICY, FENCE_SCRIPT):
+            if defaults.given(keyword):
+                message = f"{keyword.key} has no effect without directors"
+                defaults.report(Severity.WARNING, keyword.key, message, "add 'directors' with the addresses of all nodes")
+    elif directors.yields_without_proof and not directors.witnesses and len(directors.addresses) < 3:
+        message = "no_quorum_policy yield is ignored for two nodes without a witness: if one failed, the other would yield"
+        defaults.report(Severity.WARNING, NO_QUORUM_POLICY.key, message, "add a witness, such as the clients' router")
+    return directors
+
+
+def _check_preempt_when_synced(instances: Sequence[Fields]) -> None:
+    """Warn about ``preempt_when_synced``: without a key, a node cannot determine whether connection sync is complete."""
+    for fields in instances:
+        if fields.given(PREEMPT_WHEN_SYNCED) is not None:
+            message = (
+                "preempt_when_synced requires lvs_sync_daemon and lvs_sync_key: without them it always waits for the full timeout"
+            )
+            fields.report(Severity.WARNING, PREEMPT_WHEN_SYNCED.key, message, "add both keywords to global_defs")
+
+
+def check_script_security(root: Fields, defaults: Fields) -> None:
+    """Warn once that scripts run without ``enable_script_security`` (keepalived's status 6)."""
+    if defaults.given(ENABLE_SCRIPT_SECURITY):
+        return
+    blocks: list[Fields] = [
+        fields for keyword_def in (INSTANCES, SYNC_GROUPS, SERVICES, SCRIPTS) for fields in root.given(keyword_def, [])
+    ]
+    servers = [server for fields in blocks for server in fields.given(REAL_SERVERS, [])]
+    commands = [check for server in servers for check in server.get(CHECKS, ()) if check.block is MISC_CHECK]
+    blocks += (*servers, *commands, defaults)
+    named = (fields.origin[name] for fields in blocks for name, value in fields.items() if isinstance(value, Script))
+    first = next(named, None)
+    if first is not None:
+        message = "scripts run without enable_script_security: any user who can modify a script can gain root"
+        hint = "add enable_script_security and script_user to global_defs"
+        root.diagnostics.add(Severity.SECURITY, first.position(), message, hint, first.keyword)

@@ -1,0 +1,93 @@
+"""Builds routes and rules for the model: resolves table names, default interfaces and missing rule priorities."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from relevo.config.global_defs.keywords import DEFAULT_INTERFACE
+from relevo.config.language.argument_types import Located
+from relevo.config.language.block_values import Fields
+from relevo.config.language.registry import Keyword
+from relevo.config.routes.keywords import STATIC_ROUTES, STATIC_RULES
+from relevo.config.text.diagnostics import Severity
+from relevo.config.vrrp.addresses import STATIC_ADDRESSES, with_device
+from relevo.model.configuration import StaticNetwork
+from relevo.model.routes import MAIN_TABLE, NextHop, Route, Rule
+
+if TYPE_CHECKING:
+    from relevo.config.routes.parse_route import RouteLine
+    from relevo.config.routes.parse_rule import RuleLine
+
+Line = TypeVar("Line", "RouteLine", "RuleLine")
+
+FIRST_PRIORITY: Final = 16_384
+"""Rules without a priority are numbered downwards from here, in file order, as in keepalived."""
+_TABLES: Final = {"default": 253, "main": MAIN_TABLE, "local": 255}
+
+
+class RouteBuilder:
+    """Resolves routing table names, and assigns priorities to rules that have none, virtual rules first."""
+
+    def __init__(self, tables: Mapping[str, int]) -> None:
+        self._tables = {**_TABLES, **tables}
+        self._next = FIRST_PRIORITY
+
+    def routes(
+        self, fields: Fields, keyword_def: Keyword[tuple[Located[RouteLine], ...]], interface: str = ""
+    ) -> tuple[Route, ...]:
+        """Return the routes of a block. A next hop with neither a gateway nor a device uses ``interface``."""
+        routes: dict[Route, None] = {}
+        for line, table in self._lines(fields, keyword_def):
+            route = line.value.route
+            unicast = route.kind == "unicast"
+            hops = route.next_hops or ((NextHop(),) if unicast else ())
+            # A hop may consist only of options such as "onlink".
+            hops = tuple(hop if hop.gateway or hop.device else msgspec.structs.replace(hop, device=interface) for hop in hops)
+            if not all(hop.gateway or hop.device for hop in hops):
+                message = f"the route to {route.destination} has no gateway or interface: ignored"
+                hint = "add via ADDRESS or dev INTERFACE"
+                fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
+                continue
+            if not any(hop.device for hop in route.next_hops) and "no_track" not in line.at.args:
+                message = f"the route to {route.destination} has no interface: Relevo monitors it, but keepalived does not"
+                hint = "add dev INTERFACE so that keepalived monitors it too" if unicast else ""
+                fields.diagnostics.add(Severity.NOTE, line.at.position(1), message, hint, keyword_def.name)
+            routes[msgspec.structs.replace(route, table=table, next_hops=hops)] = None
+        return tuple(routes)
+
+    def rules(self, fields: Fields, keyword_def: Keyword[tuple[Located[RuleLine], ...]]) -> tuple[Rule, ...]:
+        rules: dict[Rule, None] = {}
+        for line, table in self._lines(fields, keyword_def):
+            priority = line.value.priority
+            if priority is None:
+                priority, self._next = self._next, self._next - 1
+                message = f"the rule has no priority: {priority} is used; keepalived may assign a different one"
+                hint = f"write priority {priority}"
+                fields.diagnostics.add(Severity.WARNING, line.at.position(1), message, hint, keyword_def.name)
+            rules[Rule(priority=priority, table=table, **line.value.values)] = None
+        return tuple(rules)
+
+    def _lines(self, fields: Fields, keyword_def: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:
+        """Yield the lines of a block, each with its table number. Report and skip lines with an unknown table."""
+        for line in fields.given(keyword_def, ()):
+            written = line.value.table
+            table = self._tables.get(written) if isinstance(written, str) else written
+            if table is not None:
+                yield line, table
+                continue
+            message = f"unknown routing table '{written}' on this host: the line is ignored"
+            hint = "use the table number, or define the name in /etc/iproute2/rt_tables"
+            fields.diagnostics.add(Severity.ERROR, line.at.position(1), message, hint, keyword_def.name)
+
+
+def static_network(root: Fields, defaults: Fields, builder: RouteBuilder) -> StaticNetwork:
+    """Return the static addresses, routes and rules. An address without ``dev`` is on ``default_interface``."""
+    interface = defaults.effective(DEFAULT_INTERFACE)
+    written = (line.value for line in root.given(STATIC_ADDRESSES, ()))
+    addresses = dict.fromkeys(with_device(address, address.device or interface) for address in written)
+    return StaticNetwork(
+        addresses=tuple(addresses), routes=builder.routes(root, STATIC_ROUTES), rules=builder.rules(root, STATIC_RULES)
+    )

@@ -1,0 +1,386 @@
+"""The supervisor's side of the balancer process. It has three tasks:
+
+- It keeps the state that must survive a worker restart, and starts each new worker from it (``entry_point``).
+- It does the work that the sandbox forbids: it runs MISC_CHECK commands (``misc_check_runner``), and reads keys, certificates and
+  prefix lists.
+- It sends requests for other components: data plane calls, and moving traffic away before a planned failover or a stop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from mmap import mmap
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from relevo.daemon import sandbox
+from relevo.daemon.balancer import ENTRY, ROLES, ipc_messages, worker
+from relevo.daemon.balancer.ipc_messages import PlaneResponse, ReadAccess
+from relevo.daemon.balancer.misc_check_runner import MiscCommands
+from relevo.daemon.bgp.ipc_messages import SpeakerReport
+from relevo.daemon.clock import is_set_within
+from relevo.daemon.component import Daemon, StepsFuture
+from relevo.daemon.config.server_overrides import ServerOverrides
+from relevo.daemon.ipc_messages import DryRun, Reload
+from relevo.daemon.trackers.component import TrackersComponent
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.daemon.worker_component import ProcessStarted, WorkerComponent
+from relevo.errors import ControlError, HostError, NoResponse
+from relevo.fsm.check import Result
+from relevo.fsm.events import QuorumChanged
+from relevo.fsm.reporting import Incident, Reporter, raise_or_clear
+from relevo.host.files.key_files import read_keys
+from relevo.host.files.tls_files import read_tls_files
+from relevo.host.network.ping_group_range import PingGroupRange
+from relevo.host.processes import systemd
+from relevo.model import Configuration, GlobalDefs, ServerOverride, ServiceKey, TrackerKind
+from relevo.model.access_lists import Access, AccessPart
+from relevo.model.checks import PingCheck
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.node.balancer.flood_protection import ShieldChanged
+from relevo.node.balancer.hello_exchange import HelloTaken, NodeHealth, StepDownReasons
+from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.schedule_checks import CheckKey
+from relevo.node.balancer.select_bgp_routes import Drained
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
+from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
+from relevo.observe.event_history import EventKind
+from relevo.observe.snapshot import BalancerSnapshot
+from relevo.planes import registry
+from relevo.severity import Severity
+
+FULL_SYNC_TIMEOUT_S: Final = 20.0
+"""Maximum delay of a planned failover by a full sync. A million connections take 16 s, or about 1 s with a sync key."""
+READ_ACCESS_TIMEOUT_S: Final = 60.0
+"""Timeout for loading one chunk of a prefix list, or for removing a million prefixes."""
+STOP_S: Final = 40.0
+"""Seconds that a stop may take after the routes are withdrawn, as in the packaged systemd units."""
+DRAIN_MARGIN_S: Final = 3.0
+"""Seconds added to the drain time when waiting for the balancer to withdraw its routes."""
+
+
+class _UnsupportedFeatures(NamedTuple):
+    """Configured features that a data plane supports on no host. Cached because it is slow with ten thousand services."""
+
+    configuration: Configuration
+    plane: str
+    lines: list[str]
+
+
+def _call_later(delay_s: float, work: Callable[[], None]) -> None:
+    asyncio.get_running_loop().call_later(delay_s, work)
+
+
+class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
+    entry = ENTRY
+    from_worker = ipc_messages.FromWorker
+    to_worker = ipc_messages.ToWorker
+    section = "balancer"
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self.recording = memoryview(mmap(-1, SIZE))  # shared memory: each worker writes to it, and it survives restarts
+        self.overrides = ServerOverrides(daemon.options.state / "orders.json", self._send_overrides, self.report, _call_later)
+        self.awaits_servers = False  # set by discovery to delay the first worker until real servers are found
+        self._commands = MiscCommands(self.send, self.report)
+        self._echo_range = PingGroupRange()
+        self._access_files = asyncio.Lock()
+        self._unsupported: _UnsupportedFeatures | None = None
+
+        # Initial state of the next worker.
+        self._local: frozenset[str] | None = None  # the VIPs on this node; ``None`` without VRRP
+        self._services: set[ServiceKey] = set()
+        self._removed: set[ServiceKey] = set()  # services removed by reloads, which a dead worker has missed
+        self._first = True  # true until the first worker starts or the first reload arrives
+        self._had_worker = False  # whether a worker has supplied the next two attributes
+        self._results: dict[CheckKey, Result] = {}
+        self._with_quorum: set[str] = set()
+        self._step_down = StepDownReasons()
+
+        # Withdrawal of BGP routes.
+        self._withdrawn = False
+        self._drained = asyncio.Event()
+        self._speaker_error = ""
+
+    def process_name(self) -> str:
+        return self.daemon.configuration.global_defs.processes.balancer.name or super().process_name()
+
+    def entry_point(self) -> Callable[[socket.socket], None]:
+        configuration, plane = self.daemon.configuration, self.daemon.plane
+        start = ipc_messages.Start(
+            configuration,
+            plane.reason,
+            local=self._local,
+            masters=frozenset(self.daemon.find(VrrpComponent).masters),
+            observed=self.daemon.find(TrackersComponent).observed(),
+            overrides=self.overrides.active,
+            withdrawn=self._withdrawn,
+            step_down=self._step_down,
+            removed=None if self._first else frozenset(self._removed),
+            restored=RestoredState(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
+        )
+        self._first, self._had_worker = False, True
+        # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
+        data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
+        return partial(worker.serve, start, data_plane, self.recording)
+
+    # -- configuration -----------------------------------------------------------------------------------------
+
+    def configure(self, configuration: Configuration) -> StepsFuture:
+        """Send a configuration to the worker, with the keys and certificates that it references."""
+        self._commands.configure(configuration)
+        self._allow_echo(configuration)
+        services = {key for service in configuration.virtual_servers for key in service.keys}
+        self._removed, self._services = (self._removed | self._services) - services, services
+        if self._local is None and configuration.vrrp_instances:  # no VIP is local until VRRP reports one
+            self.receive(LocalAddresses(frozenset(), frozenset()))
+        if self.daemon.starting:
+            if self.needed:
+                sandbox.preload_modules(ROLES[self.daemon.plane.name])
+            self.overrides.recover(configuration)
+            return None
+        self._first = False
+        keys = read_keys(configuration.key_files())
+        self.send(read_tls_files(configuration))  # before the checks that use them start
+        response = self.request(lambda number: Reload(number, configuration, keys))
+        self.overrides.configure(configuration)  # after the reload, so that a removed server in maint gets no traffic meanwhile
+        self._read_access_files()
+        return response
+
+    def dry_run(self, configuration: Configuration) -> StepsFuture:
+        return self.request(lambda number: DryRun(number, configuration))
+
+    def start(self) -> None:
+        """Start the worker unless discovery is pending: a service without real servers would refuse its first clients."""
+        if not self.awaits_servers:
+            super().start()
+
+    def fixed_settings(self) -> object:
+        """Return the data plane's name, which changes with the reload that adds the first virtual server."""
+        return self.daemon.plane.name
+
+    def _allow_echo(self, configuration: Configuration) -> None:
+        """Allow the balancer to send ICMP echo requests if a PING_CHECK is configured."""
+        servers = configuration.possible_servers()
+        problem = ""
+        try:
+            if not any(isinstance(check, PingCheck) for server in servers for check in server.checks):
+                self._echo_range.restore()
+            else:
+                _user, group = sandbox.identity(ROLES[self.daemon.plane.name])
+                if change := self._echo_range.allow(group):
+                    self.daemon.log(change, Severity.NOTICE)
+        except HostError as error:
+            problem = str(error)
+        self.report(raise_or_clear(Kind.CHECK_NOT_RUN, "PING_CHECK", problem))
+
+    # -- events ------------------------------------------------------------------------------------------------
+
+    def receive(self, event: object) -> None:
+        match event:
+            case LocalAddresses(addresses=addresses):
+                self._local = addresses
+                self.send(event)
+            case InstanceChanged():
+                self.send(MasterInstances(frozenset(self.daemon.find(VrrpComponent).masters)))
+            case Observation(kind=TrackerKind.FILE) | NodeHealth():
+                self.send(event)
+            case StepDownReasons():
+                self._step_down = event
+                self.send(event)
+            case ProcessStarted(name="proxy"):
+                self.send(ipc_messages.PlaneRestarted())
+            case SessionChanged(name=name, up=up):
+                self.send(Observation(TrackerKind.BFD, int(up), name))
+            case SpeakerReport(error=error):
+                self._speaker_error = error
+                self.send(event)
+            case UseConfiguration(configuration=configuration):
+                self._commands.configure(configuration)
+                self.send(event)
+                self.overrides.configure(configuration)
+
+    def handle_message(self, message: Any) -> None:
+        match message:
+            case ipc_messages.RunCheck() | ipc_messages.CancelCheck():
+                self._commands.handle(message)
+            case ipc_messages.ResultsChanged(changed=changed, removed=removed):
+                self._results.update(changed)
+                for key in removed:
+                    self._results.pop(key, None)
+            case QuorumChanged():
+                self._record_quorum(message)
+            case HelloTaken():
+                self.daemon.find(VrrpComponent).receive_hello(message)
+            case PeerChanged():
+                self.daemon.broadcast(self.daemon.find(VrrpComponent).failover_reasons.annotate_peer_change(message))
+            case Drained():
+                self._drained.set()
+            case Synced(synced=synced):
+                self.daemon.history_store.add(EventKind.SYNC, "connections", "in sync" if synced else "not in sync")
+                self.daemon.broadcast(message)
+            case PlaneReady():
+                self._read_access_files()
+                self.daemon.broadcast(message)
+            case ShieldChanged(service=service, state=state, reason=reason):
+                self.daemon.history_store.add(EventKind.SHIELD, service, state, reason)
+            case _:
+                self.daemon.broadcast(message)
+
+    def _record_quorum(self, change: QuorumChanged) -> None:
+        if change.up:
+            self._with_quorum.add(change.service)
+        else:
+            self._with_quorum.discard(change.service)
+        self.daemon.broadcast(change)
+
+    def on_death(self) -> None:
+        """Cancel the dead worker's commands. Without a worker, this node's connections are not in sync."""
+        self._commands.cancel_all()
+        self.daemon.broadcast(Synced(False))
+
+    def _read_access_files(self) -> None:
+        if self.process is not None and self.needed and registry.capabilities(self.daemon.plane.name).flood_protection:
+            self.daemon.start_task(self._send_access_files(), "access files")
+
+    async def _send_access_files(self) -> None:
+        """Reload the prefix lists into the data plane. Concurrent reloads run one after the other."""
+        async with self._access_files:
+            settings = self.daemon.configuration.global_defs
+            await send_access_files(settings, lambda request: self.call(request, READ_ACCESS_TIMEOUT_S), self.report)
+
+    def _send_overrides(self, overrides: tuple[ServerOverride, ...]) -> None:
+        self.send(UseOverrides(overrides))
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        """Return the worker's snapshot plus the unsupported features: the sandboxed worker cannot read the host's firewall."""
+        plane, configuration = self.daemon.plane, self.daemon.configuration
+        fields = {"balancer": BalancerSnapshot(plane=plane.name, plane_reason=plane.reason), **await super().snapshot()}
+        if configuration.virtual_servers:
+            cached = self._unsupported
+            if cached is None or cached.configuration is not configuration or cached.plane != plane.name:
+                lines = registry.general_limitations(plane.name, configuration)
+                cached = self._unsupported = _UnsupportedFeatures(configuration, plane.name, lines)
+            # This lists the firewall chains, so it runs in a thread.
+            unsupported = await asyncio.to_thread(registry.limitations, plane.name, configuration, cached.lines)
+            fields["balancer"] = replace(fields["balancer"], plane_lacks=tuple(unsupported))
+        return fields
+
+    # -- data plane calls --------------------------------------------------------------------------------------
+
+    async def call(self, request: ipc_messages.PlaneRequest, limit_s: float) -> ipc_messages.PlaneResponse:
+        """Send a data plane request to the balancer. Raise ``ControlError`` if it fails or times out."""
+        if self.process is None:
+            raise ControlError("the configuration has no virtual server")
+        pending = self.request(lambda number: ipc_messages.PlaneCall(number, request))
+        if pending is None:
+            raise NoResponse("the balancer process is not running: see the log for the cause")
+        try:
+            async with asyncio.timeout(limit_s):
+                reply: ipc_messages.PlaneResponse | None = await pending
+        except TimeoutError:
+            raise NoResponse(f"the balancer process did not respond within {limit_s:g} s") from None
+        if reply is None:
+            raise NoResponse("the balancer process died")
+        if reply.error:
+            raise ControlError(reply.error)
+        return reply
+
+    # -- moving traffic away -----------------------------------------------------------------------------------
+
+    async def prepare_stop(self) -> None:
+        """Withdraw the routes, and sync the connections to the peers."""
+        try:
+            await self.withdraw()
+        finally:
+            await self.complete_sync()
+
+    async def withdraw(self, *, back: bool = False) -> str:
+        """Withdraw this node's BGP routes, and wait until traffic has moved. With ``back``, announce them again.
+
+        Return the error if the routes may still be announced, otherwise an empty string.
+        """
+        declared = self.daemon.configuration.bgp
+        if declared is None or self.process is None:
+            return ""
+        self._withdrawn = not back
+        self._drained.clear()
+        self.send(DrainRoutes(back))
+        if back:
+            return ""
+        longest_s = 2 * declared.drain_time_s + DRAIN_MARGIN_S  # the routes are marked first, and then withdrawn
+        if self.daemon.stopping:
+            systemd.notify(f"EXTEND_TIMEOUT_USEC={round((longest_s + STOP_S) * 1e6)}")
+        if not await is_set_within(self._drained, longest_s):
+            text = "timed out waiting for the balancer process to confirm that traffic has moved: continuing"
+            self.report(Incident(text, kind=IncidentKind.CONTINUED))
+        return self._speaker_error
+
+    async def complete_sync(self) -> None:
+        """Sync every connection to the peers before a planned failover or a stop, and log the result."""
+        synchronises = self.daemon.configuration.global_defs.lvs_sync_daemon is not None
+        if not synchronises or not self.daemon.find(VrrpComponent).masters or self.process is None:
+            return
+        try:
+            total = (await self.call(ipc_messages.CompleteSync(), FULL_SYNC_TIMEOUT_S)).total
+        except ControlError as error:
+            self.report(Incident(f"connection sync is incomplete: {error}", kind=IncidentKind.CONTINUED))
+        else:
+            if total:
+                self.daemon.log(f"synced {total} connections to the peers")
+
+    def force_stop(self) -> None:
+        """Kill the worker, and stop waiting for traffic to drain."""
+        super().force_stop()
+        self._drained.set()
+
+    async def shutdown(self) -> None:
+        # The callbacks run in reverse order, and continue after one raises.
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self.overrides.save)  # last attempt, in case earlier writes failed
+            stack.callback(self._echo_range.restore)
+            stack.push_async_callback(self._commands.stop)
+            stack.push_async_callback(super().shutdown)
+
+
+# ``deny_file`` and ``allow_file``: only the supervisor can read them, so it sends their lines to the balancer.
+
+
+Call = Callable[[ReadAccess], Awaitable[PlaneResponse]]
+
+
+async def send_access_files(settings: GlobalDefs, call: Call, report: Reporter) -> None:
+    """Send each prefix list to the balancer, replacing the previous one. Report failures as problems."""
+    # The allow list goes first, because a new deny list drops the connections of denied clients immediately.
+    for access, path in ((Access.ALLOW, settings.allow_file), (Access.DENY, settings.deny_file)):
+        failure = invalid_lines = ""
+        try:
+            invalid_lines = await _send_file(access, path, call)
+        except OSError as error:
+            failure = f"cannot read {path}: {error.strerror or error}; the previous list stays in effect"
+        except ControlError as error:
+            failure = f"cannot update the data plane with the prefixes of {path or 'a previous file'}: {error}"
+        report(raise_or_clear(Kind.NOT_IN_EFFECT, f"{access}_file", failure))
+        report(raise_or_clear(Kind.ACCESS_LIST_ERRORS, f"{access}_file", invalid_lines and f"{path}: {invalid_lines}"))
+
+
+async def _send_file(access: Access, path: str, call: Call) -> str:
+    """Send one file in chunks, and return a description of its invalid lines."""
+    if not path:
+        return (await call(ReadAccess(AccessPart(access=access, file="")))).invalid_lines
+    from relevo.host.files.prefix_lists import read_chunks  # imported lazily: few configurations have a list
+
+    chunks = read_chunks(path)
+    first, lines = True, next(chunks, b"")  # an empty file is sent too, to clear the previous list
+    while True:
+        next_chunk = next(chunks, b"")
+        response = await call(ReadAccess(AccessPart(access=access, file=path, lines=lines, first=first, last=not next_chunk)))
+        if not next_chunk:
+            return response.invalid_lines
+        first, lines = False, next_chunk

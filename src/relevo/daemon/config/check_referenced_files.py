@@ -1,0 +1,191 @@
+"""Checks the files that a configuration references: keys, passwords, tokens, certificates, server lists and prefix lists.
+
+Each file is opened with the function that the daemon uses, so ``relevo check`` finds the same errors. Slow imports are inside the
+functions, so that checking a configuration without such files stays fast.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from relevo.config import Severity
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.daemon.config.list_references import KeywordPath
+from relevo.errors import HostError
+from relevo.host.files import run_dir
+from relevo.host.files.secret_files import read_key, read_password, read_token
+from relevo.model import Configuration
+from relevo.model.configuration import is_url
+from relevo.model.discovery import SourceKind
+from relevo.model.web import Web
+
+OFFLINE_HINT: Final = "--offline skips this check"
+
+
+def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Yield a diagnostic for each unusable file. Prefix lists are checked by ``check_prefix_lists``."""
+    yield from _check_keys(configuration)
+    yield from _check_alerts(configuration)
+    yield from _check_sources(configuration)
+    if configuration.web is not None:
+        yield from _check_web(configuration.web)
+
+
+def check_prefix_lists(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    settings = configuration.global_defs
+    for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
+        path = ("global_defs", keyword)
+        if file and (diagnostic := permission_note(file, path) or _check_prefix_list(file, path)):
+            yield diagnostic
+
+
+def permission_note(file: str, path: KeywordPath) -> ModelDiagnostic | None:
+    """Return a note if the current user may not read a file. The daemon may still be able to read it."""
+    try:
+        os.close(os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+    except PermissionError:
+        if os.geteuid() not in (0, _user_of_daemon()):
+            message = f"cannot check {file}: permission denied for the current user"
+            return ModelDiagnostic(Severity.NOTE, message, run_dir.SUDO_HINT, path, public=True)
+    except (OSError, ValueError):
+        pass  # reported when the file is read
+    return None
+
+
+def _check_keys(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    daemon, bgp = configuration.global_defs.lvs_sync_daemon, configuration.bgp
+    files: dict[KeywordPath, str] = {("global_defs", "lvs_sync_key"): daemon.key_file if daemon is not None else ""}
+    files["global_defs", "directors_key"] = configuration.global_defs.directors.key_file
+    files["bgp", "key"] = bgp.key_file if bgp is not None else ""
+    for instance in configuration.vrrp_instances:
+        for key in instance.auth_hmac.keys if instance.auth_hmac is not None else ():
+            files["vrrp_instance", instance.name, "auth_hmac", str(key.number)] = key.file
+    for path, file in files.items():
+        yield from _check_secret("the key", file, read_key, path)
+
+
+def _check_alerts(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    def read_url(file: str) -> None:
+        if not is_url(read_password(file, "the URL").strip()):
+            raise HostError(f"{file} does not contain a URL")
+
+    mail, path = configuration.global_defs.mail, ("global_defs", "smtp_password")
+    yield from _check_secret("the password", mail.password_file, lambda file: read_password(file).encode(), path)
+    if mail.webhook.startswith("file:"):
+        yield from _check_file("the webhook", mail.webhook.removeprefix("file:"), read_url, ("global_defs", "webhook"))
+
+
+def _check_sources(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Yield the diagnostics for the files of ``discover``. A file that several services share is reported once."""
+
+    def read_ca_file(file: str) -> None:
+        from relevo.host.sockets.tcp_connect import verifying_context
+
+        _require_file(file)
+        try:
+            verifying_context(file)
+        except ValueError as error:
+            raise HostError(str(error)) from None
+
+    files: dict[tuple[str, str, Callable[[str], object]], KeywordPath] = {}
+    for service in configuration.virtual_servers:
+        path = ("virtual_server", service.name, "discover")
+        for source in service.discovery.sources if service.discovery is not None else ():
+            files.setdefault(("the token", source.token_file, read_token), path)
+            files.setdefault(("the CA file", source.authority, read_ca_file), path)
+            files.setdefault(("the server list", source.at if source.kind is SourceKind.FILE else "", _require_file), path)
+    for (purpose, file, read), keyword_path in files.items():
+        yield from _check_file(purpose, file, read, keyword_path)
+
+
+def _check_web(web: Web) -> Iterator[ModelDiagnostic]:
+    for keyword, file in (("read_token", web.read_token), ("write_token", web.write_token)):
+        yield from _check_file(keyword, file, lambda file: read_password(file, "the token"), ("web", keyword))
+    if web.certificate:
+        yield from _check_certificate(web)
+    for socket in web.sockets:
+        directory = os.path.dirname(socket)
+        if not os.path.isdir(directory) and not directory.startswith("/run/"):  # directories under /run are created at startup
+            message = f"the socket's directory {directory} does not exist"
+            yield ModelDiagnostic(Severity.WARNING, message, OFFLINE_HINT, ("web", "socket", socket), "socket")
+
+
+def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
+    from relevo.daemon.web.worker import read_files
+
+    path = ("web", "certificate")
+    for file in filter(None, (web.certificate, web.key)):
+        if diagnostics := list(_check_file("the certificate", file, _require_file, path)):
+            yield from diagnostics
+            return
+    files = read_files(Web(certificate=web.certificate, key=web.key))
+    for problem in files.problems:
+        yield ModelDiagnostic(Severity.WARNING, problem, f"provide a certificate and its key in PEM format; {OFFLINE_HINT}", path)
+    if files.certificate is not None and files.certificate.ends_at < time.time():
+        message = f"the certificate {web.certificate} has expired: browsers will reject it"
+        yield ModelDiagnostic(Severity.WARNING, message, "renew it", path)
+
+
+def _check_prefix_list(file: str, path: KeywordPath) -> ModelDiagnostic | None:
+    from relevo.host.files.prefix_lists import LineCounts, parse_prefixes, read_chunks
+
+    counts = LineCounts()
+    try:
+        for lines in read_chunks(file):
+            for _ in parse_prefixes(lines, counts):
+                pass
+    except OSError as error:
+        message = f"cannot read {file}: {error.strerror or error}" if os.path.exists(file) else f"{file} does not exist"
+        hint = f"the file is read at startup and by relevo reload; {OFFLINE_HINT}"
+        return ModelDiagnostic(Severity.WARNING, message, hint, path)
+    if not counts.invalid:
+        return None
+    consequence = "no line is valid, so the previous list stays in effect" if counts.is_invalid else "the other lines are used"
+    hint = "each line must be an address, a prefix such as 192.0.2.0/24, or a range such as 192.0.2.10-192.0.2.19"
+    return ModelDiagnostic(Severity.WARNING, f"{file}: {counts.describe_errors()}: {consequence}", hint, path)
+
+
+def _check_secret(purpose: str, file: str, read: Callable[[str], bytes], path: KeywordPath) -> Iterator[ModelDiagnostic]:
+    """Yield the diagnostics of ``_check_file``, or a note about trailing whitespace, which is an invisible part of the secret."""
+    diagnostics = list(_check_file(purpose, file, read, path))
+    yield from diagnostics
+    secret = read(file) if file and not diagnostics else b""
+    is_text = secret.isascii() and secret.rstrip().decode("ascii").isprintable()  # random bytes may end in a space by chance
+    if is_text and secret[-1:] in (b" ", b"\t"):
+        message = f"{file} ends with whitespace, which is part of the secret"
+        yield ModelDiagnostic(Severity.NOTE, message, "remove the whitespace if it is unintended", path)
+
+
+def _check_file(purpose: str, file: str, read: Callable[[str], object], path: KeywordPath) -> Iterator[ModelDiagnostic]:
+    """Yield a diagnostic if ``read`` rejects a file, or if the daemon's user may not read it."""
+    if not file:
+        return
+    if note := permission_note(file, path):
+        yield note
+        return
+    try:
+        read(file)
+    except HostError as error:  # if the file does not exist, its "name" may be the secret itself, written by mistake
+        message = f"cannot use {purpose}: {error}"
+        yield ModelDiagnostic(Severity.WARNING, message, error.hint or OFFLINE_HINT, path, public=os.path.exists(file))
+        return
+    status, user = os.stat(file), _user_of_daemon()
+    if user not in (0, status.st_uid) and not status.st_mode & 0o044:  # the check may run as root, which reads everything
+        message = f"cannot use {purpose}: the daemon runs as user {user}, which may not read {file}"
+        yield ModelDiagnostic(Severity.WARNING, message, f"chown {user} {file}", path, public=True)
+
+
+def _user_of_daemon() -> int:
+    """Return the UID of the daemon on this host, or root's if no daemon is running."""
+    try:
+        return run_dir.DEFAULT_RUN_DIR.stat().st_uid
+    except OSError:
+        return 0
+
+
+def _require_file(file: str) -> None:
+    if not os.path.isfile(file):  # OpenSSL does not report which of two files is missing, and would block on a FIFO
+        raise HostError(f"{file} does not exist or is not a regular file")

@@ -1,0 +1,38 @@
+"""Compiles a configuration file, and determines whether its diagnostics prevent its use."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relevo.config import Compiled, PositionIndex, Severity, compile_text, exit_status, flatten
+from relevo.host.files.configuration_file import read_configuration
+from relevo.host.files.host_facts import collect_host_facts
+from relevo.host.files.read_includes import read_included
+
+BLOCKING: Final = (Severity.MISSING, Severity.FATAL)
+"""Severities that prevent a start or reload."""
+
+
+def compile_file(file: str, config_id: str | None = None, positions: PositionIndex | None = None) -> Compiled:
+    """Read and compile a configuration file; ``ConfigurationError`` if it cannot be read. ``config_id`` is for ``@id`` lines."""
+    text, environment = read_configuration(file), collect_host_facts(file, config_id)
+    return compile_text(text, file, read_included, positions=positions, environment=environment)
+
+
+def flat_text(file: str, config_id: str | None = None) -> str:
+    """Return the text of a configuration file with includes and definitions expanded."""
+    return flatten(read_configuration(file), file, read_included, collect_host_facts(file, config_id))
+
+
+def blocking_error(compiled: Compiled, *, strict: bool) -> str:
+    """Return why a configuration must not be used, or an empty string.
+
+    As in keepalived, unknown keywords and blocks are ignored, and a missing argument is fatal.
+    """
+    for diagnostic in compiled.diagnostics.in_order():
+        if diagnostic.severity in BLOCKING:
+            return f"{diagnostic.position}: {diagnostic.message}"
+    if strict and exit_status(compiled.diagnostics):
+        worst = compiled.diagnostics.in_order()[0]
+        return f"{worst.position}: {worst.message} (--strict)"
+    return ""

@@ -1,0 +1,71 @@
+"""Runs the host checks of ``relevo check`` for a plan or a reload.
+
+The compiler has the source positions but cannot open files. The *inspector* runs as root and receives only the model:
+
+    compiler ── request (model) ────────▶ reader ──▶ inspector: checks files, scripts, interfaces and addresses
+    compiler ◀── response (diagnostics) ─ reader ◀──
+
+The inspector is a separate process because a file system may hang. Its diagnostics are then lost, but the reload continues.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from relevo.config import Compiled, PositionIndex, Severity
+from relevo.config.tools.lint import likely_mistakes
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.daemon.config.list_references import KeywordPath, sync_path
+from relevo.daemon.config.load_protocol import next_frame
+from relevo.model import Configuration
+from relevo.wire.ipc_framing import Deframer, decoder
+
+NOT_CHECKED: Final = ModelDiagnostic(
+    Severity.WARNING,
+    "could not check the files, scripts and interfaces that the configuration references: run relevo check",
+    "",
+    ("",),
+)
+
+
+class HostCheckRequest(msgspec.Struct, frozen=True):
+    model: Configuration
+    sync_path: KeywordPath
+
+
+class HostCheckResponse(msgspec.Struct, frozen=True):
+    """The diagnostics, and the data plane that the configuration would use on this host."""
+
+    diagnostics: list[ModelDiagnostic]
+    plane: str
+
+
+def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, send_request: Callable[[bytes], bytes]) -> None:
+    """Add the host checks and likely mistakes to the diagnostics. ``send_request`` returns no bytes if the inspector fails."""
+    model = compiled.configuration
+    try:
+        body = send_request(msgspec.msgpack.encode(HostCheckRequest(model, sync_path(model, positions))))
+    except UnicodeEncodeError:  # the caller rejects the file for this error
+        return
+    response: HostCheckResponse = (
+        decoder(HostCheckResponse)(body) if body else HostCheckResponse([NOT_CHECKED], model.global_defs.plane)
+    )
+    for diagnostic in (*response.diagnostics, *likely_mistakes(model, positions, response.plane)):
+        if diagnostic.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
+            diagnostic.add_to(compiled.diagnostics, positions, file)
+    compiled.diagnostics.hide_secrets()
+
+
+def serve(reader: socket.socket) -> None:
+    """Respond to the reader's request, if one arrives."""
+    from relevo.daemon.config.check_host import HostChecks  # imported here because the compiler does not need it
+
+    if body := next_frame(reader, Deframer()):
+        request: HostCheckRequest = decoder(HostCheckRequest)(body)
+        checks = HostChecks(request.model, request.sync_path)
+        checks.run_in_daemon()
+        reader.sendall(msgspec.msgpack.encode(HostCheckResponse(checks.diagnostics, checks.plane)))

@@ -1,0 +1,91 @@
+"""Detects changes in the files that a reload reads again: tokens, keys, certificates and prefix lists.
+
+Such a change does not show in the configuration itself. Only a digest of each file is kept, and it is never displayed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from relevo.host.files.configuration_file import is_pseudo_file
+from relevo.host.files.open_regular_file import nonblocking_opener
+from relevo.model import Configuration
+from relevo.observe.config_diff import Difference
+
+MAX_READ: Final = 64 << 20
+"""Maximum size of a file that is hashed; a million prefixes take less. Larger files are compared by modification time."""
+
+
+class ReferencedFile(NamedTuple):
+    purpose: str
+    path: str
+
+
+class ChangedFile(NamedTuple):
+    """A referenced file that has changed, with descriptions of its old and new state."""
+
+    purpose: str
+    path: str
+    previous: str
+    new: str
+
+    def as_difference(self) -> Difference:
+        return Difference((self.purpose, self.path), self.previous, self.new)
+
+
+class _State(NamedTuple):
+    permissions: str
+    digest: bytes | int
+
+
+FileStates = Mapping[ReferencedFile, _State | None]
+"""``None`` stands for an unreadable file."""
+
+
+def file_states(configuration: Configuration) -> FileStates:
+    return {referenced: _file_state(referenced.path) for referenced in _referenced_files(configuration) if referenced.path}
+
+
+def changed_files(previous: FileStates, new: FileStates) -> list[ChangedFile]:
+    """Return the changed files. A file that only one side references already shows as a configuration difference."""
+    changed = (referenced for referenced in new if referenced in previous and previous[referenced] != new[referenced])
+    return [ChangedFile(*referenced, *_describe(previous[referenced], new[referenced])) for referenced in changed]
+
+
+def _describe(previous: _State | None, new: _State | None) -> tuple[str, str]:
+    if previous is None or new is None:
+        return ("not readable", "readable") if previous is None else ("readable", "not readable")
+    if previous.digest == new.digest:
+        return previous.permissions, new.permissions
+    return "old content", "new content" if previous.permissions == new.permissions else f"new content, {new.permissions}"
+
+
+def _referenced_files(configuration: Configuration) -> Iterator[ReferencedFile]:
+    settings, web, tls = configuration.global_defs, configuration.web, configuration.tls
+    mail, sync = settings.mail, settings.lvs_sync_daemon
+    for purpose, paths in (
+        ("web", () if web is None else (web.certificate, web.key, web.read_token, web.write_token)),
+        ("mail", (mail.password_file, mail.webhook.removeprefix("file:") if mail.webhook.startswith("file:") else "")),
+        ("SSL", (tls.authorities, tls.certificate, tls.key)),
+        ("access", (settings.deny_file, settings.allow_file)),
+        ("auth_hmac", configuration.advert_key_files()),
+        ("lvs_sync_key", () if sync is None else (sync.key_file,)),
+        ("directors_key", (configuration.directors.key_file,)),
+    ):
+        yield from (ReferencedFile(purpose, path) for path in paths)
+
+
+def _file_state(path: str) -> _State | None:
+    try:
+        status = os.stat(path)
+        permissions = f"mode {stat.S_IMODE(status.st_mode):o}, owner {status.st_uid}:{status.st_gid}"
+        if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_READ or is_pseudo_file(path):
+            return _State(permissions, status.st_mtime_ns)
+        with open(path, "rb", opener=nonblocking_opener) as file:
+            return _State(permissions, hashlib.file_digest(file, "blake2b").digest())
+    except (OSError, ValueError):
+        return None

@@ -1,0 +1,238 @@
+"""The overrides of ``relevo server`` (drain, maint, weight). They survive reloads and, with ``--keep``, restarts.
+
+    $ relevo server 192.0.2.1:80 10.0.0.3 drain --keep --reason "disk swap"
+
+This stores the following in ``orders.json`` for the next run of the daemon:
+
+    [{"service": "[192.0.2.1]:tcp:80", "server": "10.0.0.3:80", "mode": "drain", "keep": true, "reason": "disk swap", …}]
+
+An override takes effect immediately. If the file cannot be written, the command reports that, and the write is retried. Later
+releases must be able to read this file: fields of ``ServerOverride`` may be added with a default, but never renamed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.api import schema
+from relevo.errors import ControlError, UnknownName
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import ClearProblem, RaiseProblem, Reporter, raise_or_clear
+from relevo.fsm.server_health import MAX_WEIGHT
+from relevo.host.files.atomic_write import write_atomically
+from relevo.host.files.open_regular_file import nonblocking_opener
+from relevo.model import Configuration, Endpoint, ServerMode, ServerOverride, VirtualServer
+from relevo.model.problem_kinds import Kind
+from relevo.non_utf8 import escape_line
+from relevo.observe.service_names import is_named, is_same, normalise, server_and_service
+from relevo.severity import Severity
+
+MAX_LISTED: Final = 20
+"""Maximum number of services or servers that an error message lists."""
+MAX_FILE: Final = 64 << 20
+"""Maximum file size in bytes: enough for a hundred thousand overrides with long reasons."""
+RETRY_S: Final = 5.0
+
+CallLater = Callable[[float, Callable[[], None]], None]
+"""Schedules a function to be called after a delay in seconds."""
+
+
+class ServerOverrides:
+    """The active overrides. ``changed`` receives all of them after each change; those with ``keep`` are stored in ``file``."""
+
+    def __init__(
+        self, file: Path, changed: Callable[[tuple[ServerOverride, ...]], None], report: Reporter, call_later: CallLater
+    ) -> None:
+        self.active: tuple[ServerOverride, ...] = ()
+        self._file = file
+        self._changed = changed
+        self._report = report
+        self._call_later = call_later
+        self._written: tuple[ServerOverride, ...] = ()  # the overrides that a restart would load
+        self._write_error = ""  # why the last write failed; empty after a success
+        self._retry_pending = False  # one timer is enough, however many writes fail
+        self._unknown: list[msgspec.Raw] = []  # entries from a later release, preserved in case it runs here again
+
+    def recover(self, configuration: Configuration) -> None:
+        """Load the overrides that a previous run stored."""
+        try:
+            with open(self._file, "rb", opener=nonblocking_opener) as file:
+                entries = msgspec.json.decode(file.read(MAX_FILE), type=list[msgspec.Raw])
+        except FileNotFoundError:
+            return
+        except (OSError, ValueError, RecursionError) as error:  # a ValidationError is a ValueError
+            aside = self._file.with_suffix(".unread")  # move it aside, or the next override would overwrite it
+            try:
+                self._file.rename(aside)
+            except OSError:
+                aside = self._file
+            self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._file), f"{error}; its contents are in {aside}"))
+            return
+        kept = tuple(filter(None, map(self._read, entries)))
+        self.active = _still_valid(configuration, kept)
+        self._written = kept if configuration.virtual_servers else ()  # a VRRP-only daemon leaves the file unchanged
+        self.save()
+        for override in self.active:
+            self._log(override, ", restored after the restart")
+
+    def configure(self, configuration: Configuration) -> None:
+        """Drop the overrides for servers that a reload removed."""
+        self._use(_still_valid(configuration, self.active))
+
+    def apply(self, request: schema.Server, configuration: Configuration, by: str) -> list[ServerOverride]:
+        """Apply and return the overrides that the user ``by`` requests. On ``UnknownName``, nothing is changed."""
+        reason = request.reason.strip()
+        if len(reason) > schema.MAX_REASON:
+            raise ControlError(f"the reason is too long: at most {schema.MAX_REASON} characters are allowed, got {len(reason)}")
+        if not 0 <= request.weight <= MAX_WEIGHT:
+            raise ControlError(f"invalid weight: expected 0 to {MAX_WEIGHT}")
+        template = ServerOverride("", "", request.mode, request.weight, request.keep, by, time.time(), escape_line(reason))
+        overrides = {(override.service, override.server): override for override in self.active}
+        new_overrides = []
+        for service, endpoint in _servers_of(request, configuration):
+            override = replace(template, service=service.name, server=str(endpoint), identity=_identity(service))
+            new_overrides.append(_merged(overrides.get((override.service, override.server)), override))
+        overrides |= {(override.service, override.server): override for override in new_overrides}
+        # "ready" clears an override, and is not stored.
+        self._use(tuple(override for override in overrides.values() if override.mode is not ServerMode.READY))
+        for override in new_overrides:
+            self._log(override)
+        self._report(ClearProblem(Kind.OVERRIDES_LOST))  # the operator is managing the overrides again
+        return new_overrides
+
+    def write_error_for(self, overrides: list[ServerOverride]) -> str:
+        """Return the last write error if the file is out of date for any of these overrides, otherwise an empty string."""
+        servers = {(override.service, override.server) for override in overrides}
+        differing = set(self._written).symmetric_difference(self._to_keep())
+        return self._write_error if any((override.service, override.server) in servers for override in differing) else ""
+
+    def save(self) -> None:
+        kept, write_error = self._to_keep(), ""
+        try:
+            if kept != self._written:
+                self._write([*kept, *self._unknown])
+                self._written = kept
+        except OSError as error:
+            write_error = f"{self._file}: {error.strerror}"
+            if not self._retry_pending:
+                self._retry_pending = True
+                self._call_later(RETRY_S, self._retry)
+        if write_error != self._write_error:
+            self._write_error = write_error
+            self._report(raise_or_clear(Kind.STATE_NOT_SAVED, "state folder", write_error))
+
+    def _retry(self) -> None:
+        self._retry_pending = False
+        self.save()
+
+    def _write(self, entries: list[ServerOverride | msgspec.Raw]) -> None:
+        if entries:
+            write_atomically(self._file, msgspec.json.encode(entries), 0o600)
+        else:
+            self._file.unlink(missing_ok=True)
+
+    def _read(self, entry: msgspec.Raw) -> ServerOverride | None:
+        """Decode one entry of the file. Return ``None`` if this release does not recognise it."""
+        try:
+            override = msgspec.json.decode(entry, type=ServerOverride)
+        except msgspec.ValidationError as error:
+            self._unknown.append(msgspec.Raw(bytes(entry)))
+            text = f"an unrecognised entry is ignored and left in the file: {error}"
+            self._report(RaiseProblem(Kind.OVERRIDES_LOST, str(self._file), text))
+            return None
+        return override if 0 <= override.weight <= MAX_WEIGHT else None
+
+    def _use(self, overrides: tuple[ServerOverride, ...]) -> None:
+        if overrides != self.active:
+            self.active = overrides
+            self._changed(overrides)
+        self.save()
+
+    def _to_keep(self) -> tuple[ServerOverride, ...]:
+        return tuple(override for override in self.active if override.keep)
+
+    def _log(self, override: ServerOverride, suffix: str = "") -> None:
+        self._report(
+            Log(f"relevo server: {override.server} of VS {override.service}: {override.describe()}{suffix}", Severity.NOTICE)
+        )
+
+
+def _merged(before: ServerOverride | None, override: ServerOverride) -> ServerOverride:
+    """Return the effective override. A repetition keeps the author and time; one without a reason keeps the previous reason."""
+    if before is None or str(before) != str(override):
+        return override
+    override = replace(override, reason=override.reason or before.reason)
+    return before if (before.keep, before.reason) == (override.keep, override.reason) else override
+
+
+def _servers_of(request: schema.Server, configuration: Configuration) -> list[tuple[VirtualServer, Endpoint]]:
+    """Return the servers in a request, each with its service. Raise ``UnknownName`` if a name matches none."""
+    services = _services_named(request.service, configuration)
+    servers = [(service, server.endpoint) for service in services for server in service.real_servers]
+    names = [_names_of_server(endpoint, service) for service, endpoint in servers]
+    requested = {_bare(name) for name in request.server.split(",")}
+    # All or nothing: otherwise a typo in the list would leave half a rack in service.
+    if missing := requested.difference(*names):
+        unchanged = "nothing was changed: " if missing != requested else ""
+        unknown = _listed(name or "''" for name in sorted(missing))
+        existing = _listed(endpoint for _, endpoint in servers)
+        raise UnknownName(f"{unchanged}{request.service} has no real server {unknown}; available: {existing}")
+    return [server for server, its_names in zip(servers, names, strict=True) if its_names & requested]
+
+
+def _services_named(name: str, configuration: Configuration) -> list[VirtualServer]:
+    """Return the service with exactly this name, or else all that match it in another notation, or raise ``UnknownName``."""
+    declared = configuration.virtual_servers
+    services = [service for service in declared if service.name == name]
+    services = services or [service for service in declared if _matches(service, name)]
+    if not services:
+        raise UnknownName(f"unknown virtual server {name}; available: {_listed(service.endpoint for service in declared)}")
+    return services
+
+
+def _matches(service: VirtualServer, name: str) -> bool:
+    """Whether a name matches a service: its name in the log, its group, or an address and port."""
+    return name == "all" or is_named(is_same, name, service.name, service.group, *map(str, service.keys))
+
+
+def _bare(name: str) -> str:
+    """Strip the protocol and service that a server name copied from the log may include."""
+    server, _service = server_and_service(name)
+    _protocol, endpoint = normalise(server)
+    return endpoint
+
+
+def _names_of_server(endpoint: Endpoint, service: VirtualServer) -> set[str]:
+    """Return a server's names in the file and in ``status``, and its bare address, which matches all ports."""
+    ports = () if endpoint.port else (key.endpoint.port for key in service.keys)
+    return {str(endpoint), endpoint.address, *(str(Endpoint(endpoint.address, port)) for port in ports)}
+
+
+def _listed(names: Iterable[object]) -> str:
+    return " ".join(map(str, islice(names, MAX_LISTED))) or "none"
+
+
+def _identity(service: VirtualServer) -> str:
+    return "" if service.identity == service.name else service.identity
+
+
+def _still_valid(configuration: Configuration, overrides: tuple[ServerOverride, ...]) -> tuple[ServerOverride, ...]:
+    """Return the overrides for servers that are configured or may be discovered again, with the current service names."""
+    if not overrides:
+        return ()
+    # An override without an identity is matched by name: its service has one address, or an older release stored it.
+    services = {name: service for service in configuration.virtual_servers for name in (service.name, service.identity)}
+    present = {(service.name, str(real.endpoint)) for service in configuration.virtual_servers for real in service.real_servers}
+    valid = []
+    for override in overrides:
+        service = services.get(override.identity or override.service)
+        if service is not None and (service.discovery is not None or (service.name, override.server) in present):
+            valid.append(replace(override, service=service.name, identity=_identity(service)))
+    return tuple(valid)

@@ -1,0 +1,201 @@
+"""Small components without a worker: PID files, startup and shutdown scripts, IGMP reports, and ``no_accept``.
+
+The classes are independent of each other. A failure is reported as a problem, or as an incident during the stop, and the daemon
+keeps running. Only ``set_up_process``, which sets up the process before any component exists, can abort the start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from pathlib import Path
+from typing import Final
+
+from relevo.daemon.component import Component, Daemon
+from relevo.daemon.worker_component import ProcessStarted
+from relevo.errors import HostError
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, raise_or_clear
+from relevo.host import libc
+from relevo.host.files.atomic_write import remove_pid_file, write_pid_file
+from relevo.host.network import firewall
+from relevo.host.network.netlink import NETFILTER
+from relevo.host.network.netlink_monitor import NetlinkMonitor
+from relevo.host.network.sysctl import Sysctl
+from relevo.host.processes import track_processes
+from relevo.host.processes.resolve_script import prepare
+from relevo.host.processes.run_command import run_for_error
+from relevo.model import Configuration, Script
+from relevo.model.configuration import Firewall as FirewallSettings
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.node.vrrp.effects import LocalAddresses
+from relevo.wire import nftables
+
+NETWORK_NAMESPACES: Final = "/run/netns"
+"""The directory in which ip-netns(8) keeps named namespaces."""
+IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
+VERIFY_DELAY_S: Final = 0.5
+"""Delay between an nftables change and the check of Relevo's rules. The check runs ``nft``, and some hosts change often."""
+
+
+def set_up_process(configuration: Configuration, name: str) -> socket.socket | None:
+    """Enter the network namespace, and set the umask and process name. Raise ``HostError`` if the namespace does not exist.
+
+    ``name`` is the default process name. Return the process connector socket of the original namespace, or ``None`` if the daemon
+    stays in that namespace.
+    """
+    processes = configuration.global_defs.processes
+    connector = None
+    if processes.net_namespace:
+        connector = track_processes.connector()  # open it first: the kernel reports processes only in the initial namespace
+        path = os.path.join(NETWORK_NAMESPACES, processes.net_namespace)
+        try:
+            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                libc.setns(descriptor, libc.CLONE_NEWNET)
+            finally:
+                os.close(descriptor)
+        except OSError as error:
+            message = f"cannot enter the network namespace {processes.net_namespace}: {error.strerror}"
+            raise HostError(message, hint=f"ip netns add {processes.net_namespace}") from error
+    if processes.umask is not None:
+        os.umask(processes.umask)
+    libc.set_process_name(processes.name or name)
+    return connector
+
+
+class PidFiles(Component):
+    def receive(self, event: object) -> None:
+        if isinstance(event, ProcessStarted) and (file := self.daemon.options.pid_files.get(event.name)) is not None:
+            try:
+                write_pid_file(file, event.pid)
+                self.report(ClearProblem(Kind.NOT_IN_EFFECT, f"PID file {file}"))
+            except HostError as error:
+                self.report(RaiseProblem(Kind.NOT_IN_EFFECT, f"PID file {file}", str(error)))
+
+    async def shutdown(self) -> None:
+        for file in self.daemon.options.pid_files.values():
+            try:
+                remove_pid_file(file)
+            except OSError as error:
+                self.report(Incident(f"cannot remove PID file {file}: {error.strerror}", kind=IncidentKind.AT_STOP))
+
+
+class StartupScripts(Component):
+    """Runs ``startup_script`` before everything else, and ``shutdown_script`` after it."""
+
+    async def open(self) -> None:
+        processes = self.daemon.configuration.global_defs.processes
+        if failure := await self._run(processes.startup_script, processes.startup_script_timeout_s):
+            self.report(RaiseProblem(Kind.NOT_IN_EFFECT, "startup_script", f"{failure}; it runs again only after a restart"))
+
+    def configure(self, configuration: Configuration) -> None:
+        if configuration.global_defs.processes.startup_script is None:
+            self.report(ClearProblem(Kind.NOT_IN_EFFECT))
+
+    async def shutdown(self) -> None:
+        processes = self.daemon.configuration.global_defs.processes
+        if failure := await self._run(processes.shutdown_script, processes.shutdown_script_timeout_s):
+            self.report(Incident(failure, kind=IncidentKind.AT_STOP))
+
+    async def _run(self, script: Script | None, limit_s: float) -> str:
+        """Run a script. Return its error, or an empty string."""
+        if script is None:
+            return ""
+        try:
+            command = prepare(script, self.daemon.configuration.global_defs)
+        except HostError as error:
+            return f"script {script.argv[0]}: not run: {error}"
+        failure = await run_for_error(command, limit_s)
+        return failure and f"script {script.argv[0]}: {failure}"
+
+
+class LocalIgmpReports(Component):
+    """Switches off IGMP reports for 224.0.0.0/24 on request: switches flood these groups anyway (RFC 4541 §2.1.2)."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._setting = Sysctl(IGMP_REPORTS)
+
+    def configure(self, configuration: Configuration) -> None:
+        problem = ""
+        try:
+            if configuration.global_defs.disable_local_igmp:
+                self._setting.change("0")
+            else:
+                self._setting.restore()
+        except OSError as error:
+            problem = f"cannot write {IGMP_REPORTS}: {error.strerror}"
+        self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "disable_local_igmp", problem))
+
+    async def shutdown(self) -> None:
+        self._setting.restore()
+
+
+class Firewall(Component):
+    """Drops packets for the addresses of ``no_accept`` instances while they are on this node."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._local: frozenset[str] = frozenset()
+        self._dropped: frozenset[str] = frozenset()
+        self._settings = FirewallSettings()  # the settings of the installed rules
+        self._failed = False
+        self._changing = asyncio.Lock()
+        self._changes = NetlinkMonitor(NETFILTER, nftables.CHANGES, self._verify_soon)
+        self._verify_pending = False
+
+    def start(self) -> None:
+        self.daemon.start_task(self._update_rules(), "firewall")
+
+    def receive(self, event: object) -> None:
+        if isinstance(event, LocalAddresses):
+            self._local = event.addresses
+            self.daemon.start_task(self._update_rules(), "firewall")
+
+    async def shutdown(self) -> None:
+        self._local = frozenset()
+        await self._update_rules()
+
+    def _verify_soon(self) -> None:
+        if not self._verify_pending:
+            self._verify_pending = True
+            self.daemon.start_task(self._verify(), "firewall")
+
+    async def _verify(self) -> None:
+        """Restore the rules if a reload of the host's firewall has removed them."""
+        await asyncio.sleep(VERIFY_DELAY_S)
+        async with self._changing:
+            self._verify_pending = False
+            if not self._dropped or self._failed or await firewall.is_installed(self._settings):
+                return
+            text = "the no_accept firewall rules were removed by another program: restoring them"
+            self.report(Incident(text, kind=IncidentKind.RESTORED))
+            self._failed = True
+        await self._update_rules()
+
+    async def _update_rules(self) -> None:
+        """Update the rules to match the VIPs that are currently on this node."""
+        async with self._changing:  # read the addresses under the lock, so that a delayed call applies the latest
+            addresses = self._to_drop()
+            settings, previous = self.daemon.configuration.global_defs.firewall, self._settings
+            is_unchanged = addresses == self._dropped and (settings == previous or not addresses)
+            if is_unchanged and not self._failed:
+                return
+            problems = [await firewall.apply(settings, addresses)]
+            if self._dropped and settings.table != previous.table:  # remove the old table last, so that no packet slips through
+                problems.append(await firewall.apply(previous, frozenset()))
+            problem = "; ".join(filter(None, problems))
+            self._dropped, self._settings = addresses, settings
+            self._failed = bool(problem and addresses)  # retried at the next reload
+            if addresses:
+                self._changes.subscribe()
+            else:
+                self._changes.close()
+            self.report(raise_or_clear(Kind.NOT_IN_EFFECT, "no_accept", problem if self._failed else ""))
+            if problem and not addresses:
+                self.report(Incident(f"no_accept: {problem}", kind=IncidentKind.CONTINUED))
+
+    def _to_drop(self) -> frozenset[str]:
+        no_accept = (instance for instance in self.daemon.configuration.vrrp_instances if not instance.accept)
+        return self._local & {virtual.address for instance in no_accept for virtual in instance.all_addresses}

@@ -1,0 +1,233 @@
+"""The supervisor's side of the mail process: alerts wait here until the process has written them to disk.
+
+    supervisor ── settings, alert 1, alert 2 ──▶ mail process, which is started on demand
+    supervisor ◀── Stored(2) ────────────────── alerts 1 and 2 are on disk
+    supervisor ◀── request for the password ─── only the supervisor may read its file
+    supervisor ── the password ───────────────▶
+
+The process exits when its queues have been empty for a while. A new process receives every alert that is not stored yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import time
+from collections import deque
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.alerts.alert_texts import Alert
+from relevo.daemon.child_process import Process, wait_for_exit
+from relevo.daemon.mail import worker
+from relevo.daemon.mail.ipc_messages import (
+    Finish,
+    FromWorker,
+    QueueAlert,
+    QueueCounters,
+    SecretKind,
+    SecretRequest,
+    SecretResponse,
+    Settings,
+    Stored,
+    ToWorker,
+)
+from relevo.errors import HostError
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reporter, internal_error
+from relevo.host.files.secret_files import read_password
+from relevo.host.processes.fork import describe_exit
+from relevo.model import Mail
+from relevo.model.configuration import is_url
+from relevo.model.problem_kinds import MAILS, WEBHOOK_ALERTS, IncidentKind, Kind, mails_to
+from relevo.observe.snapshot import MailSnapshot
+from relevo.severity import Severity
+from relevo.wire.ipc_framing import decoder
+
+MAX_UNSTORED: Final = 25_000
+"""Maximum number of alerts that wait for a mail process, which equals the size of its queue."""
+RESTART_S: Final = 5.0
+
+
+class PendingAlerts:
+    """Starts the mail process on demand, and sends it the alerts. ``directory`` is the queue directory."""
+
+    def __init__(self, directory: Path, report: Reporter) -> None:
+        for kind in (FromWorker, ToWorker):
+            decoder(kind)  # cached before the fork, so that the processes share its memory
+        self._directory = directory
+        self._report = report
+        self._settings = Settings(Mail(), router_id="")
+        self.router_id = ""  # from the settings, or the host name by default
+
+        self._number = 0  # of the latest ``QueueAlert``
+        self._unstored: deque[QueueAlert] = deque()
+        self._lost = 0  # alerts that did not fit into ``_unstored``
+        self._counters = QueueCounters()  # as reported by the current process
+        self._exited_counters = QueueCounters()  # the total of the processes that have ended
+
+        # Either a process and its task are running, or a restart timer is pending, or there is nothing to send.
+        self._process: Process | None = None
+        self._running: asyncio.Task[None] | None = None
+        self._restart: asyncio.TimerHandle | None = None
+        self._stopping = False
+
+    def configure(self, mail: Mail, router_id: str) -> None:
+        if mail != self._settings.mail:  # clear the problems of recipients that were removed
+            self._report(ClearProblem(Kind.ALERTS_LOST, keep=_destinations(mail)))
+        self._settings = Settings(mail, router_id)
+        self.router_id = router_id or socket.gethostname()
+        if self._process is not None:
+            self._process.channel.send(self._settings)
+
+    def recover(self) -> None:
+        """Send the alerts that a previous run left in the queue."""
+        # Queue files (``alerts.spool``): .late- marks an email for one recipient, and .eml is the first release's format.
+        with contextlib.suppress(OSError):
+            if any(name.endswith((".mail", ".webhook", ".eml")) or ".late-" in name for name in os.listdir(self._directory)):
+                self._start()
+
+    def send(self, alert: Alert, *, mail: bool = True) -> None:
+        """Queue an alert for the webhook and, if ``mail`` is true, for the email recipients, where these are configured."""
+        declared = self._settings.mail
+        is_mailed = mail and declared.recipients and declared.server
+        if not is_mailed and not declared.webhook:
+            return
+        if len(self._unstored) >= MAX_UNSTORED:
+            if not self._lost:
+                text = (
+                    f"SMTP alert dropped: {MAX_UNSTORED} alerts are waiting for the mail process; further drops are only counted"
+                )
+                self._report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.LOST))
+            self._lost += 1
+            return
+        self._number += 1
+        message = QueueAlert(self._number, alert.subject, alert.body, time.time(), mail)
+        self._unstored.append(message)
+        if self._process is not None:
+            self._process.channel.send(message)
+        elif self._restart is None:
+            self._start()
+
+    async def flush(self, limit_s: float) -> None:
+        """Wait up to ``limit_s`` seconds until all emails are sent. The rest stays on disk."""
+        if self._process is None and self._unstored:  # the process has died, and the stop cannot wait for ``_restart``
+            self._start()
+        self._stopping = True
+        process = self._process
+        if process is None or self._running is None:
+            return
+        process.channel.send(Finish(limit_s))
+        await asyncio.wait({self._running}, timeout=limit_s + 1.0)
+        process.kill()
+
+    def mail_snapshot(self) -> MailSnapshot:
+        return self._with_unstored(self._exited_counters.mail, self._counters.mail)
+
+    def webhook_snapshot(self) -> MailSnapshot:
+        if not self._settings.mail.webhook:
+            return MailSnapshot()
+        return self._with_unstored(self._exited_counters.webhook, self._counters.webhook)
+
+    def _with_unstored(self, previous: MailSnapshot, current: MailSnapshot) -> MailSnapshot:
+        total = _sum(previous, current)
+        return replace(total, waiting=total.waiting + len(self._unstored), dropped=total.dropped + self._lost)
+
+    # -- the process --------------------------------------------------------------------------------------------------
+
+    def _start(self) -> None:
+        self._restart = None
+        if self._stopping:
+            return
+        try:
+            process = Process(partial(worker.serve, self._directory), "relevo-mail", FromWorker)
+        except OSError as error:
+            self._start_later(f"failed to start ({error.strerror})")
+            return
+        process.channel.send(self._settings)
+        for message in self._unstored:  # includes alerts that a previous process received but did not store
+            process.channel.send(message)
+        self._process = process
+        self._running = asyncio.create_task(self._run(process), name="mail messages")
+
+    async def _run(self, process: Process) -> None:
+        """Handle the process's messages until it exits, add up its counters, and start a replacement if needed."""
+        await process.listen(
+            partial(self._handle_message, process), lambda text: self._report(internal_error("mail process", text))
+        )
+        if self._stopping:  # its channel is closed, but a thread of it may still wait for a name server
+            process.kill()
+        status = await wait_for_exit(process.pid)
+        self._process = None
+        mail, webhook = self._counters.mail, self._counters.webhook
+        self._exited_counters = QueueCounters(
+            _sum(self._exited_counters.mail, mail), _sum(self._exited_counters.webhook, webhook)
+        )
+        self._counters = QueueCounters(replace(mail, delivered=0, dropped=0), replace(webhook, delivered=0, dropped=0))
+        if status and not self._stopping:
+            self._start_later(describe_exit(status))
+        elif self._unstored and not self._stopping:  # it exited as idle just when new alerts arrived
+            self._start()
+
+    def _handle_message(self, process: Process, message: FromWorker) -> None:
+        match message:
+            case Stored(number=last):
+                while self._unstored and self._unstored[0].number <= last:
+                    self._unstored.popleft()
+            case QueueCounters():
+                self._counters = message
+            case Log() | RaiseProblem() | ClearProblem():
+                self._report(message)
+            case SecretRequest(kind=kind):
+                process.channel.send(self._secret(kind))
+
+    def _secret(self, kind: SecretKind) -> SecretResponse:
+        """Read a secret at each attempt, so that fixing the file requires no reload."""
+        mail = self._settings.mail
+        file = mail.password_file if kind == "password" else mail.webhook.removeprefix("file:")
+        if not file:
+            return SecretResponse(kind)
+        try:
+            text = read_password(file)
+        except HostError as error:
+            return SecretResponse(kind, error=f"{error} ({error.hint})" if error.hint else str(error))
+        if kind == "webhook":
+            text = text.strip()
+            if not is_url(text):
+                return SecretResponse(kind, error=f"{file} does not contain a URL")
+        return SecretResponse(kind, text)
+
+    def _start_later(self, why: str) -> None:
+        text = f"mail process {why}: retrying in {RESTART_S:g} s"
+        # The problem is renewed if the retry fails.
+        self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S))
+        self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._start)
+
+
+def _destinations(mail: Mail) -> frozenset[str]:
+    """Return the alert destinations, as problem subjects."""
+    subjects = {WEBHOOK_ALERTS} if mail.webhook else set()
+    if mail.recipients and mail.server:
+        subjects |= {MAILS, *(mails_to(_address_of(recipient)) for recipient in mail.recipients)}
+    return frozenset(subjects)
+
+
+def _address_of(recipient: str) -> str:
+    """Extract the address from ``Name <address>`` without the email library, which the supervisor does not load."""
+    return recipient.rpartition("<")[2].rstrip(">").strip()
+
+
+def _sum(previous: MailSnapshot, current: MailSnapshot) -> MailSnapshot:
+    """Add the counters of exited processes to those of the current one."""
+    return MailSnapshot(
+        waiting=current.waiting,
+        delivered=previous.delivered + current.delivered,
+        dropped=previous.dropped + current.dropped,
+        last_error=current.last_error,
+        last_status=current.last_status or previous.last_status,
+    )

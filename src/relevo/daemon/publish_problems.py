@@ -1,0 +1,203 @@
+"""Publishes the node's problems as events, as alerts, and in the hellos to peers.
+
+    raise, clear ─────────────────────────▶ registry ─▶ immediate log line ─▶ one event per cause ─▶ alerts
+    snapshot ─▶ health ─▶ lasting problems ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
+                  └─▶ health summary ─▶ the balancer's hello
+
+No process reports an expiring certificate or a hung worker, so this component also polls the snapshot: every ``FAST_POLL_S``
+after any event and while a problem exists, otherwise every ``SLOW_POLL_S``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from relevo.alerts.alert_texts import condition_alert
+from relevo.daemon.clock import is_set_within
+from relevo.daemon.component import Component, Daemon
+from relevo.daemon.mail.component import AlertsComponent
+from relevo.fsm.base import earliest
+from relevo.fsm.events import ServerChanged
+from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
+from relevo.model.reason import Reason, Why
+from relevo.node.alert_debounce import AlertDebouncer
+from relevo.node.balancer.hello_exchange import NodeHealth
+from relevo.node.problem_registry import Change, Key
+from relevo.node.vrrp.effects import InstanceChanged
+from relevo.observe.event_history import EventKind
+from relevo.observe.health import derived_problems, health_of
+from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
+from relevo.observe.service_names import display_name
+from relevo.observe.snapshot import Snapshot
+
+FAST_POLL_S: Final = 3.0
+SLOW_POLL_S: Final = 30.0
+POLL_CPU_SHARE: Final = 0.003
+"""Fraction of a CPU that polling may use in this process. The workers need twice as much for their part of a snapshot."""
+MIN_DURATION_S: Final = 8.0
+"""Snapshot problems shorter than this are not published, such as a sync in progress or nodes that reload in turn."""
+BATCH_S: Final = 0.2
+"""Seconds for which new problems are batched, so that problems with one cause produce one event and one alert."""
+MAX_PUBLISHED: Final = 20
+"""Rate limit for events per ``BATCH_S``, and for alerts or incidents of one kind per ``WINDOW_S``. The log is not limited."""
+WINDOW_S: Final = 10.0
+MAX_CHANGES: Final = 8
+"""A subject with this many state changes within a window is flapping, whatever its current state."""
+SNAPSHOT_OWNER: Final = "snapshot"
+"""The owner of the problems that are derived from the snapshot."""
+
+
+class ProblemsComponent(Component):
+    """Runs the problem registry's timer, and publishes the problems that are raised and cleared."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._debouncer = AlertDebouncer()
+        self._first_seen: dict[Key, float] = {}  # for the problems derived from the snapshot
+        self._counts: Counter[str] = Counter()  # in the current window: changes by subject, the rest by kind
+        self._window_ends = 0.0
+        self._event_received = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None
+        self._polling: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._event_received.set()
+        if self._polling is None:
+            self._polling = self.daemon.start_task(self._poll_loop(), "conditions")
+            self._publish_at(time.monotonic() + BATCH_S)
+
+    async def prepare_stop(self) -> None:
+        """Stop publishing. A stopping daemon only logs its problems."""
+        for waiting in (self._polling, self._timer):
+            if waiting is not None:
+                waiting.cancel()
+        self._polling = None
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        """Return the raised problems, and the time at which each derived problem was first seen."""
+        offset = self.daemon.clock.offset
+        raised = self.daemon.problems.active(exclude=SNAPSHOT_OWNER)
+        return {
+            "conditions": tuple(replace(condition, since_at=(condition.since_at or 0.0) + offset) for condition in raised),
+            "noticed_at": {f"{kind} {subject}": at + offset for (kind, subject), at in self._first_seen.items()},
+        }
+
+    # -- reported problems -------------------------------------------------------------------------------------
+
+    def receive(self, event: object) -> None:
+        match event:
+            case NodeHealth():
+                return  # sent by this component itself
+            case RaiseProblem() | ClearProblem():
+                self._publish_at(time.monotonic() + BATCH_S)
+            case Incident(kind=kind, text=text) if self._count(kind) <= MAX_PUBLISHED:
+                self.daemon.history_store.add(EventKind.PROBLEM, kind, "PAST", text)
+            case InstanceChanged(name=name):
+                self._record_change(name, name)
+            case ServerChanged(service=service, server=server, transition=True):
+                # Counted per service, so that a server that leaves five hundred services has changed once.
+                self._record_change(f"{service} {server}", display_name(server, server=True))
+        self._event_received.set()
+
+    def _record_change(self, counted: str, subject: str) -> None:
+        if self._count(counted) >= MAX_CHANGES:
+            why = Reason(Why.CHANGES_OFTEN, (str(MAX_CHANGES), f"{WINDOW_S:g} s"))
+            self.report(RaiseProblem(Kind.FLAPPING, subject, why, ask=f"relevo events {subject}", expires_after_s=1.5 * WINDOW_S))
+
+    def _count(self, key: str) -> int:
+        """Count an occurrence, and return the total in the current window."""
+        if (now := time.monotonic()) >= self._window_ends:
+            self._window_ends = now + WINDOW_S
+            self._counts.clear()
+        self._counts[key] += 1
+        return self._counts[key]
+
+    # -- problems derived from the snapshot --------------------------------------------------------------------
+
+    async def _poll_loop(self) -> None:
+        pause_s = FAST_POLL_S
+        while True:
+            await asyncio.sleep(pause_s)
+            if not self._first_seen and not self.daemon.configuration.directors.addresses:
+                await is_set_within(self._event_received, SLOW_POLL_S)
+            self._event_received.clear()
+            begun = time.process_time()
+            try:
+                self._evaluate(await self.daemon.snapshot())
+            except Exception as error:  # the monitoring task must not die silently
+                self.report(internal_error("cannot evaluate the node's health", error))
+            # Use CPU time, which grows with the number of servers. Wall-clock time also grows on a busy host.
+            pause_s = min(max(FAST_POLL_S, (time.process_time() - begun) / POLL_CPU_SHARE), SLOW_POLL_S)
+
+    def _evaluate(self, snapshot: Snapshot) -> None:
+        now = time.monotonic()
+        derived = (condition for condition in derived_problems(snapshot) if condition.kind not in REPORTED_AS_STATE_CHANGES)
+        present = {(condition.kind, condition.subject): condition for condition in derived}
+        # An unresponsive worker's section is missing from the snapshot, so its problems cannot be cleared.
+        complete = all(worker.answered for worker in snapshot.workers)
+        for kind, subject in self._first_seen.keys() - present.keys():
+            if complete or kind is Kind.PROCESS_UNRESPONSIVE:
+                del self._first_seen[kind, subject]
+                self.daemon.report(ClearProblem(kind, subject), SNAPSHOT_OWNER)
+        self._first_seen = dict.fromkeys(present, now) | self._first_seen
+        for key, condition in present.items():
+            if now - self._first_seen[key] >= MIN_DURATION_S:
+                self.daemon.report(
+                    RaiseProblem(*key, condition.why or condition.reason, condition.level, condition.ask), SNAPSHOT_OWNER
+                )
+        if self.daemon.configuration.directors.addresses:
+            health = health_of(snapshot)
+            worst = health.problems[0].sentence if health.problems else None
+            self.daemon.broadcast(NodeHealth(health.level, len(health.problems), str(worst or ""), worst))
+
+    # -- events and alerts -------------------------------------------------------------------------------------
+
+    def _publish_at(self, due: float | None) -> None:
+        if due is None or self._polling is None or (self._timer is not None and self._timer.when() <= due):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_at(due, self._publish)
+
+    def _publish(self) -> None:
+        self._timer, now, registry = None, time.monotonic(), self.daemon.problems
+        for line in registry.expire(now):
+            self.daemon.report(line)
+        changes = [change for change in registry.changes() if change.condition.kind not in REPORTED_AS_STATE_CHANGES]
+        for condition, begun in _grouped(changes):
+            state = condition.level.upper() if begun else "OVER"
+            self.daemon.history_store.add(EventKind.PROBLEM, condition.subject, state, condition.predicate)
+        for condition, begun in _grouped(self._debouncer.process(changes, now)):
+            if self._count(condition.kind) <= MAX_PUBLISHED:
+                self._alert(condition, raised=begun)
+        self._publish_at(earliest((registry.deadline(), self._debouncer.deadline())))
+
+    def _alert(self, condition: Condition, *, raised: bool) -> None:
+        configuration = self.daemon.configuration
+        # As in keepalived, no email is sent without smtp_alert. An email delivery problem goes only to the webhook.
+        blocks = configuration.vrrp_instances + configuration.sync_groups + configuration.virtual_servers
+        by_mail = any(block.smtp_alert for block in blocks) and condition.subject != MAILS
+        if by_mail or condition.subject != WEBHOOK_ALERTS:
+            self.daemon.find(AlertsComponent).pending_alerts.send(condition_alert(condition, raised=raised), mail=by_mail)
+
+
+def _grouped(changes: list[Change]) -> list[Change]:
+    """Return one change per cause, up to a limit: raised problems first, then cleared ones that were not raised again."""
+    begun: dict[Key, Condition] = {}
+    ended: dict[Key, Condition] = {}
+    for condition, is_raised in changes:
+        key = condition.kind, condition.subject
+        ended.pop(key, None)
+        (begun if is_raised else ended)[key] = condition
+    raised = [Change(condition, raised=True) for condition in truncate_fairly(group_by_cause(begun.values()), MAX_PUBLISHED)]
+    return raised + [
+        Change(condition, raised=False) for condition in truncate_fairly(group_by_cause(ended.values()), MAX_PUBLISHED)
+    ]

@@ -1,0 +1,56 @@
+"""The ``auth_hmac`` key files, with which the VRRP process signs and verifies adverts.
+
+The sandboxed process cannot open files. It reads the keys before entering the sandbox, and each reload message carries them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from relevo.fsm.reporting import Reporter, set_problems
+from relevo.host.files.key_files import Key
+from relevo.model import Configuration
+from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, hmac_secret
+from relevo.model.problem_kinds import Kind
+
+
+def key_files(configuration: Configuration) -> tuple[str, ...]:
+    """Return all key files that the VRRP process needs, for adverts and for heartbeats."""
+    return (*configuration.advert_key_files(), *filter(None, (configuration.directors.key_file,)))
+
+
+def advert_keys(
+    configuration: Configuration, keys: Mapping[str, Key], previous: Mapping[str, bytes], report: Reporter
+) -> dict[str, bytes]:
+    """Return the keys to use, by file. An unusable file raises a problem, and its ``previous`` key stays in use if it had one.
+
+    An instance without any usable key is in FAULT.
+    """
+    heartbeat_only = {configuration.directors.key_file} - set(configuration.advert_key_files())
+    usable: dict[str, bytes] = {}
+    problems: dict[str, str] = {}
+    for file, as_read in keys.items():
+        if file in heartbeat_only:
+            continue
+        key = _checked(file, as_read)
+        if not key.error:
+            usable[file] = key.key
+            continue
+        problem = key.error
+        if file in previous:
+            usable[file] = previous[file]
+            problem += "; the previous key stays in use"
+        problems[f"key {file}"] = f"{problem} ({key.hint})" if key.hint else problem
+    for message in set_problems(Kind.NOT_IN_EFFECT, problems):
+        report(message)
+    return usable
+
+
+def _checked(file: str, key: Key) -> Key:
+    if key.error or hmac_secret(key.key):
+        return key
+    return replace(
+        key, error=f"{file}: the key must be {MIN_KEY} to {MAX_KEY} bytes long", hint="write hex: followed by two digits per byte"
+    )

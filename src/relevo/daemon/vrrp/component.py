@@ -1,0 +1,225 @@
+"""The supervisor's side of the VRRP process: keeps the MASTER instances and the local VIPs for the next worker.
+
+It also does the work that the sandbox forbids: it reads keys, runs ``fence_script``, writes to /proc/sys, and removes the VIPs of
+a worker that cannot be restarted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable, Mapping
+from functools import partial
+from mmap import mmap
+from pathlib import Path
+from typing import Any, Final
+
+from relevo.daemon.component import Daemon, StepsFuture
+from relevo.daemon.control.event_persistence import Recovered
+from relevo.daemon.ipc_messages import DryRun, Reload
+from relevo.daemon.trackers.component import TrackersComponent
+from relevo.daemon.vrrp import ENTRY, worker
+from relevo.daemon.vrrp.auth_hmac_keys import key_files
+from relevo.daemon.vrrp.failover_reasons import FailoverReasons
+from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, PeerHelloReceived, Start, ToWorker
+from relevo.daemon.worker_component import WorkerComponent
+from relevo.errors import ControlError, HostError
+from relevo.fsm.reporting import ProblemLog
+from relevo.host.files.key_files import read_keys
+from relevo.host.network.addresses import AddressTable
+from relevo.host.network.sysctl import Sysctl
+from relevo.host.processes import systemd
+from relevo.host.processes.resolve_script import prepare
+from relevo.host.processes.run_command import run_command
+from relevo.model import Configuration
+from relevo.model.problem_kinds import Kind
+from relevo.node.balancer.hello_exchange import HelloTaken
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
+from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
+from relevo.observe.event_history import EventKind
+from relevo.severity import Severity
+
+FAILOVER_TIMEOUT_S: Final = 3.0
+"""Timeout of a planned failover, or two advert intervals if that is longer: the master waits for the longest skew time."""
+
+
+class VrrpComponent(WorkerComponent[ToWorker]):
+    """Supervises the VRRP process. A crash moves no VIP: the addresses stay, and the replacement worker resumes as master.
+
+    ``handed_over`` holds the instances that do not preempt after a planned failover, until it is undone.
+    """
+
+    entry = ENTRY
+    from_worker = FromWorker
+    to_worker = ToWorker
+    section = "director"
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self.recording = memoryview(mmap(-1, SIZE))  # shared by successive workers
+        self.failover_reasons = FailoverReasons(daemon)
+        self.masters: set[str] = set()
+        self.handed_over: set[str] = set()
+        self._state_changed = asyncio.Event()
+        self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker last reported as set
+        self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
+        self._synced = False
+
+    def process_name(self) -> str:
+        return self.daemon.configuration.global_defs.processes.director.name or super().process_name()
+
+    def entry_point(self) -> Callable[[socket.socket], None]:
+        start = Start(
+            self.daemon.configuration,
+            masters=frozenset(self.masters),
+            placed=self._placed,
+            plane_ready=self._plane_ready,
+            synced=self._synced,
+            observed=self.daemon.find(TrackersComponent).observed(),
+            first=self.daemon.starting,
+            handed_over=frozenset(self.handed_over),
+        )
+        return partial(worker.serve, start, self.recording)
+
+    def configure(self, configuration: Configuration) -> StepsFuture:
+        """Send a configuration to the worker, with the keys that it references."""
+        self._notify_systemd()
+        self.failover_reasons.configure(configuration)
+        keys = read_keys(key_files(configuration))
+        return self.request(lambda number: Reload(number, configuration, keys))
+
+    def dry_run(self, configuration: Configuration) -> StepsFuture:
+        keys = read_keys(configuration.advert_key_files())
+        return self.request(lambda number: DryRun(number, configuration, keys))
+
+    def receive(self, event: object) -> None:
+        match event:
+            case Observation():
+                self.send(event)
+            case PlaneReady():
+                self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
+                self.send(event)
+            case Synced(synced=synced):
+                self._synced = synced
+                self.send(event)
+            case Recovered(transitions=transitions, crash_reason=crash_reason):
+                self.failover_reasons.recover(transitions, crash_reason)
+
+    def receive_hello(self, accepted: HelloTaken) -> None:
+        """Process a peer's hello. Only hellos let the worker distinguish a dead peer from one whose heartbeats are blocked."""
+        self.failover_reasons.receive(accepted)
+        if (
+            accepted.hello.heartbeats and accepted.hello.ending is None
+        ):  # a stopping peer sends no heartbeats, so they are not blocked
+            self.send(PeerHelloReceived(accepted.address))
+
+    def handle_message(self, message: Any) -> None:
+        """Record the state that a replacement worker needs, and broadcast the message."""
+        match message:
+            case InstanceChanged(name=name, state=state):
+                if state == "MASTER":
+                    self.masters.add(name)
+                    self.handed_over.discard(name)  # the instance had to take over again
+                else:
+                    self.masters.discard(name)
+                self._state_changed.set()
+                self._notify_systemd()
+                message = self.failover_reasons.annotate_transition(message)
+            case PeerChanged():
+                message = self.failover_reasons.annotate_peer_change(message)
+            case LocalAddresses(placed=placed):
+                self._placed = placed
+            case Fence(address=address):
+                self.daemon.start_task(self._fence(address), "fence_script")
+            case LinkCreated(name=name):
+                self._allow_ipv6(name)
+            case SessionChanged(name=name, up=up):
+                self.daemon.history_store.add(EventKind.BFD, name, "UP" if up else "DOWN")
+        self.daemon.broadcast(message)
+
+    async def snapshot(self) -> Mapping[str, Any]:
+        fields = await super().snapshot()
+        if "director" not in fields:
+            return fields
+        return {**fields, "director": self.failover_reasons.annotate_snapshot(fields["director"])}
+
+    async def _fence(self, address: str) -> None:
+        self.daemon.log(f"lost contact with peer {address}: running fence_script", Severity.NOTICE)
+        self.send(await fence(self.daemon.configuration, address))
+
+    def _allow_ipv6(self, link: str) -> None:
+        """Enable IPv6 on a link that needs IPv6 VIPs, as keepalived does, because net.ipv6.conf.default may disable it."""
+        instances = self.daemon.configuration.vrrp_instances
+        addresses = (address for instance in instances for address in (*instance.addresses, *instance.excluded_addresses))
+        if any(address.device == link and ":" in address.address for address in addresses):
+            try:
+                Sysctl(Path(f"/proc/sys/net/ipv6/conf/{link}/disable_ipv6")).change("0")
+            except OSError as error:
+                # If IPv6 really is disabled, the kernel rejects the addresses, which raises a problem.
+                text = f"cannot enable IPv6 on {link}: {error.filename}: {error.strerror}"
+                self.report(ProblemLog(text, kind=Kind.KERNEL_REJECTED))
+
+    def _notify_systemd(self) -> None:
+        systemd.notify(f"STATUS=master of: {', '.join(sorted(self.masters)) or 'none'}")
+
+    def on_give_up(self) -> None:
+        """Remove the VIPs of a dead VRRP process: a peer takes over, and two nodes must not hold them."""
+        super().on_give_up()
+        self.masters.clear()
+        try:
+            with contextlib.closing(AddressTable()) as table:
+                table.remove_all(self._placed)
+        except HostError as error:
+            self.report(ProblemLog(str(error), severity=Severity.ERROR, kind=Kind.PROCESS_UNRESPONSIVE))
+        self._placed = frozenset()
+        self.daemon.broadcast(LocalAddresses(frozenset(), frozenset()))
+
+    async def shutdown(self) -> None:
+        """Stop the worker, and ensure that no VIP remains."""
+        try:
+            await super().shutdown()
+        finally:
+            if self._placed:  # it was killed
+                self.on_give_up()
+
+    # -- planned failover --------------------------------------------------------------------------------------
+
+    async def fail_over(self, instance: str, requester: str) -> None:
+        """Fail an instance over at the request of ``requester``. Raise ``ControlError`` if no peer takes over."""
+        self.failover_reasons.begin_failover(instance, requester)
+        self.send(FailoverRequested(instance))
+        intervals = (router.advert_interval_s for router in self.daemon.configuration.vrrp_instances if router.name == instance)
+        limit_s = max(FAILOVER_TIMEOUT_S, 2 * max(intervals, default=0.0))
+        try:
+            async with asyncio.timeout(limit_s):
+                while instance in self.masters:
+                    self._state_changed.clear()
+                    await self._state_changed.wait()
+        except TimeoutError:
+            self.failover_reasons.cancel_failover()
+            text = f"no peer took over {instance} within {limit_s:g} s: this node is still master"
+            raise ControlError(text) from None
+        self.handed_over.add(instance)
+
+    def undo_failover(self, instance: str) -> None:
+        """Allow an instance to take over by its priority again."""
+        self.handed_over.discard(instance)
+        self.send(FailoverRequested(instance, back=True))
+
+
+# ``fence_script`` runs in the supervisor, because the VRRP process cannot start programs.
+
+
+async def fence(configuration: Configuration, address: str) -> Fenced:
+    """Run the script with the lost peer's address as its last argument."""
+    script, settings = configuration.directors.fence, configuration.global_defs
+    if script is None:
+        return Fenced(address, "a reload removed fence_script")
+    try:
+        command = prepare(script, settings)
+    except HostError as error:
+        return Fenced(address, str(error))
+    result = await run_command((*command.argv, address), timeout_s=settings.script_timeout_s, identity=command.identity)
+    return Fenced(address, "" if result.succeeded else f"{command.argv[0]}: {result.reason}")

@@ -1,0 +1,121 @@
+"""Shared by all state machines: timers as data, and transition tables.
+
+A table maps (state, symbol) to a rule. A state machine classifies each input into a symbol, looks up the rule, and runs its
+action::
+
+    class Door:
+        def _close(self, now): ...
+
+        TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[Door, float], list[Effect]]]] = {
+            (State.OPEN, Symbol.PUSH): Rule(_close, (State.CLOSED,)),
+            **ignored(State.CLOSED, Symbol.PUSH),
+        }
+
+A pair that is missing from the table is impossible, and raises an exception. A pair without any effect is listed with
+``ignored``, which shows that it was considered.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from relevo.errors import ImpossibleTransition
+
+T = TypeVar("T")
+State = TypeVar("State", bound=enum.Enum)
+Symbol = TypeVar("Symbol", bound=enum.Enum)
+Action = TypeVar("Action")
+
+
+class Rule(msgspec.Struct, Generic[State, Action], frozen=True):
+    """An entry of a transition table: the method to call, and the states that may follow.
+
+    ``action`` is the unbound function, not a bound method, so that a copy of a state machine acts on itself.
+    """
+
+    action: Action
+    targets: tuple[State, ...]
+
+
+Table = Mapping[tuple[State, Symbol], Rule[State, Action]]
+
+
+def ignored(state: State, *symbols: Symbol) -> dict[tuple[State, Symbol], Rule[State, Callable[..., list[Any]]]]:
+    """Return rules that ignore ``symbols`` in ``state``."""
+    return {(state, symbol): Rule(_ignore, (state,)) for symbol in symbols}
+
+
+def _ignore(*_: object) -> list[Any]:
+    return []
+
+
+def find_rule(table: Table[State, Symbol, Action], state: State, symbol: Symbol, name: str) -> Rule[State, Action]:
+    """Look up a (state, symbol) pair; raise ``ImpossibleTransition``, naming ``name``, if it is not in the table."""
+    rule = table.get((state, symbol))
+    if rule is None:
+        raise ImpossibleTransition(f"{name}: no transition from {state} on {symbol}")
+    return rule
+
+
+def earliest(due: Iterable[float | None]) -> float | None:
+    """Return the earliest of several deadlines; ``None`` if none is set."""
+    return min((at for at in due if at is not None), default=None)
+
+
+class Timers(Generic[T]):
+    """Named deadlines. Setting a timer again replaces its deadline."""
+
+    __slots__ = ("_due",)
+
+    def __init__(self) -> None:
+        self._due: dict[T, float] = {}
+
+    def copy(self) -> Timers[T]:
+        clone: Timers[T] = Timers()
+        clone._due = dict(self._due)
+        return clone
+
+    def set(self, timer: T, at: float) -> None:
+        self._due[timer] = at
+
+    def cancel(self, *timers: T) -> None:
+        """Cancel timers; one that is not set is ignored."""
+        for timer in timers:
+            self._due.pop(timer, None)
+
+    def clear(self) -> None:
+        self._due.clear()
+
+    def get(self, timer: T) -> float | None:
+        return self._due.get(timer)
+
+    def deadline(self) -> float | None:
+        return min(self._due.values(), default=None)
+
+    def pop_due(self, now: float) -> T | None:
+        """Remove and return the timer with the earliest deadline, ``None`` if none is due."""
+        if not self._due:
+            return None
+        timer = min(self._due, key=self._due.__getitem__)
+        if self._due[timer] > now:
+            return None
+        del self._due[timer]
+        return timer
+
+
+def diagram(table: Table[State, Symbol, Action], title: str) -> str:
+    """Return a table as a Mermaid state diagram: one arrow per pair of states, labelled with all its symbols.
+
+    Transitions that stay in the same state are not drawn.
+    """
+    arrows: dict[tuple[str, str], list[str]] = {}
+    for (state, symbol), rule in table.items():
+        for target in rule.targets:
+            if target is not state:
+                arrows.setdefault((state.name, target.name), []).append(symbol.name.lower().replace("_", " "))
+    lines = [f"    {state} --> {target}: {', '.join(symbols)}" for (state, target), symbols in arrows.items()]
+    return "\n".join([f"---\ntitle: {title}\n---", "stateDiagram-v2", *lines]) + "\n"

@@ -1,0 +1,39 @@
+"""The output of the state machines: log lines, and events for alerts.
+
+These types are sent between processes unchanged, so every process imports them. They must not import any state machine.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from relevo.model.reason import Reason
+from relevo.severity import Severity
+
+
+class Log(msgspec.Struct, frozen=True, tag=True):
+    """A log line. It uses keepalived's wording where keepalived has the same message, because users search for it."""
+
+    text: str
+    severity: Severity = Severity.INFO
+
+
+class ServerChanged(msgspec.Struct, frozen=True, tag="ServerChanged"):
+    """A check of a server changed status. ``transition`` is set if the server entered or left service as a result."""
+
+    service: str
+    server: str
+    up: bool
+    transition: bool
+    check: str
+    reason: Reason | None
+    in_maintenance: bool = False
+    """Whether an override keeps the server out of service, regardless of the check."""
+
+
+class QuorumChanged(msgspec.Struct, frozen=True, tag="QuorumChanged"):
+    """A virtual server gained or lost its quorum; ``weight`` is the live weight."""
+
+    service: str
+    up: bool
+    weight: int

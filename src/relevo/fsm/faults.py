@@ -1,0 +1,65 @@
+"""The causes for which a VRRP instance enters FAULT. They are values, so equal causes compare equal wherever they were found."""
+
+from __future__ import annotations
+
+import enum
+
+import msgspec
+
+from relevo.model.reason import Reason
+
+
+class FaultKind(enum.StrEnum):
+    """The kind of cause. The values appear in status and metrics, and must not change."""
+
+    INTERFACE_DOWN = "interface_down"
+    INTERFACE_UP = "interface_up"
+    """An interface that is tracked in reverse is up."""
+    INTERFACE_MISSING = "interface_missing"
+    SCRIPT_FAILED = "script_failed"
+    SCRIPT_SUCCEEDED = "script_succeeded"
+    """A script that is tracked in reverse succeeds. The following pairs work the same way."""
+    PROCESS_MISSING = "process_missing"
+    PROCESS_RUNNING = "process_running"
+    SESSION_DOWN = "bfd_down"
+    SESSION_UP = "bfd_up"
+    SERVICE_DOWN = "virtual_server_down"
+    SERVICE_UP = "virtual_server_up"
+    FILE = "file"
+    """The number in a tracked file, times its weight, is -254 or less; without a weight it is not 0."""
+    NO_SOURCE_ADDRESS = "no_source_address"
+    """The interface has no address of its own, or the configured source address is not on this host."""
+    NO_PEER = "no_peer"
+    """There is no unicast peer, and the instance must not use multicast."""
+    NO_KEY = "no_key"
+    """The key file for signing adverts is unusable."""
+    LINK = "virtual_link"
+    """The instance's macvlan or ipvlan interface cannot be created."""
+    ADDRESS = "virtual_address"
+    """The kernel rejects a VIP."""
+    SOCKET = "socket"
+    """The sockets for adverts cannot be opened."""
+    SENDING = "sending"
+    """Adverts cannot be sent to any destination."""
+    NO_QUORUM = "no_proof"
+    """With ``no_quorum_policy yield``: this node has no quorum, so it may be the isolated side of a network partition."""
+    SYNC_GROUP = "sync_group"
+    """Another member of the sync group has a fault."""
+
+
+class Fault(msgspec.Struct, frozen=True, order=True):
+    """One cause. ``subject`` is the name of the interface or tracker, or free text such as a system error."""
+
+    kind: FaultKind
+    subject: str = ""
+
+    @property
+    def reason(self) -> Reason:
+        """The fault as the reason for a state."""
+        return Reason(self.kind.value, (self.subject,) if self.subject else ())
+
+    def __str__(self) -> str:
+        return str(self.reason)
+
+
+GROUP_FAULT = Fault(FaultKind.SYNC_GROUP)

@@ -1,0 +1,410 @@
+"""The pool of one virtual server: which real servers are in service, and whether they reach the quorum.
+
+    effects = pool.receive(CheckUpdate(server, check, up=False, reason=reason), now)  # log lines and events
+    table = pool.desired()                                                             # the entries for the data plane
+
+The live weight is the sum of the weights of the servers in service. The pool goes up when it reaches quorum + hysteresis, and
+down when it falls below quorum - hysteresis or to 0. Between the two limits the state does not change:
+
+    quorum 3, hysteresis 1, servers of weight 1:     live  4   3   2   1     0     1     2     3     4
+                                                     pool  up  up  up  down  down  down  down  down  up
+
+While the pool is down, the sorry server replaces all its servers. Without a sorry server the remaining servers stay, and only the
+notifications run, as in keepalived. A health check, a reload and ``relevo server`` all cause the same log lines and events.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable, Mapping
+from typing import ClassVar, Final
+
+import msgspec
+
+from relevo.fsm.base import Rule, Table, earliest, find_rule, ignored
+from relevo.fsm.check import Weight
+from relevo.fsm.events import Log, QuorumChanged, ServerChanged
+from relevo.fsm.pool_entries import desired
+from relevo.fsm.reporting import ProblemLog
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Endpoint, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason, Why, text_reason
+from relevo.model.reload_diff import CheckName
+from relevo.model.service_table import Desired
+
+
+class State(enum.StrEnum):
+    """UP: the pool has its quorum."""
+
+    UP = "up"
+    DOWN = "down"
+
+
+class Symbol(enum.StrEnum):
+    """The live weight compared with quorum and hysteresis."""
+
+    QUORUM_REACHED = "quorum_reached"
+    WITHIN_HYSTERESIS = "within_hysteresis"
+    BELOW_QUORUM = "below_quorum"
+
+
+BY_OVERRIDE: Final = CheckName("relevo server", 0)
+BY_RELOAD: Final = CheckName("reload", 0)
+"""These two replace the check's name in an event that an administrator caused."""
+NO_WEIGHTS: Final[Mapping[Endpoint, Mapping[CheckName, Weight]]] = {}
+SLOW_START_TICK_S: Final = 1.0
+"""Seconds between weight updates in the data plane during slow starts, however many servers are starting."""
+
+
+# -- inputs and effects -----------------------------------------------------------------------------------------------
+
+
+class CheckUpdate(msgspec.Struct, frozen=True):
+    """A health check of a server has gone up or down."""
+
+    server: Endpoint
+    check: CheckName
+    up: bool
+    reason: Reason | None = None
+
+
+class CheckWeight(msgspec.Struct, frozen=True):
+    """A health check has reported a weight for a server; ``None`` withdraws its earlier report."""
+
+    server: Endpoint
+    check: CheckName
+    weight: Weight | None
+
+
+class WeightsRaised(msgspec.Struct, frozen=True):
+    """A slow start has raised weights, so the data plane must be updated."""
+
+
+Effect = Log | ServerChanged | QuorumChanged | WeightsRaised
+
+
+class PoolMachine:
+    """The pool of ``service``.
+
+    ``down`` lists the checks that start as failed (``alpha``). ``weights`` are the weights that checks have already reported.
+    """
+
+    def __init__(
+        self,
+        service: VirtualServer,
+        now: float,
+        down: Iterable[tuple[Endpoint, CheckName, Reason]] = (),
+        weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
+        *,
+        had_quorum: bool = False,
+    ) -> None:
+        self.service = service
+        self.servers = {
+            server.endpoint: ServerHealth(server, since=now, weights=dict(weights.get(server.endpoint, {})))
+            for server in service.real_servers
+        }
+        for endpoint, check, reason in down:
+            if endpoint in self.servers:
+                self.servers[endpoint].failing[check] = reason
+                self.servers[endpoint].awaits_first_result = True
+        # Updated incrementally, not summed each time: ten thousand servers may fail one after the other.
+        self._live_weight = sum(health.live_weight for health in self.servers.values())
+        self.state = State.DOWN
+        # The hysteresis also applies at startup, as in keepalived.
+        if self._symbol() is Symbol.QUORUM_REACHED or (had_quorum and self._symbol() is Symbol.WITHIN_HYSTERESIS):
+            self.state = State.UP
+        self.since = now
+        self._slow_starting: dict[Endpoint, ServerHealth] = {}
+        self._last_step_at = now
+        self._may_have_kept = False  # false only if ``max_unavailable`` keeps no server; this saves a scan of all servers
+        self._desired: list[Desired] | None = None  # the cache of ``desired``; every change must clear it
+
+    # -- health checks and overrides ---------------------------------------------------------------------------
+
+    def receive(self, result: CheckUpdate | CheckWeight, now: float) -> list[Effect]:
+        self._desired = None
+        return self._apply_weight(result, now) if isinstance(result, CheckWeight) else self._apply_status(result, now)
+
+    def _apply_status(self, update: CheckUpdate, now: float) -> list[Effect]:
+        health, check, reason = self.servers[update.server], update.check, update.reason
+        was_up, old_live_weight = health.up, health.live_weight
+        if update.up:
+            health.failing.pop(check, None)
+            if not health.failing:
+                health.kept_since = None
+        else:
+            # If too many servers fail at once, the fault is more likely in the check or in this node: keep the server.
+            if was_up and self._removable() <= 0:
+                health.kept_since = health.kept_since or now
+                self._may_have_kept = True
+            health.failing[check] = reason or Reason(Why.NOT_CHECKED)
+        self._live_weight += health.live_weight - old_live_weight
+        if health.up is not was_up:
+            return self._on_server_transition(health, check, reason, now)
+        if was_up and not update.up:
+            return self._report_kept(health.server, check, reason)
+        # The server's state is unchanged. But the first failure of a server that started as down (``alpha``) is reported as a
+        # transition, so that the administrator gets an alert.
+        first_failure = health.awaits_first_result and not update.up
+        if first_failure:
+            health.awaits_first_result = False
+        changed = self._event(health.server, update.up, check, reason, transition=first_failure)
+        in_maintenance = health.override is not None and health.override.mode is ServerMode.MAINT
+        return [msgspec.structs.replace(changed, in_maintenance=in_maintenance)]
+
+    def _apply_weight(self, result: CheckWeight, now: float) -> list[Effect]:
+        health = self.servers[result.server]
+        if health.weights.get(result.check) == result.weight:
+            return []
+        old_weight, old_live_weight = health.weight, health.live_weight
+        if result.weight is None:
+            del health.weights[result.check]
+        else:
+            health.weights[result.check] = result.weight
+        self._live_weight += health.live_weight - old_live_weight
+        if health.weight == old_weight or not health.up:
+            return []
+        return [self._weight_line(health, old_weight), *self._update_quorum(now)]
+
+    def set_override(self, server: Endpoint, override: ServerOverride | None, now: float) -> list[Effect]:
+        """Apply an override from ``relevo server``; ``None`` returns the server to its configuration and its checks."""
+        health = self.servers[server]
+        if health.override == override:
+            return []
+        self._desired = None
+        was_up, old_weight, old_live_weight = health.up, health.weight, health.live_weight
+        health.override = override
+        self._live_weight += health.live_weight - old_live_weight
+        reason = text_reason(override.describe() if override is not None else ServerMode.READY.value)
+        if health.up is not was_up:
+            return self._on_server_transition(health, BY_OVERRIDE, reason, now)
+        if health.up and health.weight != old_weight:
+            return [self._weight_line(health, old_weight), *self._update_quorum(now)]
+        return []
+
+    def _on_server_transition(self, health: ServerHealth, by: CheckName, reason: Reason | None, now: float) -> list[Effect]:
+        """Handle a server that entered or left service: begin its slow start, report it, and re-evaluate the quorum."""
+        health.record_transition(now)
+        if health.next_step_at() is not None:
+            self._slow_starting[health.server.endpoint] = health
+        return [*self._report_change(health.server, health.up, by, reason), *self._remove_kept(now), *self._update_quorum(now)]
+
+    # -- max_unavailable: failing servers that are kept in service ---------------------------------------------
+
+    def _removable(self) -> int:
+        """Return how many more servers the health checks may take out of service."""
+        if not self.service.max_unavailable:
+            return len(self.servers)
+        limit = max(1, len(self.servers) * self.service.max_unavailable // 100)  # at least one, even in a small pool
+        return limit - sum(not health.up for health in self.servers.values())
+
+    def _remove_kept(self, now: float) -> list[Effect]:
+        """Remove as many kept servers as the limit now allows, beginning with the one that failed first."""
+        if not self._may_have_kept:
+            return []
+        kept = [health for health in self.servers.values() if health.kept_since is not None and health.up]
+        self._may_have_kept = any(health.kept_since is not None for health in self.servers.values())
+        effects: list[Effect] = []
+        kept.sort(key=lambda health: health.kept_since or 0.0)
+        for health in kept[: max(0, self._removable())]:
+            self._live_weight -= health.live_weight
+            health.kept_since = None
+            health.record_transition(now)
+            check, reason = next(iter(health.failing.items()))
+            effects += self._report_change(health.server, False, check, reason)
+        return effects
+
+    # -- reloads -----------------------------------------------------------------------------------------------
+
+    def report_initial_state(self) -> list[Effect]:
+        """Report the initial state. Like keepalived, report nothing for a pool that starts down and has no sorry server."""
+        if self.state is State.DOWN and not self.uses_sorry:
+            return []
+        return self._quorum_changed()
+
+    def reconfigure(
+        self,
+        service: VirtualServer,
+        failing: Mapping[Endpoint, Mapping[CheckName, Reason]],
+        now: float,
+        weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
+    ) -> list[Effect]:
+        """Apply a reload, given the current check results. The pool keeps its state, so the hysteresis still applies."""
+        self._desired = None
+        old_servers, old_sorry = self.servers, self._sorry_in_use()
+        self.service = service
+        self.servers = {}
+        effects: list[Effect] = []
+        for server in service.real_servers:
+            old = old_servers.get(server.endpoint)
+            health = ServerHealth(server, dict(failing.get(server.endpoint, {})), now, dict(weights.get(server.endpoint, {})))
+            if old is not None:
+                health.override = old.override
+                if health.failing:
+                    keep = old.up and service.max_unavailable > 0  # provisional: ``_remove_kept`` below applies the limit
+                    health.kept_since = old.kept_since or (now if keep else None)
+            effects += self._reload_server(old, health, now)
+            self.servers[server.endpoint] = health
+        for endpoint, old in old_servers.items():
+            if endpoint not in self.servers and old.up:
+                effects += self._report_change(old.server, False, BY_RELOAD, Reason(Why.REMOVED))
+
+        self._live_weight = sum(health.live_weight for health in self.servers.values())
+        self._slow_starting = {endpoint: health for endpoint, health in self.servers.items() if health.next_step_at() is not None}
+        self._may_have_kept = True
+        effects += self._remove_kept(now)
+        effects += self._update_quorum(now, log_sorry=False)  # logged below: the reload may have replaced the sorry server
+        return effects + self._reload_sorry(old_sorry)
+
+    def _reload_server(self, previous: ServerHealth | None, health: ServerHealth, now: float) -> list[Effect]:
+        """Carry a server's state over a reload, and report its changes. ``before`` is ``None`` for a new server."""
+        server = health.server
+        if previous is None:
+            health.record_transition(now)
+            health.awaits_first_result = not health.up
+            return self._report_change(server, True, BY_RELOAD, Reason(Why.ADDED)) if health.up else []
+        if previous.up is not health.up:
+            health.record_transition(now)
+            reason = Reason(Why.CHECK_REMOVED) if health.up else next(iter(health.failing.values()))
+            return self._report_change(server, health.up, BY_RELOAD, reason)
+        health.continue_from(previous)
+        return [self._weight_line(health, previous.weight)] if health.up and previous.weight != health.weight else []
+
+    def _reload_sorry(self, old: Endpoint | None) -> list[Effect]:
+        """Log the change if the sorry server in use is no longer ``old``."""
+        new = self._sorry_in_use()
+        effects: list[Effect] = []
+        if old is not None and old != new:
+            effects.append(self._sorry_line(old, used=False))
+        if new is not None and new != old:
+            effects.append(self._sorry_line(new, used=True))
+        return effects
+
+    def _sorry_in_use(self) -> Endpoint | None:
+        return self.service.sorry_server if self.uses_sorry else None
+
+    def report_removal(self) -> list[Effect]:
+        """Report that a reload has removed the virtual server, and with it its servers."""
+        name = self.service.name
+        quorum_lost = [QuorumChanged(name, up=False, weight=0)] if self.state is State.UP else []
+        reason = Reason(Why.SERVICE_REMOVED)
+        servers = [self._event(server, False, BY_RELOAD, reason, transition=True) for server in self._in_plane()]
+        return [Log(f"Removing VS {name} (removed by a reload)"), *quorum_lost, *servers]
+
+    # -- slow starts -------------------------------------------------------------------------------------------
+
+    def deadline(self) -> float | None:
+        """Return when the next ``slow_start`` step is due. The steps of all servers are batched per ``SLOW_START_TICK_S``."""
+        due = earliest(health.next_step_at() for health in self._slow_starting.values())
+        return None if due is None else max(due, self._last_step_at + SLOW_START_TICK_S)
+
+    def expire(self, now: float) -> list[Effect]:
+        due = self.deadline()
+        if due is None or due > now:
+            return []
+        self._desired = None
+        self._last_step_at = now
+        for health in self._slow_starting.values():
+            health.advance_slow_start(now)
+        self._slow_starting = {
+            endpoint: health for endpoint, health in self._slow_starting.items() if health.next_step_at() is not None
+        }
+        return [WeightsRaised()]
+
+    # -- queries -----------------------------------------------------------------------------------------------
+
+    def live_weight(self) -> int:
+        return self._live_weight
+
+    @property
+    def uses_sorry(self) -> bool:
+        """Whether the sorry server replaces the pool's servers."""
+        return self.state is State.DOWN and self.service.sorry_server is not None
+
+    def desired(self) -> list[Desired]:
+        """Return the entries that the data plane must have. They are cached, as they are reconciled every few seconds."""
+        if self._desired is None:
+            self._desired = desired(self.service, self.servers.values(), uses_sorry=self.uses_sorry)
+        return self._desired
+
+    def _in_plane(self) -> list[RealServer]:
+        """Return the live servers in the data plane. While the sorry server is in use, only ``inhibit_on_failure`` ones stay."""
+        live = (health.server for health in self.servers.values() if health.up)
+        return [server for server in live if not self.uses_sorry or server.inhibit_on_failure]
+
+    def names_in_plane(self) -> tuple[str, ...]:
+        """Return the names of the live servers in the data plane, as logs and scripts show them."""
+        return tuple(server.endpoint.formatted(self.service.protocol) for server in self._in_plane())
+
+    # -- log lines and events, in keepalived's wording ---------------------------------------------------------
+
+    def _event(self, server: RealServer, up: bool, by: CheckName, reason: Reason | None, *, transition: bool) -> ServerChanged:
+        endpoint = server.endpoint.formatted(self.service.protocol)
+        return ServerChanged(self.service.name, endpoint, up=up, transition=transition, check=by.kind, reason=reason)
+
+    def _report_change(self, server: RealServer, up: bool, by: CheckName, reason: Reason | None) -> list[Effect]:
+        """Report that a server enters or leaves service. A check's reason is omitted, because the check has logged it."""
+        verb, preposition = ("Adding", "to") if up else ("Removing", "from")
+        detail = f" ({reason})" if by in (BY_OVERRIDE, BY_RELOAD) else ""
+        if up and server.slow_start_s:
+            detail += f", slow start over {server.slow_start_s:g} s"
+        event = self._event(server, up, by, reason, transition=True)
+        return [Log(f"{verb} service {event.server} {preposition} VS {event.service}{detail}"), event]
+
+    def _report_kept(self, server: RealServer, check: CheckName, reason: Reason | None) -> list[Effect]:
+        event = self._event(server, False, check, reason, transition=False)
+        limit = f"max_unavailable {self.service.max_unavailable}%"
+        text = f"Keeping service {event.server} of VS {event.service} despite a failed check ({reason}): {limit} reached"
+        return [ProblemLog(text, kind=Kind.SERVERS_DOWN), event]
+
+    def _weight_line(self, health: ServerHealth, before: int) -> Log:
+        server = health.server.endpoint.formatted(self.service.protocol)
+        return Log(f"Changing weight from {before} to {health.weight} for active service {server} of VS {self.service.name}")
+
+    def _sorry_line(self, endpoint: Endpoint, used: bool) -> Log:
+        verb, preposition = ("Adding", "to") if used else ("Removing", "from")
+        return Log(f"{verb} sorry server {endpoint.formatted(self.service.protocol)} {preposition} VS {self.service.name}")
+
+    def _quorum_changed(self) -> list[Effect]:
+        name, quorum, hysteresis = self.service.name, self.service.quorum, self.service.hysteresis
+        weight, up = self._live_weight, self.state is State.UP
+        if up:
+            line = Log(f"Gained quorum {quorum}+{hysteresis}={quorum + hysteresis} <= {weight} for VS {name}")
+        else:
+            text = f"Lost quorum {quorum}-{hysteresis}={quorum - hysteresis} > {weight} for VS {name}"
+            line = ProblemLog(text, kind=Kind.SERVICE_DOWN)
+        return [line, QuorumChanged(name, up, weight)]
+
+    # -- the quorum --------------------------------------------------------------------------------------------
+
+    def _update_quorum(self, now: float, *, log_sorry: bool = True) -> list[Effect]:
+        rule = find_rule(self.TRANSITIONS, self.state, self._symbol(), self.service.name)
+        effects = rule.action(self, now)
+        assert self.state in rule.targets
+        if effects and log_sorry and self.service.sorry_server is not None:
+            effects.append(self._sorry_line(self.service.sorry_server, self.uses_sorry))
+        return effects
+
+    def _symbol(self) -> Symbol:
+        weight, quorum, hysteresis = self._live_weight, self.service.quorum, self.service.hysteresis
+        if weight >= quorum + hysteresis and weight > 0:
+            return Symbol.QUORUM_REACHED
+        if weight == 0 or weight < quorum - hysteresis:
+            return Symbol.BELOW_QUORUM
+        return Symbol.WITHIN_HYSTERESIS
+
+    def _lose_quorum(self, now: float) -> list[Effect]:
+        self.state, self.since = State.DOWN, now
+        return self._quorum_changed()
+
+    def _gain_quorum(self, now: float) -> list[Effect]:
+        self.state, self.since = State.UP, now
+        return self._quorum_changed()
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[PoolMachine, float], list[Effect]]]] = {
+        (State.UP, Symbol.BELOW_QUORUM): Rule(_lose_quorum, (State.DOWN,)),
+        **ignored(State.UP, Symbol.QUORUM_REACHED, Symbol.WITHIN_HYSTERESIS),
+        (State.DOWN, Symbol.QUORUM_REACHED): Rule(_gain_quorum, (State.UP,)),
+        **ignored(State.DOWN, Symbol.WITHIN_HYSTERESIS, Symbol.BELOW_QUORUM),
+    }

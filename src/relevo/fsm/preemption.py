@@ -1,0 +1,106 @@
+"""Decides whether a backup may preempt a master of lower priority, or why it must wait.
+
+A backup preempts by ignoring the master's adverts until its master-down timer fires (RFC 9568 §6.4.2). While there is a reason to
+wait, a lower-priority advert restarts that timer like any other advert. So nothing here delays the takeover from a master that
+has stopped sending adverts.
+
+The first reason that applies wins: ``nopreempt``, a planned failover, a data plane that is not ready, incomplete connection sync
+(``preempt_when_synced``), and a ``preempt_delay`` that has not elapsed.
+
+With ``preempt_failing_master``, a node whose tracker fails advertises the last-resort priority, and is preempted even with
+``nopreempt``. The backup makes this decision, because only it has its own tracker state: if both nodes fail, their priorities are
+equal and there is no takeover.
+"""
+
+from __future__ import annotations
+
+import enum
+
+import msgspec
+
+from relevo.model import VrrpInstance
+from relevo.model.vrrp import PRIORITY_LAST_RESORT
+
+
+class PreemptionWait(enum.StrEnum):
+    """Why a backup does not preempt. The values appear in status and metrics, and must not change."""
+
+    NOPREEMPT = "nopreempt"
+    HANDED_OVER = "handed_over"
+    PLANE = "data_plane"
+    SYNC = "connections"
+    DELAY = "preempt_delay"
+
+
+class PreemptionDecision(msgspec.Struct, frozen=True):
+    """``waiting`` is ``None`` if the backup may preempt; ``message`` is a log line, empty if nothing changed."""
+
+    waiting: PreemptionWait | None
+    message: str = ""
+
+
+class Preemption:
+    """The preemption state of one instance. The caller sets ``synced`` and ``plane_ready``; a failover sets ``suppressed``."""
+
+    def __init__(self, instance: VrrpInstance) -> None:
+        self.instance = instance
+        self.suppressed = False
+        self.synced = False
+        self.plane_ready = True
+        self.waiting: PreemptionWait | None = None
+        self.lower_since: float | None = None  # when ``preempt_delay`` began
+        self._sync_since: float | None = None  # when the wait for connection sync began
+
+    def reset(self) -> None:
+        """Restart the delays, because there is no lower-priority master any more."""
+        self.waiting, self.lower_since, self._sync_since = None, None, None
+
+    def cancel_delay(self) -> None:
+        """Cancel a running ``preempt_delay``, because something else now blocks preemption. It restarts later."""
+        if self.waiting is PreemptionWait.DELAY:
+            self.reset()
+
+    def evaluate(self, master: str, priority: int, now: float) -> PreemptionDecision:
+        """Decide how to react to an advert of lower ``priority`` from ``master``."""
+        before = self.waiting
+        self.waiting = self._wait_reason(priority, now)
+        if self.waiting is None or self.waiting is before:
+            return PreemptionDecision(self.waiting)
+        return PreemptionDecision(self.waiting, self._message(self.waiting, master))
+
+    def _wait_reason(self, priority: int, now: float) -> PreemptionWait | None:
+        if not (self.instance.preempt or (self.instance.preempt_failing_master and priority == PRIORITY_LAST_RESORT)):
+            self.reset()  # short failures do not add up to a delay
+            return PreemptionWait.NOPREEMPT
+        if self.suppressed:
+            return PreemptionWait.HANDED_OVER
+        if not self.plane_ready:
+            return PreemptionWait.PLANE
+        if self._waits_for_sync(now):
+            return PreemptionWait.SYNC
+        if self.lower_since is None:  # the delay begins when nothing else blocks preemption
+            self.lower_since = now
+        return PreemptionWait.DELAY if now < self.lower_since + self.instance.preempt_delay_s else None
+
+    def _waits_for_sync(self, now: float) -> bool:
+        limit_s = self.instance.preempt_when_synced_s
+        if not limit_s or self.synced:
+            return False
+        if self._sync_since is None:
+            self._sync_since = now
+        return now < self._sync_since + limit_s  # a master that cannot sync its connections must not block preemption forever
+
+    def _message(self, waiting: PreemptionWait, master: str) -> str:
+        name, instance = self.instance.name, self.instance
+        match waiting:
+            case PreemptionWait.PLANE:
+                return f"({name}) Waiting for the data plane before preempting {master}"
+            case PreemptionWait.SYNC:
+                return (
+                    f"({name}) Waiting up to {instance.preempt_when_synced_s:g} secs for connection sync from {master} "
+                    "before preempting"
+                )
+            case PreemptionWait.DELAY:
+                return f"({name}) start preempt delay ({instance.preempt_delay_s:g} secs)"
+            case _:
+                return ""

@@ -1,0 +1,119 @@
+"""One ``vrrp_script``: when its command runs, and when its status changes (keepalived.conf(5), "vrrp_script").
+
+::
+
+    rise 2, fall 3     result    ok  fail  fail  fail  ok    ok
+                       status    UP  UP    UP    DOWN  DOWN  UP
+
+The first result applies immediately, but with ``init_fail`` the script is considered failed until it has succeeded ``rise``
+times. The command starts every ``interval_s``, unless the previous run is still in progress.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import ClassVar
+
+import msgspec
+
+from relevo.fsm.base import Rule, Table, find_rule
+from relevo.model.trackers import VrrpScript
+
+
+class State(enum.StrEnum):
+    """The status of the script; UNKNOWN before the first result."""
+
+    UNKNOWN = "unknown"
+    UP = "up"
+    DOWN = "down"
+
+
+class Symbol(enum.StrEnum):
+    PASSED = "passed"
+    FAILED = "failed"
+
+
+class ScriptStatus(msgspec.Struct, frozen=True):
+    """The script went up or down; ``reason`` is empty after a success."""
+
+    up: bool
+    reason: str
+
+
+UNKNOWN, UP, DOWN = State
+
+
+class ScriptMachine:
+    """Schedules and evaluates the runs of ``script``. ``due`` is when the next run starts; a run in progress delays it."""
+
+    def __init__(self, script: VrrpScript, now: float) -> None:
+        self.script = script
+        self.state = DOWN if script.init_fail else UNKNOWN
+        self.due = now
+        self.running = False
+        self.reason = ""
+        self.last_at: float | None = None
+        self._use_thresholds = script.init_fail  # whether ``rise`` and ``fall`` apply to the next result
+        self._streak = 0  # consecutive results that contradict the status
+
+    @property
+    def up(self) -> bool | None:
+        """The status; ``None`` before the first result."""
+        return None if self.state is UNKNOWN else self.state is UP
+
+    def reconfigure(self, script: VrrpScript, now: float) -> None:
+        """Apply a reload. As in keepalived, the command is due immediately, because what it checks may have changed too.
+
+        The status is kept until the next result. If the command has changed, that result applies without ``rise`` or ``fall``.
+        """
+        previous, self.script, self.due = self.script, script, now
+        if previous.script != script.script:  # the caller terminates the previous command
+            self.running, self._use_thresholds = False, False
+
+    def deadline(self) -> float | None:
+        """Return when the next run starts; ``None`` while one is in progress."""
+        return None if self.running else self.due
+
+    def start(self, now: float) -> None:
+        self.running = True
+        self.due = now + self.script.interval_s
+
+    def receive(self, reason: str, now: float) -> ScriptStatus | None:
+        """Process the result of a run; ``reason`` is the failure, or empty on success. Return the new status if it changed."""
+        self.running = False
+        self.last_at = now
+        self.reason = reason
+        symbol = Symbol.FAILED if reason else Symbol.PASSED
+        rule = find_rule(self.TRANSITIONS, self.state, symbol, self.script.name)
+        status = rule.action(self, symbol)
+        assert self.state in rule.targets
+        self._use_thresholds = True
+        return status
+
+    def _stay(self, symbol: Symbol) -> None:
+        self._streak = 0
+
+    def _count(self, symbol: Symbol) -> ScriptStatus | None:
+        self._streak += 1
+        needed = self.script.fall if symbol is Symbol.FAILED else self.script.rise
+        if self._use_thresholds and self._streak < needed:
+            return None
+        return self._go_down(symbol) if symbol is Symbol.FAILED else self._go_up(symbol)
+
+    def _go_up(self, symbol: Symbol) -> ScriptStatus:
+        self.state, self._streak = UP, 0
+        return ScriptStatus(up=True, reason="")
+
+    def _go_down(self, symbol: Symbol) -> ScriptStatus:
+        self.state, self._streak = DOWN, 0
+        return ScriptStatus(up=False, reason=self.reason)
+
+    TRANSITIONS: ClassVar[Table[State, Symbol, Callable[[ScriptMachine, Symbol], ScriptStatus | None]]] = {
+        (UNKNOWN, Symbol.PASSED): Rule(_go_up, (UP,)),
+        (UNKNOWN, Symbol.FAILED): Rule(_go_down, (DOWN,)),
+        (UP, Symbol.PASSED): Rule(_stay, (UP,)),
+        (UP, Symbol.FAILED): Rule(_count, (UP, DOWN)),
+        (DOWN, Symbol.PASSED): Rule(_count, (UP, DOWN)),
+        (DOWN, Symbol.FAILED): Rule(_stay, (DOWN,)),
+    }

@@ -1,0 +1,702 @@
+"""The state of a virtual router, and its action in each transition (RFC 9568 §6.4).
+
+Read this alongside the table in ``machine``. Each public method is the action of one or more rows, such as::
+
+    (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP))
+
+An action takes the input (``_`` if unused) and the time, sets the state and its timers, and returns effects. It need not check
+the current state, because the table has done that. The sections follow the life cycle, from startup to planned failover.
+
+These terms are not in the RFC (docs/design/vrrp.md gives the reasons):
+
+    announce       send gratuitous ARP or unsolicited neighbour advertisements for the VIPs
+    heartbeats     signed datagrams between nodes (``fsm.heartbeat``), which show that a master is alive without adverts
+    stall          a period in which this node did not run, as in a paused virtual machine
+    final advert   one more advert from the previous master, which makes the current master announce the VIPs again
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from relevo.fsm.base import Timers
+from relevo.fsm.events import Log
+from relevo.fsm.faults import Fault
+from relevo.fsm.preemption import Preemption, PreemptionWait
+from relevo.fsm.reporting import Incident, ProblemLog
+from relevo.fsm.vrrp import timers
+from relevo.fsm.vrrp.address_defence import AddressDefence
+from relevo.fsm.vrrp.states_and_inputs import (
+    AdvertReceived,
+    Announce,
+    ConfirmedMaster,
+    Counters,
+    EarlyTakeover,
+    Effect,
+    GroupRequest,
+    HeartbeatStatusChanged,
+    LowerPriority,
+    PreferredMaster,
+    Restart,
+    SendAdvert,
+    StallDetected,
+    Start,
+    State,
+    Symbol,
+    Transition,
+    VipClaimed,
+    VipConflict,
+)
+from relevo.fsm.vrrp.throttle import Throttle
+from relevo.model import VrrpInstance
+from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.reason import Reason, Why, join_reasons
+from relevo.model.vrrp import PRIORITY_LAST_RESORT, PRIORITY_OWNER
+from relevo.wire.vrrp import PRIORITY_STOP, address_rank
+
+MIN_INTERVAL_S: Final = 0.01
+"""The unit of intervals in VRRPv3. An advertised interval of 0 is raised to this, or the timer would fire continuously."""
+LISTEN_INTERVALS: Final = 1.25
+"""Advert intervals for which a router waits after a stall: one, plus a margin for a late advert."""
+MAX_STALLS: Final = 3
+"""How many stalls may extend one wait. A node that stalls constantly must still take over from a dead master."""
+GRACE_S: Final = 1.0
+"""Seconds after a takeover in which the previous master may still use the VIPs: it keeps them until our advert arrives."""
+CONFLICT_ALERT_INTERVAL_S: Final = 3600.0
+"""The minimum interval between alerts about a VIP conflict."""
+ROUND_TRIP_S: Final = 0.2
+"""Seconds allowed for a priority 0 advert and the new master's first advert to cross a slow network."""
+MAX_LEAVING_S: Final = 1.0
+"""The maximum time for which a stopping master waits for the new master."""
+
+
+class Actions:
+    """One virtual router. ``own_address`` is the source of its adverts, and breaks ties of priority."""
+
+    def __init__(self, instance: VrrpInstance, own_address: str, *, grouped: bool = False) -> None:
+        # Set by the node.
+        self.instance = instance
+        self.own_address = own_address
+        self.grouped = grouped
+        self.priority = instance.priority
+        self.faults: tuple[Fault, ...] = ()
+        self.hold_until = 0.0  # no takeover before this time (keepalived.conf(5), "vrrp_startup_delay")
+
+        # In every state.
+        self.state = State.INIT
+        self.since = 0.0
+        self.reason = Reason(Why.NOT_STARTED)
+        self.counters = Counters()
+        self.was_announced = False  # ARP caches may still point here: this node was master, and no other has announced since
+        self._timers: Timers[Symbol] = Timers()
+        self._throttle = Throttle()
+
+        # The master, which may be this router.
+        self.master_address = ""
+        self.master_priority = 0
+        self.master_mac = ""
+        self.master_interval_s = instance.advert_interval_s
+
+        # As backup.
+        self.preemption = Preemption(instance)
+        self._adaptive_timeout = timers.AdaptiveTimeout()
+        self._silent_since = 0.0  # the time of the master's last advert, or when this router began to wait
+        self._stalls = 0  # how many stalls have extended the current wait
+        self._group_request_pending = False  # the master-down timer has fired, and the sync group's decision is pending
+
+        # Why a backup is about to take over. The first that is set becomes the reason; if none is, the master timed out.
+        self._resigned_master = ""  # its address, if its last advert had priority 0
+        self._early_reason: Reason | None = None  # the node has shortened the wait (``EarlyTakeover``)
+        self._preempt_reason: Reason | None = None  # the master is alive, but has a lower priority
+
+        # From heartbeats.
+        self.confirmed_master: ConfirmedMaster | None = None  # a master whose heartbeats arrive
+        self.defers = False  # no adverts arrive, and only ``confirmed_master`` keeps this backup from taking over
+        self.stall_detected_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
+
+        # As master.
+        self._advert_due = 0.0
+        self._garp_count = 0  # how many times each VIP is announced when the GARP timer fires
+        self._defence = AddressDefence()
+        self._unreported_claim = ""  # the conflicting host and VIP; reported when the defend timer fires
+        self._grace_until = 0.0  # see ``GRACE_S``
+
+        # While stopping, or during a planned failover.
+        self._earliest_takeover_at = 0.0  # an earlier advert cannot be from the new master
+        self._suspended_garp_at: float | None = None  # the GARP timer, which is restored if the planned failover fails
+
+    @property
+    def has_addresses(self) -> bool:
+        """Whether this node must hold the VIPs now."""
+        return self.state in (State.MASTER, State.LEAVING, State.HANDING_OVER)
+
+    # -- timers ------------------------------------------------------------------------------------------------
+
+    def skew_s(self) -> float:
+        return timers.skew_s(self.instance.version, self.priority, self.master_interval_s)
+
+    def master_down_s(self) -> float:
+        """Return the seconds without adverts after which the master is considered down; longer if its adverts have been late."""
+        return max(self._configured_down_s(), self._adaptive_timeout.wait_s + self.skew_s())
+
+    def _configured_down_s(self) -> float:
+        instance = self.instance
+        return timers.master_down_s(instance.version, self.priority, self.master_interval_s, instance.down_timer_adverts)
+
+    def _await_master(self, now: float) -> None:
+        """Restart the master-down timer."""
+        self._stalls = 0
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self.master_down_s())
+
+    def _shorten_wait(self, wait_s: float, now: float) -> None:
+        """Let the master-down timer fire in ``wait_s``, unless it is due sooner."""
+        due = min(self._master_down_at, max(now, self.hold_until) + wait_s)
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, due)
+
+    @property
+    def _master_down_at(self) -> float:
+        due = self._timers.get(Symbol.MASTER_DOWN_TIMER)
+        assert due is not None, "a backup always waits for a master"
+        return due
+
+    # -- starting and stopping ---------------------------------------------------------------------------------
+
+    def start(self, event: Start, now: float) -> list[Effect]:
+        if self.faults:
+            return self._enter(State.FAULT, now, self._fault_reason())
+        if event.resume:
+            return self._become_master(now, Reason(Why.RESUMED))
+        plane_ready = self.preemption.plane_ready
+        # RFC 9568 §6.4.1: the address owner becomes master immediately. With ``state BACKUP`` it waits, as in keepalived.
+        is_owner = self.priority == PRIORITY_OWNER and self.instance.starts_as_master
+        if is_owner and plane_ready and now >= self.hold_until:
+            return self._become_master(now, Reason(Why.OWNER))
+        effects = self._enter(State.BACKUP, now, Reason(Why.STARTED), remark=" (init)")
+        if is_owner and plane_ready:
+            self._timers.set(Symbol.MASTER_DOWN_TIMER, self.hold_until)
+        elif self._starts_quickly and plane_ready:
+            self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self._first_wait_s())
+        else:
+            self._await_master(now)
+        return effects
+
+    def on_plane_ready(self, _: object, now: float) -> list[Effect]:
+        """Give a router with ``state MASTER`` its short first wait, which was withheld while the data plane was not ready."""
+        if self.preemption.plane_ready and self._starts_quickly and self.master_priority < self.priority:
+            self._shorten_wait(self._first_wait_s(), now)
+        return []
+
+    @property
+    def _starts_quickly(self) -> bool:
+        """Whether the first wait is the shorter one of ``state MASTER``. Members of a sync group begin as BACKUP (keepalived)."""
+        return self.instance.starts_as_master and not self.grouped
+
+    def _first_wait_s(self) -> float:
+        """Return the first wait with ``state MASTER``: one interval plus the skew time of the highest priority."""
+        return self.instance.advert_interval_s * 257 / 256
+
+    def stop(self, _: object, now: float) -> list[Effect]:
+        return self._enter(State.INIT, now, Reason(Why.STOPPED))
+
+    def leave(self, _: object, now: float) -> list[Effect]:
+        """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
+        self._wait_for_new_master(State.LEAVING, now)
+        return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority")]
+
+    def release_to_new_master(self, received: AdvertReceived, now: float) -> list[Effect]:
+        return self.release(received, now) if now >= self._earliest_takeover_at else []
+
+    def release(self, _: object, now: float) -> list[Effect]:
+        return self._enter(State.INIT, now, Reason(Why.STOPPED), before=State.MASTER)
+
+    def fail(self, _: object, now: float) -> list[Effect]:
+        effects = self._resign() if self.state is State.MASTER else []  # a planned failover has already sent priority 0
+        before = State.MASTER if self.has_addresses else self.state  # HANDING_OVER is reported as MASTER
+        return [*effects, *self._enter(State.FAULT, now, self._fault_reason(), before=before)]
+
+    def recover(self, _: object, now: float) -> list[Effect]:
+        effects = self._enter(State.BACKUP, now, Reason(Why.RECOVERED))
+        self._await_master(now)
+        return effects
+
+    def restart_as_backup(self, event: Restart, now: float) -> list[Effect]:
+        """Restart as a backup without a known master, because the router's identity has changed."""
+        effects = self._resign() if self.state is State.MASTER else []
+        if self.state is not State.BACKUP:
+            effects += self._enter(State.BACKUP, now, event.reason, before=State.MASTER)
+        else:
+            self._forget_master(now)
+        self._await_master(now)
+        return effects
+
+    # -- as backup ---------------------------------------------------------------------------------------------
+
+    def wait_skew_time(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """On priority 0: take over after the skew time, unless a higher-priority backup does so first (RFC 9568 §6.4.2)."""
+        # The sender need not be the master: a router in FAULT sends priority 0 to test whether it can send again.
+        if self._preempt_reason or self.master_address in ("", received.source):
+            self._resigned_master = received.source
+        # A final advert now would be mistaken for the new master's, and the stopping master would release the VIPs too early.
+        self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
+        self._early_reason = None
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
+        return self._log_throttled("priority 0", "Backup received priority 0 advertisement", now)
+
+    def follow(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """On an advert of equal or higher priority: accept its sender as master."""
+        self.preemption.reset()
+        self._preempt_reason = None
+        self._schedule_final_advert(now)
+        adapted = self._adapt_timeout(received, now)
+        return [*adapted, *self._stay_backup(received, now), *self._warn_of_tie(received)]
+
+    def _stay_backup(self, received: AdvertReceived, now: float) -> list[Effect]:
+        self._adopt_master(received, now)
+        return [*self._set_defers(False), *self._restart_wait(now)]
+
+    def _restart_wait(self, now: float) -> list[Effect]:
+        """Restart the master-down timer, and withdraw a request to the sync group."""
+        self._await_master(now)
+        withdrawn: list[Effect] = [GroupRequest(requested=False)] if self._group_request_pending else []
+        self._group_request_pending, self._early_reason = False, None
+        return withdrawn
+
+    def _adapt_timeout(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """Extend the master-down timeout if this master's adverts were delayed almost long enough for a takeover."""
+        # Half an interval less than the timeout, but at least 1.5 intervals, so that a punctual advert is never considered late.
+        usual_s = (max(self.instance.down_timer_adverts, 2) - 0.5) * self.master_interval_s
+        silence_s = self._adaptive_timeout.record_advert(received.source, usual_s, now)
+        if not silence_s:
+            return []
+        detail = f"Advert from {received.source} arrived after a gap of {silence_s * 1000:.0f} ms"
+        consequence = f"master-down timeout raised to {self.master_down_s() * 1000:.0f} ms"
+        return [Incident(f"({self.instance.name}) {detail}: {consequence}", kind=IncidentKind.CONTINUED)]
+
+    def _adopt_master(self, received: AdvertReceived, now: float) -> None:
+        self._silent_since, self._resigned_master = now, ""
+        same_master = self.master_address == received.source
+        if not same_master:
+            self.master_mac = ""
+        self.master_address, self.master_priority = received.source, received.advert.priority
+        if self.instance.version == 3:
+            self.master_interval_s = max(received.advert.interval_s, MIN_INTERVAL_S)
+        if same_master and self.instance.skip_check_adv_addr:  # checked with the first advert of this master
+            return
+        if set(received.advert.addresses) != {virtual.address for virtual in self.instance.addresses}:
+            self.counters.address_list_mismatches += 1
+
+    def _warn_of_tie(self, received: AdvertReceived) -> list[Effect]:
+        both_fail = self.instance.preempt_failing_master and self.priority == PRIORITY_LAST_RESORT
+        if received.advert.priority != self.priority or both_fail or not self._throttle.is_new_source(received.source):
+            return []
+        detail = f"equal priority {self.priority} advert received from {received.source}: the higher address wins"
+        return [Incident(f"({self.instance.name}) WARNING - {detail}", kind=IncidentKind.ADVICE)]
+
+    def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """On an advert of lower priority: preempt its sender, unless heartbeats or ``Preemption`` give a reason to wait."""
+        if self.confirmed_master is not None and self.confirmed_master.firm:
+            self._preempt_reason = None
+            self.preemption.cancel_delay()
+            return self._stay_backup(received, now)
+        decision = self.preemption.evaluate(received.source, received.advert.priority, now)
+        if decision.waiting is not None:
+            self._preempt_reason = None
+            logged: list[Effect] = [Log(decision.message)] if decision.message else []
+            return [*logged, *self._stay_backup(received, now)]
+        # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
+        self._resigned_master = ""
+        self._preempt_reason = Reason(Why.MASTER_LOWER, (received.source, str(received.advert.priority)))
+        effects = self._set_defers(False)
+        if self._throttle.is_new_source(received.source):
+            detail = f"received lower priority ({received.advert.priority}) advert from {received.source} - discarding"
+            effects.append(Log(f"({self.instance.name}) {detail}"))
+        return effects
+
+    def wait_again(self, _: object, now: float) -> list[Effect]:
+        self._await_master(now)
+        return []
+
+    def listen_after_stall(self, stall: StallDetected, now: float) -> list[Effect]:
+        """Give the master time for one more advert: its adverts may have been lost while this node was stalled."""
+        due = self._master_down_at
+        later = min(due + stall.seconds, now + LISTEN_INTERVALS * self.master_interval_s)
+        # A master that has resigned waits only one second for the new master.
+        if later <= due or self._stalls >= MAX_STALLS or self._resigned_master:
+            return []
+        self._stalls += 1
+        self._timers.set(Symbol.MASTER_DOWN_TIMER, later)
+        text = f"This node stalled for up to {stall.seconds:.3g} s: waiting for an advert before taking over"
+        return self._log_throttled("away", text, now)
+
+    def retime_backup(self, _: object, now: float) -> list[Effect]:
+        """Apply the intervals of a reload, but never extend the wait: repeated reloads must not delay a takeover."""
+        if self.instance.version == 2 or not self.master_address:  # in VRRPv3 the master's own interval applies
+            self.master_interval_s = self.instance.advert_interval_s
+        self._shorten_wait(self.master_down_s(), now)
+        self._group_request_pending = self._group_request_pending and self.grouped
+        return []
+
+    # -- heartbeat decisions while adverts are missing ---------------------------------------------------------
+
+    def _set_defers(self, defers: bool) -> list[Effect]:
+        changed, self.defers = defers != self.defers, defers
+        return [HeartbeatStatusChanged()] if changed else []
+
+    def _must_defer_to(self, master: ConfirmedMaster, now: float) -> bool:
+        """Decide whether a master confirmed by heartbeats keeps this backup from taking over, using the rules for adverts."""
+        if self._resigned_master == master.source:  # its priority 0 advert is newer than its heartbeat
+            return False
+        if master.firm or master.priority >= self.priority:
+            self.preemption.cancel_delay()
+            return True
+        if self._preempt_reason:
+            return False
+        if not self.defers:  # wait once more: only a deferral makes the nodes probe which of them reaches the clients
+            return True
+        if self.preemption.evaluate(master.source, master.priority, now).waiting is not None:
+            return True
+        self._preempt_reason = Reason(Why.MASTER_LOWER, (master.source, str(master.priority)))
+        return False
+
+    def _defer(self, source: str, priority: int, now: float) -> list[Effect]:
+        """Stay backup to a master that is known from its heartbeats; ``priority`` is 0 if it is unknown."""
+        receives_adverts = self._preempt_reason is not None
+        self._preempt_reason = None
+        self.master_address, self.master_priority = source, priority or self.master_priority
+        return [*self._set_defers(not receives_adverts), *self._restart_wait(now)]
+
+    def cancel_early_takeover(self, _: object, now: float) -> list[Effect]:
+        """Undo ``take_over_early`` if heartbeats show that a master is alive after all."""
+        return self._restart_wait(now) if self.confirmed_master is not None and self._early_reason else []
+
+    def take_over_early(self, event: EarlyTakeover, now: float) -> list[Effect]:
+        """Shorten the wait. After priority 0 the skew time is kept, because it also ranks backups without heartbeats."""
+        if not self._resigned_master:
+            self._early_reason = event.reason
+            self._shorten_wait(event.after_s, now)
+        return []
+
+    def step_down_by_heartbeat(self, master: PreferredMaster, now: float) -> list[Effect]:
+        """Step down for a master that has precedence according to heartbeats. This also completes a planned failover."""
+        self.preemption.suppressed = self.state is State.HANDING_OVER
+        text = f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {master.reason}"
+        effects: list[Effect] = [Log(text), *self._become_backup(now, master.reason)]
+        return effects + self._defer(master.source, master.priority, now)
+
+    # -- taking over -------------------------------------------------------------------------------------------
+
+    def take_over(self, _: object, now: float) -> list[Effect]:
+        if self.confirmed_master is not None and self._must_defer_to(self.confirmed_master, now):
+            return self._defer(self.confirmed_master.source, self.confirmed_master.priority, now)
+        if self.grouped:  # the group decides: its other members may still be receiving adverts
+            self._await_master(now)
+            self._group_request_pending = True
+            return [GroupRequest()]
+        timeout = Log(f"({self.instance.name}) Receive advertisement timeout")
+        return self._become_master(now, self._takeover_reason(now), timeout)
+
+    def _takeover_reason(self, now: float) -> Reason:
+        """Return the reason for a takeover. Adverts do not carry the cause of a master's failure, so that part is unknown."""
+        if self._resigned_master:
+            return Reason(Why.MASTER_STEPPED_DOWN, (self._resigned_master, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
+        if reason := self._early_reason or self._preempt_reason:
+            return reason
+        silence = f"{now - self._silent_since:.3g} s"
+        if not self.master_address:
+            return Reason(Why.NO_ADVERT, (silence,))
+        return Reason(Why.MASTER_TIMED_OUT, (self.master_address, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
+
+    def take_over_with_group(self, _: object, now: float) -> list[Effect]:
+        return self._become_master(now, self._takeover_reason(now) if self._group_request_pending else Reason(Why.WITH_GROUP))
+
+    def _become_master(self, now: float, reason: Reason, *lines: Log) -> list[Effect]:
+        """Advertise, announce, and enter MASTER. ``lines`` are logged before the change of state."""
+        garp, name = self.instance.garp, self.instance.name
+        self.master_interval_s = self.instance.advert_interval_s
+        self.counters.became_master += 1
+        self.was_announced = True
+        self.preemption.suppressed = False  # a planned failover ends when its new master is gone
+        had_master = bool(self.master_address or self._preempt_reason)
+        self._grace_until = now + GRACE_S if had_master else now
+        self._defence.record_takeover(now, after_timeout=had_master and not (self._resigned_master or self._preempt_reason))
+        effects: list[Effect] = [*self._send_advert(self.priority), Announce(garp.repeat), *lines]
+        effects += self._enter(State.MASTER, now, reason)
+        self.master_address, self.master_priority = self.own_address, self.priority
+        self._garp_count = garp.repeat
+        self._start_master_timers(now)
+        if garp.delay_s:
+            self._timers.set(Symbol.GARP_TIMER, now + garp.delay_s)
+        effects.append(Log(f"({name}) setting VIPs."))
+        return effects
+
+    def _start_master_timers(self, now: float) -> None:
+        self._schedule_advert(now)
+        if self.instance.garp.refresh_s:
+            self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)
+        if self.instance.garp.elsewhere_s:
+            self._timers.set(Symbol.EXTRA_GARP_TIMER, now + self.instance.garp.elsewhere_s)
+
+    def _schedule_advert(self, now: float) -> None:
+        """Schedule the next advert relative to now, so that a stalled process does not send a burst afterwards."""
+        self._advert_due = now + self.instance.advert_interval_s
+        self._timers.set(Symbol.ADVERT_TIMER, self._advert_due)
+
+    # -- as master ---------------------------------------------------------------------------------------------
+
+    def advertise(self, _: object, now: float) -> list[Effect]:
+        """Send the periodic advert; or step down, if it is so late that a backup must have taken over."""
+        late_s = now - self._advert_due
+        self.counters.latest_advert_s = max(self.counters.latest_advert_s, late_s)
+        longest_wait_s = max(self._configured_down_s(), timers.MAX_WAIT_S + self.skew_s())  # a backup may have extended its wait
+        if self.instance.backup_after_stall and late_s + self.instance.advert_interval_s > longest_wait_s:
+            return self._become_backup(now, Reason(Why.STALLED, (f"{late_s:.3g} s",)))
+        self._schedule_advert(now)
+        return self._send_advert(self.priority)
+
+    def reply_to_priority_zero(self, _: object, now: float) -> list[Effect]:
+        """Reply to another master's priority 0 with an advert (RFC 9568 §6.4.3), so that it can release the VIPs."""
+        if self._throttle.may_reply(now, self.instance.advert_interval_s):
+            self._schedule_advert(now)
+            return self._send_advert(self.priority)
+        self.counters.unanswered += 1
+        return []
+
+    def announce_again(self, _: object, now: float) -> list[Effect]:
+        return self._unless_yielding(Announce(self._garp_count), now)
+
+    def announce_after_stall(self, stall: StallDetected, now: float) -> list[Effect]:
+        """Announce the VIPs after a stall: a backup may have taken over meanwhile, and died without a final advert.
+
+        The announcement is delayed by an advert interval, so that a higher-priority master is detected first and keeps its
+        clients.
+        """
+        instance = self.instance
+        shortest_missed_s = min((instance.down_timer_adverts - 1) * instance.advert_interval_s, self.stall_detected_after_s)
+        if stall.seconds > shortest_missed_s and self._timers.get(Symbol.GARP_TIMER) is None:
+            self._garp_count = instance.garp.repeat
+            self._timers.set(Symbol.GARP_TIMER, now + LISTEN_INTERVALS * instance.advert_interval_s)
+        return []
+
+    def refresh(self, _: object, now: float) -> list[Effect]:
+        self._timers.set(Symbol.REFRESH_TIMER, now + self.instance.garp.refresh_s)
+        return self._unless_yielding(Announce(self.instance.garp.refresh_repeat), now)
+
+    def announce_on_other_interfaces(self, _: object, now: float) -> list[Effect]:
+        self._timers.set(Symbol.EXTRA_GARP_TIMER, now + self.instance.garp.elsewhere_s)
+        return self._unless_yielding(Announce(1, other_interfaces=True), now)
+
+    def _unless_yielding(self, announce: Announce, now: float) -> list[Effect]:
+        return [] if now < self._defence.yields_until else [announce]
+
+    def retime_master(self, _: object, now: float) -> list[Effect]:
+        """Send an advert with the new configuration immediately, and restart the intervals."""
+        self._timers.cancel(Symbol.REFRESH_TIMER, Symbol.EXTRA_GARP_TIMER)
+        self._start_master_timers(now)
+        self.master_interval_s = self.instance.advert_interval_s
+        self.master_address, self.master_priority = self.own_address, self.priority
+        # Send it from the timer, not in this step: the new effective priority has not been set yet.
+        self._advert_due = now
+        self._timers.set(Symbol.ADVERT_TIMER, now)
+        return []
+
+    # -- as master: adverts from another master -----------------------------------------------------------------
+
+    def force_election(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """Send an advert so that a lower-priority master steps down, and announce the VIPs to correct the ARP caches."""
+        garp = self.instance.garp
+        detail = f"with lower priority {received.advert.priority}, ours {self.priority}, forcing new election"
+        effects = self._log_throttled("lower priority", f"Received advert from {received.source} {detail}", now)
+        if not self._throttle.may_reply(now, self.instance.advert_interval_s):
+            self.counters.unanswered += 1
+            return effects
+        effects.append(LowerPriority(received.source))
+        if not self.instance.lower_prio_no_advert:
+            effects += self._send_advert(self.priority)
+            self._schedule_advert(now)
+        if garp.lower_prio_repeat:
+            effects.append(Announce(garp.lower_prio_repeat))
+        if garp.lower_prio_delay_s:
+            self._garp_count = garp.lower_prio_repeat
+            self._timers.set(Symbol.GARP_TIMER, now + garp.lower_prio_delay_s)
+        return effects
+
+    def step_down(self, received: AdvertReceived, now: float) -> list[Effect]:
+        """Step down for a master of higher priority, or of equal priority and a higher address."""
+        priority, source = received.advert.priority, received.source
+        comparison = f"higher priority {priority}, ours {self.priority}"
+        if priority == self.priority:
+            comparison = f"same priority {priority} but higher IP address than ours"
+        text = f"({self.instance.name}) Master received advert from {source} with {comparison}"
+        effects: list[Effect] = [Log(text)]
+        if self.instance.higher_prio_send_advert:  # so that the winner detects the split brain
+            effects += self._send_advert(self.priority)
+        effects += self._adapt_timeout(received, now)
+        effects += self._become_backup(now, Reason(Why.MASTER_HIGHER, (source, str(priority))), received)
+        self._schedule_final_advert(now)
+        return effects
+
+    def step_down_with_group(self, _: object, now: float) -> list[Effect]:
+        return self._become_backup(now, Reason(Why.WITH_GROUP))
+
+    def _become_backup(self, now: float, reason: Reason, received: AdvertReceived | None = None) -> list[Effect]:
+        self.counters.released_master += 1
+        effects = self._enter(State.BACKUP, now, reason, before=State.MASTER)
+        if received is not None:
+            self._adopt_master(received, now)
+        self._await_master(now)
+        return effects
+
+    # -- as master: another host uses the VIPs -------------------------------------------------------------------
+
+    def on_address_claim(self, claimed: VipClaimed, now: float) -> list[Effect]:
+        """Schedule ``defend``, because another host has announced or used a VIP."""
+        due = self._defence.record_claim(now, self.instance.advert_interval_s, announced=claimed.announced)
+        if self._timers.get(Symbol.DEFEND_TIMER) is None:
+            self._timers.set(Symbol.DEFEND_TIMER, due)
+        if now < self._grace_until:  # not a conflict: the previous master's kernel still sends ARP requests from the VIP
+            return []
+        self._unreported_claim = f"host {claimed.mac.hex(':')} also uses VIP {claimed.address}"
+        line = self._throttle.line("claim", f"({self.instance.name}) {self._unreported_claim}", now)
+        return [ProblemLog(line, kind=Kind.TWO_MASTERS)] if line else []
+
+    def defend(self, _: object, now: float) -> list[Effect]:
+        """Report the conflict, and announce the VIPs again as soon as ``AddressDefence`` allows it."""
+        claim, self._unreported_claim = self._unreported_claim, ""
+        conflicts = self._report_conflict(f"this node is master, but {claim}", now) if claim else []
+        if now < self._defence.yields_until:
+            self._timers.set(Symbol.DEFEND_TIMER, self._defence.yields_until)
+            return conflicts
+        self._defence.record_announcement(now)
+        return [Announce(1), *conflicts]
+
+    # -- as backup again: ARP caches must point to the new master -----------------------------------------------
+
+    def _schedule_final_advert(self, now: float) -> None:
+        """If ARP caches may still point to this node, give the new master one advert interval to announce the VIPs."""
+        instance = self.instance
+        if not self.was_announced or instance.lower_prio_no_advert or instance.transport.udp_port:
+            return  # adverts over UDP are for addresses that are not on a LAN
+        if self._timers.get(Symbol.FINAL_ADVERT_TIMER) is None:
+            self._timers.set(Symbol.FINAL_ADVERT_TIMER, now + self.instance.advert_interval_s)
+
+    def on_master_announcement(self, claimed: VipClaimed, now: float) -> list[Effect]:
+        """Record the MAC address in the master's announcement of the VIPs, which makes a final advert unnecessary."""
+        if not claimed.announced:
+            return []
+        self.was_announced = False
+        self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
+        mac = claimed.mac.hex(":")
+        if not self.master_address or self.master_mac == mac:
+            return []
+        previous = f", previously {self.master_mac}" if self.master_mac else ""
+        self.master_mac = mac
+        text = f"Master {self.master_address} has MAC address {mac}{previous}"
+        return [*self._log_throttled("master", text, now), *self._report_false_owner(now)]
+
+    def _report_false_owner(self, now: float) -> list[Effect]:
+        """Report a master with the owner's priority that does not own the VIPs (RFC 9568 §5.2.4): forged or misconfigured."""
+        is_owner = any(virtual.address == self.master_address for virtual in self.instance.addresses)
+        if self.master_priority != PRIORITY_OWNER or is_owner:
+            return []
+        host = f"{self.master_address} ({self.master_mac})"
+        return self._report_conflict(f"{host} is master with priority {PRIORITY_OWNER}, but is not the address owner", now)
+
+    def send_final_advert(self, _: object, now: float) -> list[Effect]:
+        """Send one lower-priority advert, to which the master (including keepalived) responds by announcing the VIPs.
+
+        Otherwise the neighbours would keep sending to this node, which no longer has the VIPs, until their caches expire.
+        """
+        tie_is_ours = self.master_priority == self.priority and address_rank(self.own_address) > address_rank(self.master_address)
+        if self.master_priority < self.priority or tie_is_ours:  # the advert would make the master step down
+            return []
+        self.was_announced = False
+        return self._send_advert(self.priority)
+
+    # -- planned failover ---------------------------------------------------------------------------------------
+
+    def begin_failover(self, _: object, now: float) -> list[Effect]:
+        self._wait_for_new_master(State.HANDING_OVER, now)
+        return [*self._send_advert(PRIORITY_STOP), Log(f"({self.instance.name}) sent 0 priority for a planned failover")]
+
+    def finish_failover(self, received: AdvertReceived, now: float) -> list[Effect]:
+        if now < self._earliest_takeover_at:
+            return []
+        self.preemption.suppressed = True
+        return self._become_backup(now, Reason(Why.HANDED_OVER, (received.source,)), received)
+
+    def abort_failover(self, _: object, now: float) -> list[Effect]:
+        """Stay master. No transition is reported, because none was reported when the planned failover began."""
+        self.state = State.MASTER
+        self._timers.clear()
+        self._start_master_timers(now)
+        if self._suspended_garp_at is not None:
+            self._timers.set(Symbol.GARP_TIMER, max(self._suspended_garp_at, now + self.instance.advert_interval_s))
+        text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
+        return [*self._send_advert(self.priority), Incident(text, kind=IncidentKind.CONTINUED), HeartbeatStatusChanged()]
+
+    def suppress_preemption(self, _: object, now: float) -> list[Effect]:
+        self.preemption.suppressed = True
+        return []
+
+    def allow_preemption(self, _: object, now: float) -> list[Effect]:
+        self.preemption.suppressed = False
+        if self.preemption.waiting is PreemptionWait.HANDED_OVER:  # the next advert would correct it, but there may be none
+            self.preemption.waiting = None
+        return []
+
+    # -- shared ------------------------------------------------------------------------------------------------
+
+    def _wait_for_new_master(self, state: State, now: float) -> None:
+        """Enter LEAVING or HANDING_OVER, which keep the VIPs until the new master advertises or the leave timer fires."""
+        version, interval_s = self.instance.version, self.instance.advert_interval_s
+        # An advert that arrives within the shortest skew time was sent before our priority 0 was received.
+        self._earliest_takeover_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
+        self._suspended_garp_at = self._timers.get(Symbol.GARP_TIMER)
+        self._timers.clear()
+        # A stop must finish quickly. A planned failover waits for the slowest backup, or it would fail needlessly.
+        slowest_s = timers.skew_s(version, PRIORITY_STOP, interval_s) + ROUND_TRIP_S
+        wait_s = min(interval_s, MAX_LEAVING_S) if state is State.LEAVING else slowest_s
+        self._timers.set(Symbol.LEAVE_TIMER, now + wait_s)
+        self.state = state
+
+    def _log_throttled(self, topic: str, text: str, now: float) -> list[Effect]:
+        line = self._throttle.line(topic, f"({self.instance.name}) {text}", now)
+        return [Log(line)] if line else []
+
+    def _report_conflict(self, reason: str, now: float) -> list[Effect]:
+        line = self._throttle.line("contest", reason, now, CONFLICT_ALERT_INTERVAL_S)
+        return [VipConflict(line)] if line else []
+
+    def _resign(self) -> list[Effect]:
+        self.counters.released_master += 1
+        return self._send_advert(PRIORITY_STOP)
+
+    def _send_advert(self, priority: int) -> list[Effect]:
+        self.counters.adverts_sent += 1
+        if priority == PRIORITY_STOP:
+            self.counters.priority_zero_sent += 1
+        return [SendAdvert(priority)]
+
+    def _enter(self, state: State, now: float, reason: Reason, *, before: State | None = None, remark: str = "") -> list[Effect]:
+        """Change the state and cancel all timers. ``before`` overrides the reported previous state: LEAVING shows as MASTER."""
+        before = self.state if before is None else before
+        self.state, self.since, self.reason = state, now, reason
+        self._forget_master(now)
+        self._timers.clear()
+        effects: list[Effect] = []
+        if state is not State.INIT:
+            effects.append(Log(f"({self.instance.name}) Entering {state} STATE{remark}"))
+        return [*effects, Transition(before, state, reason)]
+
+    def _forget_master(self, now: float) -> None:
+        self._silent_since = now
+        self.preemption.reset()
+        self._resigned_master = self._unreported_claim = ""
+        self._early_reason = self._preempt_reason = None
+        self._group_request_pending = self.defers = False
+        self.master_address, self.master_priority, self.master_mac = "", 0, ""
+        self.master_interval_s = self.instance.advert_interval_s
+
+    def _fault_reason(self) -> Reason:
+        return join_reasons(fault.reason for fault in self.faults)

@@ -1,0 +1,67 @@
+"""Collects the host facts that a configuration can refer to: host name, environment variables, routing table names."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Final
+
+from relevo.config import HostEnvironment
+from relevo.non_utf8 import decode_lossless
+
+_TABLE_NAMES: Final = ("/usr/share/iproute2/rt_tables", "/usr/lib/iproute2/rt_tables", "/etc/iproute2/rt_tables")
+"""iproute2's routing table name files; later ones override earlier ones. Each may have a ``.d`` drop-in directory."""
+MAX_TABLE_NAMES_BYTES: Final = 1 << 16
+
+
+def collect_host_facts(file: str, config_id: str | None = None) -> HostEnvironment:
+    """Return the host facts for the configuration in ``file``. ``config_id``, used by ``@id``, defaults to the host name."""
+
+    def make_randint(seed: int | None) -> Callable[[int, int], int]:
+        import random
+
+        return random.Random(seed).randint  # noqa: S311 - for ${_RANDOM}, not for secrets
+
+    return HostEnvironment(
+        config_id=os.uname().nodename.partition(".")[0] if config_id is None else config_id,
+        directory=os.path.dirname(os.path.abspath(file)),
+        variables={os.fsdecode(name): decode_lossless(value) for name, value in os.environb.items()},
+        tables=routing_tables(),
+        random=make_randint,
+    )
+
+
+def routing_tables() -> dict[str, int]:
+    """Return the IDs of the routing tables that are named on this host."""
+    tables: dict[str, int] = {}
+    for path in _TABLE_NAMES:
+        try:
+            drop_ins = sorted(f"{path}.d/{name}" for name in os.listdir(f"{path}.d") if name.endswith(".conf"))
+        except OSError:
+            drop_ins = []
+        for file in (path, *drop_ins):
+            tables |= _read_table_names(file)
+    return tables
+
+
+def _read_table_names(file: str) -> dict[str, int]:
+    """Parse lines such as ``254 main``. Missing files and invalid lines are ignored."""
+    try:
+        with open(file, "rb") as opened:
+            lines = opened.read(MAX_TABLE_NAMES_BYTES).decode("utf-8", "replace").splitlines()
+    except OSError:
+        return {}
+    tables = {}
+    for line in lines:
+        words = line.partition("#")[0].split()
+        if len(words) == 2 and (number := _table_number(words[0])) is not None:
+            tables[words[1]] = number
+    return tables
+
+
+def _table_number(text: str) -> int | None:
+    try:
+        number = int(text, 0) if text.isascii() and text.isalnum() else -1
+    except ValueError:
+        return None
+    return number if 0 <= number < 2**32 else None

@@ -1,0 +1,110 @@
+"""Removes everything from a configuration that has effects outside the lab, so that test failures raise no real alarms.
+
+A network namespace confines packets but not scripts: a script could restart a service on the local host, or pass an email to
+its ``sendmail``. The lab therefore never runs a program named in a file, on any backend. ``adapt_config`` then points the
+remaining settings at the lab's own hosts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import IPv6Address
+from typing import Final
+
+import msgspec
+
+from relevo.config.text.diagnostics import Diagnostics
+from relevo.config.text.parse_tree import Statement, parse
+from relevo.config.tools.text_edits import Edits
+from relevo.errors import LabError
+
+_NOTIFY: Final = "notify notify_master notify_backup notify_fault notify_stop"
+EXTERNAL_KEYWORDS: Final = {
+    "": "web net_namespace",
+    "global_defs": (
+        "webhook smtp_security smtp_user smtp_password startup_script shutdown_script fence_script "
+        "witness no_quorum_policy without_proof "
+        "notify_fifo notify_fifo_script vrrp_notify_fifo vrrp_notify_fifo_script lvs_notify_fifo lvs_notify_fifo_script "
+        "reload_time_file reload_file state_dump_file stats_dump_file json_dump_file"
+    ),
+    "track_file": "init_file",
+    "vrrp_track_file": "init_file",
+    "vrrp_instance": f"{_NOTIFY} notify_master_rx_lower_pri notify_deleted",
+    "vrrp_sync_group": _NOTIFY,
+    "virtual_server": "discover quorum_up quorum_down",
+    "real_server": "notify_up notify_down",
+    "bgp": "notify",
+}
+"""Keywords, by block, that contact other systems, run programs, or write files that a real daemon on this host may use."""
+NAMESPACE_ONLY_KEYWORDS: Final = {
+    "": "static_ipaddress static_routes static_rules",
+    "global_defs": "lvs_flush lvs_flush_on_stop lvs_flush_onstop lvs_timeouts lvs_sysctls vrrp_strict directors",
+    "vrrp_instance": "virtual_routes virtual_rules use_vmac use_vmac_addr use_ipvlan vrf no_accept strict_mode",
+}
+"""Keywords, by block, that need a namespace: they change routes, interfaces, the firewall or IPVS, or name local addresses."""
+
+
+class SanitisedConfig(msgspec.Struct, frozen=True):
+    """The configuration text that the lab runs, and the keywords that were removed from it."""
+
+    text: str
+    removed: frozenset[str]
+
+
+def sanitise(text: str, *, has_namespace: bool) -> SanitisedConfig:
+    """Sanitise a text that has no includes. ``has_namespace`` is true if the director has its own network namespace."""
+    tree = parse(text, "", lambda pattern, including: [], Diagnostics())
+    sanitiser = _Sanitiser(Edits(tree.sources[""]), has_namespace)
+    for statement in tree.statements:
+        sanitiser.visit(statement, "", tcp=False)
+    return SanitisedConfig(sanitiser.edits.apply(), frozenset(sanitiser.removed))
+
+
+class _Sanitiser:
+    def __init__(self, edits: Edits, has_namespace: bool) -> None:
+        self.edits = edits
+        self.removed: set[str] = set()
+        self._has_namespace = has_namespace
+        self._tables: tuple[Mapping[str, str], ...] = (
+            (EXTERNAL_KEYWORDS,) if has_namespace else (EXTERNAL_KEYWORDS, NAMESPACE_ONLY_KEYWORDS)
+        )
+
+    def visit(self, statement: Statement, block: str, *, tcp: bool) -> None:
+        if self._has_external_effect(statement, block):
+            self.edits.remove(statement)
+            self.removed.add(statement.keyword)
+        elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
+            self._replace_misc_check(statement, tcp=tcp)
+        else:
+            if not self._has_namespace and statement.keyword != "smtp_server":  # smtp_server is always redirected to an inbox
+                _reject_ipv6(statement)
+            tcp = tcp or any(
+                inner.keyword == "protocol" and "TCP" in map(str.upper, inner.args) for inner in statement.block or ()
+            )
+            for inner in statement.block or ():
+                self.visit(inner, statement.keyword, tcp=tcp)
+
+    def _has_external_effect(self, statement: Statement, block: str) -> bool:
+        if (block, statement.keyword) == ("", "bgp"):  # the lab provides a router and its own BIRD only for announcements
+            return not any(inner.keyword in ("announce", "group") for inner in statement.block or ())
+        return any(statement.keyword in table.get(block, "").split() for table in self._tables)
+
+    def _replace_misc_check(self, check: Statement, *, tcp: bool) -> None:
+        """Replace a script check by a TCP or UDP check with the same timing, as the drill needs a check that detects failures."""
+        self.removed.add("misc_path")
+        self.edits.replace_word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
+        for inner in check.block or ():
+            if inner.keyword in ("misc_path", "misc_timeout", "misc_dynamic", "user"):
+                self.edits.remove(inner)
+
+
+def _reject_ipv6(statement: Statement) -> None:
+    """Reject an IPv6 address: the loopback backend cannot remap it, so packets would reach the real host."""
+    for word in (statement.keyword, *statement.args):
+        try:
+            address = IPv6Address(word.partition("/")[0])
+        except ValueError:
+            continue
+        if not (address.is_loopback or address.is_unspecified or address.is_multicast):
+            message = f"cannot use {address} on the loopback backend: only IPv4 is remapped, so packets would reach the real host"
+            raise LabError(message, hint="remove the line with this address")

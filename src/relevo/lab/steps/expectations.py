@@ -1,0 +1,152 @@
+"""Derives from the configuration files what the drill can test, where it is in the lab, and the time limits.
+
+Services and servers come from the model and have their configured addresses. A backend may remap addresses and ports, so an
+endpoint must go through ``Expectations.lab_endpoint`` before it is compared with a snapshot or passed to the client.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relevo.fsm.vrrp.timers import master_down_s
+from relevo.lab.cluster import Cluster
+from relevo.lab.topology import Host, Service, is_fwmark_service, service_kind
+from relevo.model import Check, Endpoint, Forwarding, Protocol, RealServer, VirtualServer, VrrpInstance
+
+SLACK_S: Final = 3.0
+"""Added to every time limit, to allow for a busy host."""
+LABELS: Final = {"http": "web", "smtp": "mail"}
+"""Labels for services in step names, by application protocol."""
+
+
+class Expectations:
+    """Expectations derived from the directors' configurations, which all have the same services. No daemon is queried."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._topology = cluster.topology
+        self._speed_up = cluster.speed_up
+        self.directors = cluster.topology.directors
+        self.services = cluster.topology.model.virtual_servers
+        self.preferred_master = max(self.directors, key=_highest_priority)
+        self._changes = cluster.backend.changes(cluster.topology, self.directors[0])
+
+    # -- tested instances and services -------------------------------------------------------------------------
+
+    def instances(self, director: Host | None = None) -> list[VrrpInstance]:
+        """Return the instances that the drill fails over, as configured on ``director`` (default: the first one)."""
+        untested = {instance.name for instance in self.untested_instances()}
+        return [instance for instance in (director or self.directors[0]).model.vrrp_instances if instance.name not in untested]
+
+    def untested_instances(self) -> list[VrrpInstance]:
+        """Return the instances in which another director outranks the preferred master, as in an active-active pair."""
+        own = {instance.name: instance.priority for instance in self.preferred_master.model.vrrp_instances}
+        declared = (instance for director in self.directors for instance in director.model.vrrp_instances)
+        return [instance for instance in declared if instance.name in own and instance.priority > own[instance.name]]
+
+    def tested_services(self) -> list[VirtualServer]:
+        """Return the services that the client can test: TCP, with a configured real server, and supported by the lab."""
+        supported = (service for service in self.services if not self.unsupported_reason(service))
+        return [service for service in supported if service.protocol is Protocol.TCP and service.real_servers]
+
+    def unsupported_services(self) -> list[VirtualServer]:
+        """Return the services that the lab does not support. They stay configured on the directors, but no step tests them."""
+        return [service for service in self.services if self.unsupported_reason(service)]
+
+    def unsupported_reason(self, service: VirtualServer) -> str:
+        """Return why the lab does not support a service, or an empty string if it does."""
+        if is_fwmark_service(service):
+            return "the lab does not set firewall marks"
+        if not all(server.endpoint.port for server in service.real_servers):  # in a group, it inherits the port of each member
+            return "a real server has no port"
+        if any(check.name == "SSL_GET" for check in checks_of(service)):
+            return "the lab's servers do not support TLS for SSL_GET"
+        is_tunnelled = any(server.forwarding is Forwarding.TUN for server in service.real_servers)
+        if is_tunnelled and not self._changes.proxied:  # a proxied file has NAT in place of TUN
+            return "the lab's servers have no tunnel interface for TUN"
+        return ""
+
+    def probed_service(self) -> VirtualServer | None:
+        """Return the service that is used to measure a failover: the first whose VIP moves."""
+        untested = {virtual.address for instance in self.untested_instances() for virtual in instance.all_addresses}
+        return next((service for service in self.tested_services() if service.endpoint.address not in untested), None)
+
+    def label(self, service: VirtualServer) -> str:
+        """Return a service's label in step names: ``web``, or ``web 192.0.2.80:443`` if there are several of its kind."""
+        kinds = [service_kind(tested.endpoint.port, tested.protocol) for tested in self.tested_services()]
+        kind = service_kind(service.endpoint.port, service.protocol)
+        return LABELS[kind] if kinds.count(kind) == 1 else f"{LABELS[kind]} {service.endpoint}"
+
+    # -- addresses and hosts in the lab ------------------------------------------------------------------------
+
+    def lab_endpoint(self, endpoint: Endpoint) -> Endpoint:
+        """Return the address and port that a configured endpoint has on the backend."""
+        return Endpoint(self._changes.address(endpoint.address), self._changes.port(endpoint.port))
+
+    def endpoint_in_logs(self, endpoint: Endpoint, service: VirtualServer) -> str:
+        """Return an endpoint of a service as it appears in the directors' logs and emails."""
+        return self.lab_endpoint(endpoint).formatted(service.protocol)
+
+    def name_in_logs(self, service: VirtualServer) -> str:
+        """Return the name of a service as it appears in the directors' logs and emails."""
+        return service.name if service.group or service.mark else self.endpoint_in_logs(service.endpoint, service)
+
+    def host_of(self, server: Endpoint) -> Host:
+        """Return the host of a real or sorry server."""
+        return self._topology.server_at(self.lab_endpoint(server).address)
+
+    def lab_service_of(self, server: Endpoint) -> Service:
+        """Return the lab service that listens on the TCP port of a real or sorry server."""
+        port = self.lab_endpoint(server).port
+        return next(
+            lab_service for lab_service in self.host_of(server).services if lab_service.port == port and lab_service.kind != "udp"
+        )
+
+    def host_names(self, service: VirtualServer) -> list[str]:
+        """Return the host name of each real server. A host that serves two ports is listed twice."""
+        return [self.host_of(server.endpoint).name for server in service.real_servers]
+
+    # -- time limits -------------------------------------------------------------------------------------------
+
+    def warmup_s(self) -> float:
+        """Longest time until the first check of a server begins."""
+        warmups_s = (check.timing.warmup_s for service in self.services for check in checks_of(service))
+        return max(warmups_s, default=0.0) / self._speed_up
+
+    def removal_bound_s(self, service: VirtualServer) -> float:
+        """Longest time that the health checks may take to detect a dead server."""
+        longest_s = 0.0
+        for check in checks_of(service):
+            # Worst case: the server fails just after a check, and every attempt of the next check times out.
+            retries_s = check.timing.retry * (check.timing.delay_before_retry_s + check.limit_s)
+            longest_s = max(longest_s, check.timing.delay_loop_s / self._speed_up + check.limit_s + retries_s)
+        return longest_s + SLACK_S
+
+    def takeover_bound_s(self) -> float:
+        """Longest time that a backup may take to detect a dead master: the master-down interval of RFC 9568 §6.1."""
+        downs_s = (
+            master_down_s(instance.version, instance.priority, instance.advert_interval_s, instance.down_timer_adverts)
+            for instance in self.instances()
+        )
+        return max(downs_s, default=0.0) + SLACK_S
+
+    def shutdown_bound_s(self) -> float:
+        """Longest time that a takeover may last when the master announced its shutdown with priority 0."""
+        return max(instance.advert_interval_s for instance in self.instances()) + SLACK_S
+
+    def preemption_bound_s(self) -> float:
+        """Longest time that a director may take to replace a master of lower priority."""
+        delays_s = (instance.preempt_delay_s for director in self.directors for instance in director.model.vrrp_instances)
+        return max(delays_s) + self.takeover_bound_s()
+
+
+def checks_of(service: VirtualServer) -> list[Check]:
+    return [check for server in service.real_servers for check in server.checks]
+
+
+def heaviest_server(service: VirtualServer) -> RealServer:
+    """Return the first server with the highest weight, which receives requests under every scheduler."""
+    return max(service.real_servers, key=lambda server: server.weight)
+
+
+def _highest_priority(director: Host) -> int:
+    return max((instance.priority for instance in director.model.vrrp_instances), default=0)

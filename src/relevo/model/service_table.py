@@ -1,0 +1,430 @@
+"""The table of virtual services in a data plane: entries, operations on them, and their observed state.
+
+The vocabulary is that of IPVS. ``fsm.pool`` computes desired entries, ``planes`` store them, ``observe`` reports them.
+
+    Desired         a service and its servers, according to the configuration and health checks
+    Operation       one step from the data plane's current table towards the desired one
+    ServiceState    a service as reported by the data plane, with counters
+    Connection      one connection; ``ConnectionFilter`` selects connections, and ``Trace`` predicts the path of a new one
+    SyncTask        the connection sync that a data plane must perform; ``SyncState`` is its status
+
+The API returns many of these types, and their field docstrings are published in its OpenAPI document (``web.docstrings``).
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterator
+from ipaddress import ip_address, ip_network
+
+import msgspec
+
+from relevo.model.configuration import PlaneTimeouts
+from relevo.model.endpoint import Endpoint, Protocol
+from relevo.model.services import Forwarding, ServiceKey, Shield, Tunnel
+
+
+def flag_names(scheduler: str) -> tuple[str, ...]:
+    """Return the names of a scheduler's three flags in bit order. ipvsadm has specific names for two flags of sh and mh."""
+    if scheduler in ("sh", "mh"):
+        return f"{scheduler}-fallback", f"{scheduler}-port", "flag-3"
+    return "flag-1", "flag-2", "flag-3"
+
+
+class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The settings of a virtual service in the data plane."""
+
+    key: ServiceKey
+    """Protocol, address and port, or firewall mark, that identify the service."""
+    scheduler: str = "wlc"
+    """Scheduling algorithm."""
+    scheduler_flags: tuple[str, ...] = ()
+    """Flags of the scheduler."""
+    one_packet: bool = False
+    """Whether each datagram is scheduled separately, without creating a connection entry."""
+    refuses_by_reset: bool = False
+    """Whether a client receives a TCP reset instead of an ICMP error when no server is available."""
+    persistence_timeout_s: int = 0
+    """Seconds for which a client stays bound to its server; 0 disables persistence."""
+    persistence_granularity: int = 32
+    """Prefix length by which clients are grouped for persistence."""
+    shield: Shield = Shield()
+    """SYN flood protection and per-source limits."""
+
+
+class ServerEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """The settings of a real server in the data plane."""
+
+    endpoint: Endpoint
+    """Address and port of the server."""
+    weight: int = 1
+    """Scheduling weight; a server with weight 0 receives no new connections."""
+    forwarding: Forwarding = Forwarding.NAT
+    """Forwarding method."""
+    tunnel: Tunnel = Tunnel()
+    """Tunnel settings for the ``TUN`` method."""
+    local_addresses: tuple[str, ...] = ()
+    """Source addresses that replace the client's address with the ``FULLNAT`` method."""
+    upper_threshold: int = 0
+    """Connection count at which the server stops receiving new connections; 0 means no limit."""
+    lower_threshold: int = 0
+    """Connection count below which the server receives new connections again; 0 means 75% of ``upper_threshold``."""
+    proxy_protocol: int = 0
+    """Version of the PROXY protocol header sent at the start of each connection; 0 for none."""
+
+
+class Desired(msgspec.Struct, frozen=True):
+    """A service and its servers, in the order in which they were added."""
+
+    service: ServiceEntry
+    servers: tuple[ServerEntry, ...] = ()
+
+
+# -- data plane operations -------------------------------------------------------------------------------------------
+
+
+class AddService(msgspec.Struct, frozen=True, tag="AddService"):
+    """Create a service without servers."""
+
+    service: ServiceEntry
+
+
+class EditService(msgspec.Struct, frozen=True, tag="EditService"):
+    """Change the settings of a service; its connections are kept."""
+
+    service: ServiceEntry
+
+
+class DeleteService(msgspec.Struct, frozen=True, tag="DeleteService"):
+    """Remove a service with its servers."""
+
+    key: ServiceKey
+
+
+class AddServer(msgspec.Struct, frozen=True, tag="AddServer"):
+    """Add a server at the head of a service's list, as IPVS does."""
+
+    key: ServiceKey
+    server: ServerEntry
+
+
+class EditServer(msgspec.Struct, frozen=True, tag="EditServer"):
+    """Change a server in place."""
+
+    key: ServiceKey
+    server: ServerEntry
+
+
+class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
+    """Remove a server. The data plane resets its connections if it can; otherwise they hang until they time out."""
+
+    key: ServiceKey
+    endpoint: Endpoint
+
+
+Operation = AddService | EditService | DeleteService | AddServer | EditServer | DeleteServer
+
+RetainedServers = frozenset[tuple[ServiceKey, Endpoint]]
+"""Removed servers whose connections are retained because they may return soon (``node.balancer.connection_retention``)."""
+
+
+# -- observation ------------------------------------------------------------------------------------------------------
+
+
+class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """Traffic counters since the entry was created; *in* is towards the server. The proxy data plane does not count packets."""
+
+    connections: int = 0
+    """Total number of connections."""
+    packets_in: int = 0
+    """Packets to the server."""
+    packets_out: int = 0
+    """Packets from the server."""
+    bytes_in: int = 0
+    """Bytes to the server."""
+    bytes_out: int = 0
+    """Bytes from the server."""
+
+
+class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A real server as reported by the data plane."""
+
+    server: ServerEntry
+    """Settings of the server."""
+    active: int = 0
+    """Open connections."""
+    inactive: int = 0
+    """Connections that are being opened or closed."""
+    persistent: int = 0
+    """Number of clients bound to the server by persistence."""
+    overloaded: bool = False
+    """Whether the server has exceeded its upper connection threshold."""
+    traffic: Traffic = Traffic()
+    """Traffic counters of the server."""
+
+
+class Offender(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A source that exceeds its connection limits."""
+
+    source: str
+    """Address or prefix of the source."""
+    refused: int
+    """Number of connections from the source that were rejected."""
+
+
+class ShieldState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """State of a virtual server's SYN flood protection and per-source limits (``syn_challenge``, ``src_conn_rate``,
+    ``src_conn_cur``).
+    """
+
+    up: bool
+    """Whether the SYN challenge is active."""
+    above: int | None
+    """SYNs per second from unverified clients at which the challenge activates; 0 means always, ``None`` never."""
+    since_at: float | None = None
+    """When the SYN challenge became active; ``None`` if it is inactive."""
+    strangers_per_s: int = 0
+    """Number of SYNs from unverified clients in the last second."""
+    asked: int = 0
+    """Number of SYN challenges sent."""
+    proven: int = 0
+    """Number of SYN challenges that clients passed."""
+    refused: int = 0
+    """Number of connections rejected because their source exceeded its limits."""
+    refused_at: float | None = None
+    """When a connection was last rejected by a per-source limit."""
+    offenders: tuple[Offender, ...] = ()
+    """Sources with the most rejected connections; listed only while connections are being rejected."""
+
+
+class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A virtual service as reported by the data plane."""
+
+    service: ServiceEntry
+    """Settings of the service."""
+    servers: tuple[ServerState, ...] = ()
+    """Real servers of the service."""
+    traffic: Traffic = Traffic()
+    """Traffic counters of the service."""
+    refused: dict[str, int] = {}  # msgspec copies this default for each instance
+    """Number of connections that were not sent to any server, by reason."""
+    listening: str = ""
+    """Why the service cannot accept connections; empty if it can."""
+    shield: ShieldState | None = None
+    """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
+
+    @property
+    def cannot_listen(self) -> bool:
+        """Whether listening has failed. A service without servers must not listen, so that the kernel refuses its clients."""
+        return bool(self.listening and self.servers)
+
+
+class PlaneSettings(msgspec.Struct, frozen=True):
+    """Settings of a data plane. ``table_size`` is the number of buckets in the connection table; 0 if it has none."""
+
+    table_size: int = 0
+    timeouts: PlaneTimeouts = PlaneTimeouts()
+
+
+class Connection(msgspec.Struct, frozen=True, kw_only=True):
+    """One connection, or a persistence template."""
+
+    protocol: Protocol
+    """Transport protocol."""
+    client: Endpoint
+    """Address and port of the client; the port is 0 for a persistence template."""
+    virtual: Endpoint
+    """Virtual address and port that the client connected to."""
+    server: Endpoint
+    """Address and port of the real server."""
+    mark: int = 0
+    """Firewall mark of a persistence template's service; otherwise 0."""
+    state: str
+    """Connection state, such as ``ESTABLISHED``."""
+    expires_s: float | None = None
+    """Seconds until the entry expires; ``None`` if it does not expire."""
+    template: bool = False
+    """Whether the entry is a persistence template, which binds a client to a server."""
+
+
+class Flow(msgspec.Struct, frozen=True):
+    """The first packet of a connection: from ``client`` to ``virtual``, with firewall mark ``mark`` (0: none)."""
+
+    client: Endpoint
+    virtual: Endpoint
+    protocol: Protocol = Protocol.TCP
+    mark: int = 0
+
+    def validated(self) -> Flow:
+        """Return the flow with its addresses in canonical form. Raise ``ValueError`` if it is invalid."""
+        client, virtual = ip_address(self.client.address), ip_address(self.virtual.address)
+        if client.version != virtual.version:
+            raise ValueError("the client and service addresses must have the same IP version")
+        if "%" in f"{client}{virtual}":
+            raise ValueError("the address must not have an interface suffix (%zone)")
+        if not self.virtual.port and not self.mark:
+            raise ValueError("the service address must include a port")
+        ends = Endpoint(str(client), self.client.port), Endpoint(str(virtual), self.virtual.port)
+        return Flow(*ends, self.protocol, self.mark)
+
+
+class TraceDecision(enum.StrEnum):
+    """What determines the destination of a connection's first packet."""
+
+    CONNECTION = "connection"
+    """The connection already exists."""
+    TEMPLATE = "template"
+    """The client has a persistence template."""
+    SCHEDULER = "scheduler"
+    NO_SERVICE = "no_service"
+    """No virtual server has this address and port."""
+    NO_SERVER = "no_server"
+    """Every server has weight 0 or is overloaded."""
+    ELSEWHERE = "elsewhere"
+    """The VIP is on another node."""
+    DENIED = "denied"
+    """The client is denied (``relevo access``)."""
+
+
+class Trace(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a connection would be sent now. Tracing opens no connection and does not advance the scheduler."""
+
+    by: TraceDecision
+    """What determines the destination."""
+    service: ServiceKey | None = None
+    """Matching virtual server; ``None`` if there is none."""
+    server: Endpoint | None = None
+    """Selected real server; ``None`` if there is none, or if it is one of ``candidates``."""
+    expires_s: float | None = None
+    """Seconds until the connection or template expires."""
+    candidates: tuple[Endpoint, ...] = ()
+    """Servers that the scheduler may select, if the data plane cannot read the scheduler's state."""
+
+
+class SyncRole(enum.StrEnum):
+    """Role of a node in connection sync: a master sends, a backup receives."""
+
+    MASTER = "master"
+    BACKUP = "backup"
+
+
+class SyncPeer(msgspec.Struct, frozen=True, kw_only=True):
+    """A connection sync peer that uses the same key."""
+
+    address: str
+    """IP address of the peer."""
+    state: str
+    """Synchronisation state between the peer and this node."""
+    heard_at: float
+    """When the last message from the peer was received."""
+    missing_here: int
+    """Number of the peer's messages that this node has not received."""
+    missing_there: int
+    """Number of this node's messages that the peer has not received."""
+
+
+class SyncState(msgspec.Struct, frozen=True, kw_only=True):
+    """State of connection sync in a data plane. A field is ``None`` if the data plane cannot report it."""
+
+    roles: tuple[SyncRole, ...] = ()
+    """Whether this node sends, receives, or both."""
+    interface: str = ""
+    """Interface used for sync messages."""
+    sync_id: int = 0
+    """ID of the sync group (``syncid``)."""
+    group: str = ""
+    """Multicast address; empty if unicast peers are configured."""
+    peers: tuple[str, ...] = ()
+    """Addresses of the unicast peers, if configured."""
+    port: int = 0
+    """UDP port for sync messages."""
+    local: int | None = None
+    """Number of connections that were created on this node."""
+    received: int | None = None
+    """Number of connections that were received from other nodes."""
+    waiting: int = 0
+    """Number of connections whose real server is not in the table."""
+    entries_sent: int | None = None
+    """Total connection entries sent."""
+    entries_received: int | None = None
+    """Total connection entries received."""
+    last_sent_at: float | None = None
+    """When a sync message was last sent."""
+    last_received_at: float | None = None
+    """When a sync message was last received."""
+    refused: dict[str, int] = {}
+    """Number of discarded entries, by reason."""
+    in_sync: bool | None = None
+    """Whether this node has all of the master's connections; available only with a sync key."""
+    directors: tuple[SyncPeer, ...] = ()
+    """Connection sync peers; available only with a sync key."""
+    problem: str = ""
+    """Why connection sync is failing; empty if it works."""
+
+
+class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
+    """The connection sync that a data plane must perform: with ``peers`` if there are any, otherwise with the multicast
+    ``group``.
+
+    A ``max_length`` of 0 fits an Ethernet frame. A backup listens on ``ports`` consecutive ports starting at ``port``, one for
+    each sync thread of a kernel master. With a ``key_file``, messages are authenticated, and unauthenticated ones are rejected.
+    """
+
+    roles: frozenset[SyncRole]
+    interface: str
+    sync_id: int
+    max_length: int = 0
+    group: str = "224.0.0.81"
+    port: int = 8848
+    ttl: int = 1
+    ports: int = 1
+    peers: tuple[str, ...] = ()
+    key_file: str = ""
+
+
+class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
+    """Selects the connections that match every given field.
+
+    Addresses are literals or networks (``10.0.0.0/8``), port 0 is any port. ``templates`` False excludes persistence templates,
+    True selects only them.
+    """
+
+    protocol: Protocol | None = None
+    client: str = ""
+    client_port: int = 0
+    virtual: str = ""
+    virtual_port: int = 0
+    server: str = ""
+    server_port: int = 0
+    state: str = ""
+    templates: bool | None = None
+
+    def predicate(self) -> Callable[[Connection], bool]:
+        """Return the predicate for this filter. Raise ``ValueError`` if an address is invalid.
+
+        Only the fields that are set are tested, because there may be a million connections.
+        """
+        conditions: list[Callable[[Connection], bool]] = []
+        if self.protocol is not None:  # the protocol of a firewall mark template is meaningless
+            conditions.append(lambda connection: connection.protocol is self.protocol and not connection.mark)
+        if self.state:
+            conditions.append(lambda connection: connection.state == self.state)
+        if self.templates is not None:
+            conditions.append(lambda connection: connection.template is self.templates)
+        for end in ("client", "virtual", "server"):
+            conditions += _conditions(end, getattr(self, end), getattr(self, f"{end}_port"))
+        return lambda connection: all(condition(connection) for condition in conditions)
+
+
+def _conditions(end: str, address: str, port: int) -> Iterator[Callable[[Connection], bool]]:
+    """Yield the conditions for one end of a connection."""
+    if port:
+        yield lambda connection: getattr(connection, end).port == port
+    if not address:
+        return
+    network = ip_network(address, strict=False)
+    if network.num_addresses > 1:
+        yield lambda connection: ip_address(getattr(connection, end).address) in network
+        return
+    canonical = str(network.network_address)  # comparing canonical strings is much faster than parsing
+    yield lambda connection: getattr(connection, end).address == canonical

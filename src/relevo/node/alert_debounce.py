@@ -1,0 +1,49 @@
+"""Debounces alerts: a raised problem is alerted immediately, a cleared one only after it has stayed clear for a while.
+
+     0 s   raised    alert: WARNING
+     5 s   cleared
+    20 s   raised    no alert: the last one applies again
+    25 s   cleared
+    55 s             alert: OVER
+
+A flapping problem therefore causes one alert, and the last alert never reports an active problem as over.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relevo.fsm.base import earliest
+from relevo.model.active_problem import Condition
+from relevo.node.problem_registry import Change, Key
+
+ALL_CLEAR_S: Final = 30.0
+"""Seconds that a problem must stay clear before an alert reports that it is over."""
+
+
+class AlertDebouncer:
+    """Delays the alert for a cleared problem by ``ALL_CLEAR_S``."""
+
+    def __init__(self) -> None:
+        self._ended: dict[Key, tuple[Condition, float]] = {}  # with the time at which the alert is due
+
+    def process(self, changes: list[Change], now: float) -> list[Change]:
+        """Process the changes of the problem registry; return those to alert now."""
+        alerts = []
+        for change in changes:
+            condition = change.condition
+            key = condition.kind, condition.subject
+            if not change.raised:
+                self._ended[key] = condition, now + ALL_CLEAR_S
+                continue
+            alerted, _ = self._ended.pop(key, (None, None))
+            if alerted is None or alerted.level is not condition.level:
+                alerts.append(change)
+        for key, (condition, due) in list(self._ended.items()):
+            if due <= now:
+                del self._ended[key]
+                alerts.append(Change(condition, raised=False))
+        return alerts
+
+    def deadline(self) -> float | None:
+        return earliest(due for _, due in self._ended.values())

@@ -1,0 +1,116 @@
+"""Compares digests of this node's configuration and table with those of the other active nodes.
+
+When a node joins or leaves, routers move connections to another node, which must choose the same real servers. A node whose
+digest differs from the majority's therefore withdraws its BGP routes::
+
+    d1   d2   d3   d4       withdraws
+    A    A    A    B        d4
+    A    A    B    B        none: more than half of all nodes are needed, so a tie cannot make all withdraw
+    A    A    B    -        d3: a node that announces no route has no vote
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterable
+from copy import copy
+from typing import Any, Final
+
+import msgspec
+
+from relevo.model import Configuration
+from relevo.model.service_table import ServiceState
+from relevo.wire.hello import Hello
+
+CONFIG_GRACE_S: Final = 5.0
+"""Seconds for which a different configuration is tolerated, because nodes are reloaded one after the other."""
+TABLE_GRACE_S: Final = 30.0
+"""Seconds for which a different table is tolerated (longer with slow checks): nodes detect a failure at different times."""
+
+
+class ConsistencyCheck:
+    """This node's two digests, and whether a majority of the nodes has different ones."""
+
+    def __init__(self) -> None:
+        self.services = DigestVote("different virtual servers in their configuration", CONFIG_GRACE_S)
+        self.table = DigestVote("different real servers in their table", TABLE_GRACE_S)
+
+    def copy(self) -> ConsistencyCheck:
+        clone = copy(self)
+        clone.services, clone.table = copy(self.services), copy(self.table)
+        return clone
+
+    def configure(self, configuration: Configuration) -> None:
+        self.services.digest = declared_digest(configuration)
+        self.table.grace_s = max(TABLE_GRACE_S, max_detection_time_s(configuration) + CONFIG_GRACE_S)
+
+    def observe(self, table: Iterable[ServiceState]) -> None:
+        self.table.digest = table_digest(table)
+
+    def mismatch(self, hellos: Iterable[Hello], now: float) -> str:
+        """Return how this node differs from the majority, given the peers' last hellos; empty if it does not."""
+        voters = [hello for hello in hellos if hello.routes and hello.table]
+        # The configuration comes first: a different one also causes a different table, and the message should name the cause.
+        difference = self.services.evaluate([hello.services for hello in voters], now)
+        return difference or self.table.evaluate([hello.table for hello in voters], now)
+
+
+class DigestVote(msgspec.Struct):
+    """Compares one ``digest`` of this node with those of its peers."""
+
+    subject: str
+    """Describes the majority's state in the message."""
+    grace_s: float
+    digest: str = ""
+    outvoted_since: float | None = None
+
+    def evaluate(self, peer_digests: list[str], now: float) -> str:
+        """Return a message if a majority has had a different digest for ``grace_s``; otherwise an empty string."""
+        most_common, count = Counter(peer_digests).most_common(1)[0] if peer_digests else (self.digest, 0)
+        node_count = len(peer_digests) + 1
+        outvoted = bool(self.digest) and most_common != self.digest and 2 * count > node_count
+        if not outvoted:
+            self.outvoted_since = None
+            return ""
+        if self.outvoted_since is None:
+            self.outvoted_since = now
+        return f"{count} of {node_count} nodes have {self.subject}" if now - self.outvoted_since >= self.grace_s else ""
+
+
+def table_digest(table: Iterable[ServiceState]) -> str:
+    """Return a digest of a table. Two tables with the same digest send clients to the same servers.
+
+    The order of the servers and their exact weights are excluded: they change less than 1 % of a hash table.
+    """
+    rows = []
+    for state in table:
+        service, entries = state.service, (server.server for server in state.servers)
+        servers = sorted(f"{entry.endpoint} {entry.forwarding}" for entry in entries if entry.weight)
+        rows.append((str(service.key), service.scheduler, *sorted(service.scheduler_flags), *servers))
+    return _hash(rows)
+
+
+def declared_digest(configuration: Configuration) -> str:
+    """Return a digest of the configured virtual servers, as far as their settings affect clients.
+
+    Discovered servers are excluded, because each node discovers them at a different time.
+    """
+    rows = []
+    for service in configuration.virtual_servers:
+        settings = (service.name, service.scheduler, service.persistence_timeout_s, *sorted(service.scheduler_flags))
+        servers = [f"{real.endpoint} {real.weight} {real.forwarding}" for real in service.possible_servers if not real.source]
+        sources = service.discovery.sources if service.discovery is not None else ()
+        rows.append((*settings, *sorted(servers), *map(str, sources)))
+    return _hash(rows)
+
+
+def _hash(rows: Iterable[tuple[Any, ...]]) -> str:
+    """Nodes of different releases compare these digests: neither the rows nor this encoding may change."""
+    return hashlib.blake2b(msgspec.msgpack.encode(sorted(rows)), digest_size=4).hexdigest()
+
+
+def max_detection_time_s(configuration: Configuration) -> float:
+    """Return the longest time that any check needs to detect an unresponsive server."""
+    checks = (check for server in configuration.possible_servers() for check in server.checks)
+    return max((check.timing.detection_time_s(check.limit_s) for check in checks), default=0.0)

@@ -1,0 +1,136 @@
+"""Decides which servers keep their connections after failed checks have removed them from the table.
+
+Resetting a connection helps the client only if another server takes over and the failed server stays down. When the link to all
+servers is down, they fail one by one and recover one by one, and TCP survives that without help. A server's connections are
+therefore retained until it is clear that the server itself has failed::
+
+    the server                its check reports           its connections are reset
+    responds, but fails       refused, status, script     as soon as another server or a sorry server is available
+    does not respond          timeout, unreachable        when it fails again, and another server has passed in between
+
+A server that starts as down (``alpha``) may have connections from a previous daemon: they are retained until a check fails. The
+connections of a server that an administrator removes are never retained. The ``ebpf`` and ``proxy`` data planes reset the
+connections of every removed server unless they are retained; IPVS resets none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from relevo.fsm.check import Failure, Result
+from relevo.fsm.pool import PoolMachine
+from relevo.fsm.pool_entries import at_port
+from relevo.fsm.server_health import ServerHealth
+from relevo.model import Endpoint, Protocol, ServerMode
+from relevo.model.service_table import RetainedServers
+from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
+
+LINK_FAILURES: Final = frozenset((Failure.TIMEOUT, Failure.UNREACHABLE, Failure.LOCAL))
+"""The failures that a broken link can also cause. A failed script is excluded: it may mean that a database is no longer the
+primary, and clients must not keep writing to it for another round of checks.
+"""
+
+
+class FailedProbe(msgspec.Struct):
+    """The last failed probe of a server whose connections are retained."""
+
+    at: float
+    may_be_link: bool
+
+
+class Outage(msgspec.Struct):
+    """The servers of a pool whose connections are retained, and the latest probe results of its other servers."""
+
+    failed: dict[Endpoint, FailedProbe] = {}
+    passed_at: float = 0.0
+    """When a server that accepts connections last passed a probe."""
+    changed_at: float = 0.0
+    """When a server last went down or came up. The link state may have changed at that time."""
+
+
+class ConnectionRetention:
+    """The outages of all pools, by service name."""
+
+    def __init__(self) -> None:
+        self._outages: dict[str, Outage] = {}
+
+    def record_result(self, pool: PoolMachine, key: CheckKey, result: Result, now: float, *, was_up: bool) -> bool:
+        """Process a result after the pool has; return whether it ends the retention. ``was_up`` is the check's previous state."""
+        if result.passed and not self._outages:  # nearly every probe
+            return False
+        health, outage = pool.servers[key.server], self._outages.get(key.service)
+        has_just_failed = was_up and health.failing.keys() == {key.check}
+        if has_just_failed:
+            outage = self._outages.setdefault(key.service, Outage())
+            outage.failed[key.server] = FailedProbe(now, result.failure in LINK_FAILURES)
+        if outage is None:
+            return False
+        if result.passed is not was_up:
+            outage.changed_at = now
+        if result.passed:
+            if health.live_weight:
+                outage.passed_at = now
+            if health.passes:
+                self._forget(key.service, key.server)
+            return False
+        first_failing_check = next(iter(health.failing), None)  # of several failing checks, only this one counts rounds
+        last_failure = outage.failed.get(key.server)
+        if last_failure is None or key.check != first_failing_check:
+            return False
+        link_has_worked = outage.changed_at <= last_failure.at < outage.passed_at  # since this server's previous failure
+        if link_has_worked:
+            self._forget(key.service, key.server)
+            return True
+        last_failure.at, last_failure.may_be_link = now, result.failure in LINK_FAILURES
+        return False
+
+    def configure(self, pools: Mapping[str, PoolMachine]) -> None:
+        """Forget the servers that a reload has removed, and those whose failing checks it has removed."""
+        for name, outage in list(self._outages.items()):
+            servers = pools[name].servers if name in pools else {}
+            for endpoint in [endpoint for endpoint in outage.failed if endpoint not in servers or servers[endpoint].passes]:
+                self._forget(name, endpoint)
+
+    def _forget(self, service: str, server: Endpoint) -> None:
+        failed = self._outages[service].failed
+        failed.pop(server, None)
+        if not failed:
+            del self._outages[service]
+
+    def retained(self, pools: Mapping[str, PoolMachine], runners: Mapping[CheckKey, CheckRunner]) -> RetainedServers:
+        return frozenset(
+            (key, at_port(endpoint, key))
+            for name, pool in pools.items()
+            for endpoint in _retained_in_pool(pool, self._outages.get(name), runners)
+            for key in pool.service.keys
+            if key.protocol is Protocol.TCP  # datagrams can move to another server without loss
+        )
+
+
+def _retained_in_pool(pool: PoolMachine, outage: Outage | None, runners: Mapping[CheckKey, CheckRunner]) -> list[Endpoint]:
+    retained = [
+        endpoint for endpoint, health in pool.servers.items() if health.failing and _only_started_as_down(pool, endpoint, runners)
+    ]
+    if outage is not None:
+        has_alternative = pool.live_weight() or pool.uses_sorry
+        retained += [
+            endpoint for endpoint, last_failure in outage.failed.items() if last_failure.may_be_link or not has_alternative
+        ]
+    retained = [endpoint for endpoint in retained if not _is_in_maintenance(pool.servers[endpoint])]
+    # The sorry server also replaces servers that have not failed yet, or have recovered before the others.
+    if retained and pool.uses_sorry:
+        retained += [endpoint for endpoint, health in pool.servers.items() if health.up]
+    return retained
+
+
+def _only_started_as_down(pool: PoolMachine, server: Endpoint, runners: Mapping[CheckKey, CheckRunner]) -> bool:
+    """Whether none of the checks that keep a server down has had a result yet."""
+    failing = (runners.get(CheckKey(pool.service.name, server, check)) for check in pool.servers[server].failing)
+    return all(runner is not None and runner.machine.last is None for runner in failing)
+
+
+def _is_in_maintenance(health: ServerHealth) -> bool:
+    return health.override is not None and health.override.mode is ServerMode.MAINT

@@ -1,1 +1,0 @@
-"""The decisions about virtual routers: who is master, and what this node has on its interfaces."""

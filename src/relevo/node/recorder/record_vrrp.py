@@ -1,0 +1,154 @@
+"""The flight recorder of the VRRP engine, and the snapshot from which a replay continues.
+
+It records every input. Only the virtual servers of a configuration are omitted, because the engine does not use them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import get_args
+
+import msgspec
+from msgspec.structs import replace
+
+from relevo.fsm.heartbeat import PeerLiveness
+from relevo.model import Configuration, Tracked
+from relevo.node.recorder.recorder import Recorder
+from relevo.node.recorder.ring_buffer import Memory
+from relevo.node.vrrp import inputs as see
+from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged, PeerChanged, SessionChanged
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.inputs import AddressKey, Input, NetworkState, Observation
+from relevo.node.vrrp.tracker_values import declared_trackers
+from relevo.wire.bfd import SessionState
+
+Decision = InstanceChanged | GroupChanged | SessionChanged | PeerChanged
+
+
+class BfdSnapshot(msgspec.Struct, frozen=True):
+    """A BFD session in a snapshot. ``neighbour`` is the discriminator of the other end."""
+
+    name: str
+    discriminator: int
+    neighbour: int
+    up: bool
+
+
+class VrrpStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
+    """The snapshot at the start of a segment: the arguments of a ``VrrpEngine``.
+
+    For a running engine (``resumed``) they are those with which a worker would replace it after a crash. BFD also needs its
+    ``sessions``, because the recorded neighbour does not repeat its handshake. ``fails`` means that a system operation was
+    failing at that time: a replay would retry it at different times, so its decisions are not compared.
+    """
+
+    configuration: Configuration
+    world: NetworkState
+    masters: frozenset[str] = frozenset()
+    handed_over: frozenset[str] = frozenset()
+    placed: frozenset[AddressKey] = frozenset()
+    plane_ready: bool = True
+    synced: bool = False
+    observed: tuple[Observation, ...] = ()
+    hold_s: float = 0.0
+    resumed: bool = False
+    sessions: tuple[BfdSnapshot, ...] = ()
+    fails: bool = False
+    directors: tuple[PeerLiveness, ...] = ()
+
+    def create_engine(self, draw: Callable[[], float], utc: Callable[[], float]) -> VrrpEngine:
+        return VrrpEngine(
+            self.configuration,
+            self.world,
+            resume=self.masters,
+            handed_over=self.handed_over,
+            placed=self.placed,
+            plane_ready=self.plane_ready,
+            synced=self.synced,
+            sources={(source.kind, source.name): source.value for source in self.observed},
+            hold_s=self.hold_s,
+            draw=draw,
+            utc=utc,
+        )
+
+
+class VrrpRecorder(Recorder):
+    """Forwards calls to its ``engine`` and records them."""
+
+    DECISIONS = frozenset(get_args(Decision))
+
+    def __init__(
+        self,
+        start: VrrpStart,
+        memory: Memory,
+        *,
+        draw: Callable[[], float] = lambda: 0.5,
+        utc: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        super().__init__(memory, utc)
+        self._start: VrrpStart | None = start
+        self._links = start.world.links  # as last observed: the engine may apply a link change after a delay
+        self.engine = start.create_engine(self.recorded_source(draw), self.recorded_source(utc))
+
+    def start(self, now: float) -> list[Effect]:
+        self.begin(now)
+        self._start = None
+        return self._record_outcome(self.engine.start(now))
+
+    def receive(self, observed: Input, now: float) -> list[Effect]:
+        if isinstance(observed, see.Configure | see.NetworkObserved):
+            self._links = observed.world.links
+        if isinstance(observed, see.Configure):
+            configuration = _without_services(observed.configuration)
+            self._record_call((replace(observed, configuration=configuration),), now, configures=True)
+        else:
+            self._record_call((observed,), now)
+        return self._record_outcome(self.engine.receive(observed, now))
+
+    def receive_all(self, inputs: Sequence[Input], now: float) -> list[Effect]:
+        """Process inputs that arrived together: packets, or the results of effects."""
+        if not inputs:  # a replay would treat a call without inputs as a timer call
+            return []
+        self._record_call(inputs, now)
+        return self._record_outcome(self.engine.receive_all(inputs, now))
+
+    def expire(self, now: float) -> list[Effect]:
+        self._record_call((), now)
+        return self._record_outcome(self.engine.expire(now))
+
+    def snapshot_state(self, now: float) -> VrrpStart:
+        start = self._start
+        if start is None:
+            start = snapshot(self.engine, replace(self.engine.network, links=self._links), now)
+        return replace(start, configuration=_without_services(start.configuration))
+
+
+def _without_services(configuration: Configuration) -> Configuration:
+    """Return the configuration without virtual servers, which VRRP does not use and which may have ten thousand servers."""
+    return replace(configuration, virtual_servers=())
+
+
+def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart:
+    routers, context = engine.routers.values(), engine.context
+    value = context.tracker_values.lookup(context.network)
+    sources = sorted(declared_trackers(context.configuration))
+    return VrrpStart(
+        configuration=context.configuration,
+        world=network,
+        masters=frozenset(router.instance.name for router in routers if router.machine.has_addresses),
+        handed_over=frozenset(router.instance.name for router in routers if router.machine.preemption.suppressed),
+        placed=frozenset(context.addresses.placed),
+        plane_ready=all(router.machine.preemption.plane_ready for router in routers),
+        synced=any(router.machine.preemption.synced for router in routers),
+        observed=tuple(Observation(kind, value(Tracked(kind, name)), name) for kind, name in sources),
+        hold_s=max(0.0, engine.virtual_routers.hold_until - now),
+        resumed=True,
+        directors=tuple(engine.heartbeat_failover.peers.by_address.values()),
+        fails=any(
+            router.socket_backoff.fault or router.send_backoff.fault or router.address_failures.rejected for router in routers
+        ),
+        sessions=tuple(
+            BfdSnapshot(name, machine.discriminator, machine.remote_discriminator, machine.state is SessionState.UP)
+            for name, machine in engine.sessions.machines.items()
+        ),
+    )

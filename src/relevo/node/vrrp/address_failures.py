@@ -1,0 +1,99 @@
+"""Handles an address that the kernel rejects: the virtual router lets another node take over, or else serves without it.
+
+::
+
+    rejected ─▶ FAULT ── an advert from another master ──▶ FAULT: that node has the addresses
+                  │
+                  └──── no advert for longer than a backup waits ──▶ master without them, at the lowest priority
+
+If no other node takes over, such a master is better than none, because it has the other addresses. Every ten seconds a trial
+checks whether the kernel now accepts the rejected ones.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relevo.fsm.base import earliest
+from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.vrrp.timers import master_down_s
+from relevo.model import VrrpInstance
+from relevo.model.vrrp import PRIORITY_LAST_RESORT
+from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
+
+TRIAL_INTERVAL_S: Final = 10.0
+"""Seconds between trials of the rejected addresses."""
+
+
+class AddressFailures:
+    """The rejected addresses of one virtual router, and whether it may be master without them."""
+
+    def __init__(self) -> None:
+        self.rejected: dict[InterfaceAddress, str] = {}
+        self.in_trial = False
+        self._trial_at: float | None = None
+        self._tolerate_at: float | None = None  # without an advert by this time, no other node is master
+        self._tolerated = False  # whether it may be master without the rejected addresses
+
+    @property
+    def fault(self) -> Fault | None:
+        """The fault, while another node may be master."""
+        return Fault(FaultKind.ADDRESS, next(iter(self.rejected.values()))) if self.rejected and not self._tolerated else None
+
+    def priority(self, wanted: int) -> int:
+        """Return the priority to advertise."""
+        return min(wanted, PRIORITY_LAST_RESORT) if self.rejected and self._tolerated else wanted
+
+    def record_failure(self, address: InterfaceAddress, reason: str, instance: VrrpInstance, now: float) -> None:
+        self.rejected[address] = reason
+        self.in_trial, self._trial_at = False, now + TRIAL_INTERVAL_S
+        if not self._tolerated and self._tolerate_at is None:
+            self._wait(instance, now)
+
+    def record_other_master(self, instance: VrrpInstance, now: float) -> None:
+        if self.rejected:
+            self._tolerated = False
+            self._wait(instance, now)
+
+    def deadline(self) -> float | None:
+        return earliest((self._trial_at, self._tolerate_at))
+
+    def expire(self, now: float) -> bool:
+        """Start a trial, or allow MASTER state without the addresses, when due; return whether the latter has happened."""
+        if self._tolerate_at is not None and self._tolerate_at <= now:
+            self._tolerate_at, self._tolerated = None, True
+            return True
+        if self._trial_at is not None and self._trial_at <= now:
+            self._trial_at, self.in_trial = None, True
+        return False
+
+    def confirm(self) -> None:
+        """Clear the fault after a successful trial. After a failed one, ``record_failure`` has already cleared ``in_trial``."""
+        if self.in_trial:
+            self.reset()
+
+    def observe(self, network: NetworkState) -> None:
+        """Forget the rejected addresses that now exist, and those whose interface is gone."""
+        if not self.rejected:
+            return
+        present, links = {observed.set for observed in network.addresses}, {link.index for link in network.links.values()}
+        self.rejected = {
+            address: why for address, why in self.rejected.items() if address not in present and address.index in links
+        }
+        if not self.rejected:
+            self.reset()
+
+    def retry_now(self, now: float) -> None:
+        """Retry immediately, because the network has changed."""
+        if self._trial_at is not None:
+            self._trial_at = now
+
+    def reset(self) -> None:
+        self.rejected.clear()
+        self.in_trial = self._tolerated = False
+        self._trial_at = self._tolerate_at = None
+
+    def _wait(self, instance: VrrpInstance, now: float) -> None:
+        """Wait for the master-down interval plus one second, because the other nodes may hit the same failure first."""
+        down = master_down_s(instance.version, instance.priority, instance.advert_interval_s, instance.down_timer_adverts)
+        self._tolerate_at = now + down + 1.0

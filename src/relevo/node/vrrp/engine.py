@@ -1,0 +1,269 @@
+"""The VRRP engine: every virtual router of a configuration, with its sync groups and addresses.
+
+::
+
+    cable unplugged ─▶ NetworkObserved ─▶ interfaces: the link is down
+                                          reconcile:  VI_1 has a fault and steps down ─▶ priority 0, RemoveAddress
+                                          buffer:     the effects in the order in which the driver must execute them
+
+Each concern is a separate component with its own inputs and timers. The engine dispatches the inputs. After an input that can
+affect more than one router, it reconciles: it compares what the routers need with the current state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from relevo.fsm.base import earliest
+from relevo.fsm.vrrp import State
+from relevo.model import Configuration
+from relevo.node.component import Component
+from relevo.node.vrrp import inputs as observation
+from relevo.node.vrrp.bfd_sessions import BfdSessions
+from relevo.node.vrrp.dispatch_packets import PacketReceiver
+from relevo.node.vrrp.effect_ordering import EffectBuffer
+from relevo.node.vrrp.effects import Confirm, Effect, OpenSocket
+from relevo.node.vrrp.garp import GarpScheduler
+from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
+from relevo.node.vrrp.inputs import AddressKey, Input, InterfaceAddress, NetworkState, ObservedAddress
+from relevo.node.vrrp.reconcile_addresses import desired_addresses, removal
+from relevo.node.vrrp.reconcile_host_network import NetworkReconciler
+from relevo.node.vrrp.reevaluate_instances import InstanceEvaluator
+from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.tracker_values import SourceKey, TrackerValues
+from relevo.node.vrrp.unicast_peers import UnicastPeerMonitor
+from relevo.node.vrrp.virtual_routers import VirtualRouters
+from relevo.wire import rtnetlink
+
+_FREQUENT_INPUTS = (
+    observation.PacketReceived,
+    observation.BfdReceived,
+    observation.AddressClaimed,
+    observation.PeersUnreachable,
+    observation.Stalled,
+)
+"""These inputs arrive by the thousand, so the engine reconciles only if a component has set ``context.needs_reconcile``."""
+
+
+class VrrpEngine:
+    """All virtual routers. These arguments describe the state from before this engine started:
+
+    resume, placed        the instances that were master, and the addresses that were set
+    handed_over           the instances that ``relevo failover`` has moved to another node: they do not preempt
+    plane_ready, synced   no router preempts until the data plane has its services and (``preempt_when_synced``) connections
+    sources               the tracker values that are already known
+
+    No router takes over in the first ``hold_s`` seconds. ``draw`` returns random numbers in [0, 1), ``utc`` Unix seconds.
+    """
+
+    def __init__(
+        self,
+        configuration: Configuration,
+        network: NetworkState,
+        *,
+        resume: frozenset[str] = frozenset(),
+        handed_over: frozenset[str] = frozenset(),
+        placed: Iterable[AddressKey] = (),
+        plane_ready: bool = True,
+        synced: bool = False,
+        sources: Mapping[SourceKey, int | None] | None = None,
+        hold_s: float = 0.0,
+        draw: Callable[[], float] = lambda: 0.5,
+        utc: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        self._initial_configuration = configuration  # ``start`` applies it like a reload of an empty configuration
+        self._hold_s = hold_s
+        self.context = VrrpContext(network, TrackerValues(sources or {}), placed)
+        self._announcements = GarpScheduler(self.context)
+        self.virtual_routers = VirtualRouters(
+            self.context,
+            self._announcements,
+            resume=resume,
+            handed_over=handed_over,
+            plane_ready=plane_ready,
+            synced=synced,
+            utc=utc,
+        )
+        self._evaluator = InstanceEvaluator(self.context, self.virtual_routers)
+        self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
+        self.sessions = BfdSessions(self.context, draw)
+        self.peers = UnicastPeerMonitor(self.virtual_routers.advertised_to)
+        self.receiver = PacketReceiver(self.context, self.virtual_routers, self.peers)
+        self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements)
+        # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
+        self._components: tuple[Component[Effect], ...] = (
+            self._announcements,
+            self.virtual_routers,
+            self._interfaces,
+            self.sessions,
+            self.receiver,
+            self.peers,
+            self.heartbeat_failover,
+            self.heartbeat_failover.fast_adverts,
+            self.heartbeat_failover.prober,
+            self.heartbeat_failover.quorum,
+        )
+        self._effects = EffectBuffer()
+
+    @property
+    def configuration(self) -> Configuration:
+        return self.context.configuration
+
+    @property
+    def network(self) -> NetworkState:
+        """The network state as it will be when all requested operations have completed."""
+        return self.context.network
+
+    @property
+    def routers(self) -> dict[str, Router]:
+        """The virtual routers by name, in configuration order."""
+        return self.context.routers
+
+    @property
+    def finished(self) -> bool:
+        """Whether a stop is complete."""
+        return self.context.stopping and all(router.machine.state is State.INIT for router in self.routers.values())
+
+    @property
+    def promoting_links(self) -> frozenset[int]:
+        """The indexes of the links on which the kernel must promote secondary addresses while this node runs."""
+        if self.finished:
+            return frozenset()
+        names = {instance.interface for instance in self.configuration.vrrp_instances if instance.promote_secondaries}
+        return frozenset(self.network.links[name].index for name in names if name in self.network.links)
+
+    @property
+    def lifetimes(self) -> dict[InterfaceAddress, int]:
+        """The addresses that expire unless they are renewed, with their lifetimes in seconds."""
+        return lifetimes(self.context) if self.heartbeat_failover.quorum.requires_quorum and not self.finished else {}
+
+    # -- state machine interface -------------------------------------------------------------------------------
+
+    def start(self, now: float) -> list[Effect]:
+        self.virtual_routers.hold_until = now + self._hold_s if self._hold_s else 0.0
+        self._configure(self._initial_configuration, now)
+        return self._finish(now)
+
+    def receive(self, observed: Input, now: float) -> list[Effect]:
+        return self.receive_all((observed,), now)
+
+    def receive_all(self, inputs: Iterable[Input], now: float) -> list[Effect]:
+        """Process inputs that arrived together, and reconcile only once: at startup a thousand sockets may open."""
+        self._announcements.begin_step()
+        for observed in inputs:
+            match observed:
+                case observation.Configure(configuration=configuration, world=network):
+                    self._dispatch(observation.NetworkObserved(network), now)
+                    if not self.context.stopping:  # a reload must not start routers again
+                        self._configure(configuration, now)
+                case observation.StopRequested():
+                    self._stop(now)
+                case observation.Confirmed():
+                    self._effects.confirmed = True
+                    self.context.needs_reconcile |= self.virtual_routers.confirm()
+                case _:
+                    self._dispatch(observed, now)
+                    self.context.needs_reconcile |= not isinstance(observed, _FREQUENT_INPUTS)
+        return self._finish(now)
+
+    def deadline(self) -> float | None:
+        return earliest(component.deadline() for component in self._components)
+
+    def expire(self, now: float) -> list[Effect]:
+        self._announcements.begin_step()
+        for component in self._components:
+            self._effects.add(component.expire(now))
+        return self._finish(now)
+
+    # -- inputs that affect every component --------------------------------------------------------------------
+
+    def _dispatch(self, observed: Input, now: float) -> None:
+        for component in self._components:
+            if isinstance(observed, component.INPUTS):
+                self._effects.add(component.receive(observed, now))
+
+    def _configure(self, configuration: Configuration, now: float) -> None:
+        """Apply a configuration. Trackers and BFD sessions come first, because the routers that track them read their values."""
+        previous, self.context.configuration = self.context.configuration, configuration
+        self.context.tracker_values.configure(configuration)
+        self._interfaces.link_delays.configure(configuration.link_delays)
+        self.peers.configure(configuration, now)
+        self._effects.add(self.sessions.configure(configuration.bfd_sessions, now))
+        self._effects.add(self.virtual_routers.configure(previous, configuration, now))
+        self._effects.add(self.heartbeat_failover.configure(now))
+        self.context.needs_reconcile = True
+
+    def _stop(self, now: float) -> None:
+        self.context.stopping = True
+        self._effects.add(self.sessions.stop(now))
+        self._effects.add(self.virtual_routers.stop(now))
+        self.context.needs_reconcile = True
+
+    # -- reconciliation ----------------------------------------------------------------------------------------
+
+    def _finish(self, now: float) -> list[Effect]:
+        """End a step: reconcile if something has changed on which masters, sockets or addresses depend; return all effects."""
+        if self.context.needs_reconcile:
+            # The order matters: each line depends on the results of those above it.
+            self._effects.add(self._evaluator.reconcile_sockets())
+            self._effects.add(self.heartbeat_failover.quorum.evaluate())  # may give all routers a fault
+            self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
+            self._effects.add(self.heartbeat_failover.evaluate(now))  # may demote a master; selects the hosts to probe by ARP
+            self._effects.add(self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses))
+            self._effects.add(self.receiver.conflicts.drop_non_masters())
+            self._effects.add(self._interfaces.reconcile_links())  # addresses are set on them
+            self._effects.add(self._interfaces.reconcile_network(now, finished=self.finished))
+            self._announcements.drop_stale()
+            self.context.needs_reconcile = False
+        return self._effects.flush(self.virtual_routers.is_master)
+
+
+def assume_success(engine: VrrpEngine, effects: list[Effect], now: float) -> list[Effect]:
+    """Return ``effects`` and all that follow from them if every socket opens and the kernel rejects nothing."""
+    results: list[Input] = [observation.SocketOpened(effect.router) for effect in effects if isinstance(effect, OpenSocket)]
+    results += [observation.Confirmed() for effect in effects if isinstance(effect, Confirm)]
+    return effects + assume_success(engine, engine.receive_all(results, now), now) if results else effects
+
+
+def startup_hold_s(configuration: Configuration, uptime_s: float) -> float:
+    """Return the seconds that a starting daemon waits before it takes over; ``uptime_s`` is the host's uptime."""
+    settings = configuration.global_defs
+    return max(settings.vrrp_startup_delay_s, settings.vrrp_delay_after_boot_s - uptime_s, 0.0)
+
+
+# VIP lifetimes: how a master releases its VIPs when its daemon is stalled.
+#
+# A daemon that is swapped out or stopped in a debugger can neither check quorum nor remove addresses, while its kernel keeps
+# responding for them. With ``no_quorum_policy yield`` the VIPs therefore have a lifetime (``valid_lft``, ip-address(8)), and the
+# kernel removes them before a backup takes over. This is not the default: a delayed VRRP process loses its VIPs, and each renewal
+# wakes every program that monitors addresses.
+
+
+LIFETIME_INTERVALS: Final = 2
+"""Lifetime in advert intervals. A backup waits three from the last advert, which may be one before the last renewal."""
+MIN_LIFETIME_S: Final = 2
+"""The kernel counts whole seconds, and checks at most once per second (``check_lifetime`` in net/ipv4/devinet.c)."""
+
+
+def lifetimes(context: VrrpContext) -> dict[InterfaceAddress, int]:
+    """Return the lifetimes of the VIPs that this node has set, except those whose expiry would remove other entries."""
+    network, seconds = context.network, {}
+    for instance in context.configuration.vrrp_instances:
+        for key in desired_addresses((instance,), network).keys() & context.addresses.placed:
+            seconds[key] = max(MIN_LIFETIME_S, int(LIFETIME_INTERVALS * instance.advert_interval_s))
+    permanent = [observed for observed in network.addresses if observed.set.key not in seconds]
+    return {
+        observed.set: seconds[observed.set.key]
+        for observed in network.addresses
+        if observed.set.key in seconds and _expires_alone(observed, permanent)
+    }
+
+
+def _expires_alone(observed: ObservedAddress, permanent: list[ObservedAddress]) -> bool:
+    address = observed.set
+    if ":" in address.address:
+        # The prefix route would get the lifetime too (``modify_prefix_route``), although the host also uses it.
+        return address.prefix_length == 128 or bool(address.flags & rtnetlink.NO_PREFIX_ROUTE)
+    return not removal(observed, permanent).survivors

@@ -1,0 +1,143 @@
+"""Reconciles the kernel's routes and policy rules with ``virtual_routes`` and ``virtual_rules`` of the active instances.
+
+    for operation in routes.operations(network, active, instances):  # RemoveRoute first, then AddRoute
+        network = expected_after(network, operation)
+
+A route is added as soon as the kernel can accept it: its interfaces are up, and its source address exists. The kernel deletes the
+route when either goes, and other programs may delete it too; the next call then adds it again.
+
+The kernel lists a route with more than was declared, such as the interface of its gateway. So entries are compared by
+``is_same``, never by ``==``.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.model import Configuration, VrrpInstance
+from relevo.model.routes import DEFAULT_METRIC_IPV6, NextHop, Route, Rule
+from relevo.node.vrrp.effects import AddRoute, RemoveRoute
+from relevo.node.vrrp.inputs import NetworkState
+from relevo.node.vrrp.netlink_retry import FailedOperations
+from relevo.node.vrrp.reconcile_addresses import static_network
+
+Entry = Route | Rule
+Operation = AddRoute | RemoveRoute
+
+_KINDS_WITH_HOPS: Final = ("unicast", "local", "broadcast", "multicast")
+"""The other kinds of routes, such as blackhole, have no next hop to compare."""
+
+
+class RouteReconciler:
+    """Remembers the entries that this node has added, so that it can remove them when a reload drops their declaration."""
+
+    def __init__(self) -> None:
+        self.failures: FailedOperations[Entry] = FailedOperations()
+        self._installed: dict[Entry, None] = {}  # an ordered set
+
+    def operations(
+        self, network: NetworkState, active: Iterable[VrrpInstance], instances: Iterable[VrrpInstance]
+    ) -> list[Operation]:
+        """Return the operations after which the kernel has the entries of the ``active`` instances, and none of the others."""
+        desired = [entry for entry in entries_of(active) if can_install(entry, network)]
+        present: list[Entry] = [*network.routes, *network.rules]
+        if not desired and not self._installed and not present:
+            return []
+        # The entries of all configured instances are treated as owned: a previous process may have left them behind.
+        managed = _Index([*self._installed, *entries_of(instances)])
+        in_kernel, to_keep = _Index(present), _Index(desired)
+
+        surplus = []
+        for entry in present:
+            if (entry in managed or managed.has_lost_source(entry)) and entry not in to_keep:
+                surplus.append(entry)
+        missing = [entry for entry in desired if entry not in in_kernel]
+        # An entry stays in ``_installed`` until the kernel no longer lists it, so that a failed removal is repeated.
+        self._installed = dict.fromkeys([*desired, *(entry for entry in self._installed if entry in in_kernel)])
+
+        # Reversed, so that a rule is removed before the routes of its table; otherwise it would pass packets on to the next rule.
+        operations: list[Operation] = [*map(RemoveRoute, reversed(surplus)), *map(AddRoute, missing)]
+        return [operation for operation in operations if operation.entry not in self.failures]
+
+
+def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
+    """Return the network as it will be if the operation succeeds. It is used until the kernel is read again."""
+    entry = operation.entry
+    if isinstance(entry, Rule):
+        others = tuple(rule for rule in network.rules if rule != entry)
+        return replace(network, rules=(*others, entry) if isinstance(operation, AddRoute) else others)
+    routes = tuple(route for route in network.routes if not is_same(route, entry))
+    return replace(network, routes=(*routes, entry) if isinstance(operation, AddRoute) else routes)
+
+
+def entries_of(instances: Iterable[VrrpInstance]) -> list[Entry]:
+    """Return the routes of the instances, then their rules, which refer to the tables of the routes."""
+    routes: list[Entry] = []
+    rules: list[Entry] = []
+    for instance in instances:
+        routes += instance.routes
+        rules += instance.rules
+    return routes + rules
+
+
+def has_routes(configuration: Configuration) -> bool:
+    instances = (static_network(configuration), *configuration.vrrp_instances)
+    return any(instance.routes or instance.rules for instance in instances)
+
+
+def can_install(entry: Entry, network: NetworkState) -> bool:
+    """Whether the kernel would accept the entry now."""
+    if isinstance(entry, Rule):
+        return True
+    if entry.source and entry.source not in network.source_addresses():
+        return False
+    return all(network.is_up(hop.device) for hop in entry.next_hops if hop.device)
+
+
+def is_same(first: Entry, second: Entry) -> bool:
+    """Whether two entries are the same to the kernel, which fills in what a declaration leaves out."""
+    if isinstance(first, Rule) or isinstance(second, Rule):
+        return first == second
+    if _identity(first) != _identity(second) or dict(first.metrics) != dict(second.metrics):
+        return False
+    if first.kind not in _KINDS_WITH_HOPS:
+        return True
+    return len(first.next_hops) == len(second.next_hops) and all(map(_is_same_hop, first.next_hops, second.next_hops))
+
+
+def _identity(route: Route) -> tuple[object, ...]:
+    metric = route.metric or (DEFAULT_METRIC_IPV6 if route.is_ipv6 else 0)
+    return route.destination, route.kind, route.table, route.tos, route.source, metric
+
+
+def _is_same_hop(first: NextHop, second: NextHop) -> bool:
+    if first.device and second.device and first.device != second.device:  # a hop without a device matches any
+        return False
+    return (first.gateway, first.weight) == (second.gateway, second.weight)
+
+
+class _Index:
+    """A set of entries whose ``in`` uses ``is_same``. It groups them, so that a look-up does not compare with all."""
+
+    def __init__(self, entries: Iterable[Entry]) -> None:
+        self._groups: defaultdict[tuple[object, ...], list[Entry]] = defaultdict(list)
+        for entry in entries:
+            self._group(entry).append(entry)
+
+    def __contains__(self, entry: Entry) -> bool:
+        return any(is_same(entry, member) for member in self._group(entry))
+
+    def has_lost_source(self, route: Entry) -> bool:
+        """Whether ``route`` matches a member except for its source, which Linux clears when that IPv6 address is removed."""
+        if not isinstance(route, Route) or not route.is_ipv6 or route.source:
+            return False
+        return any(isinstance(member, Route) and is_same(route, replace(member, source="")) for member in self._group(route))
+
+    def _group(self, entry: Entry) -> list[Entry]:
+        if isinstance(entry, Route):
+            return self._groups[entry.destination, entry.table, entry.kind]
+        return self._groups[entry.priority, entry.ipv6]

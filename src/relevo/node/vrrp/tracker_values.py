@@ -1,0 +1,86 @@
+"""The current tracker values in the VRRP engine.
+
+A source is something that instances can track: a script, a file, a process, a BFD session or a virtual server. Its value arrives
+as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfaces are tracked too, but are read from the
+``NetworkState``. ``fsm.tracker`` computes the effect of a value on the priority.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
+from relevo.node.vrrp.inputs import NetworkState, Observation
+
+SourceKey = tuple[TrackerKind, str]
+
+_KINDS_TO_WAIT_FOR: Final = frozenset((TrackerKind.SCRIPT, TrackerKind.FILE, TrackerKind.PROCESS, TrackerKind.BFD))
+"""Kinds whose first value arrives soon, so that an instance can wait for it. That of a virtual server may take too long."""
+_NAMES: Final = {
+    TrackerKind.SCRIPT: "vrrp_script",
+    TrackerKind.FILE: "track_file",
+    TrackerKind.PROCESS: "vrrp_track_process",
+    TrackerKind.BFD: "bfd_instance",
+}
+
+
+class TrackerValues:
+    """Values by kind and name. A missing source has no value yet; ``None`` means that it will never have one."""
+
+    def __init__(self, values: Mapping[SourceKey, int | None]) -> None:
+        self._values: dict[SourceKey, int | None] = dict(values)
+        self._declared: frozenset[SourceKey] = frozenset()
+
+    def configure(self, configuration: Configuration) -> None:
+        """Forget the sources that the configuration does not declare."""
+        self._declared = declared_trackers(configuration)
+        self._values = {key: value for key, value in self._values.items() if key in self._declared}
+
+    def update(self, observation: Observation) -> None:
+        key = (observation.kind, observation.name)
+        if key in self._declared:  # a result may be in flight while a reload removes its source
+            self._values[key] = observation.value
+
+    def lookup(self, network: NetworkState) -> Callable[[Tracked], int | None]:
+        """Return the function that looks up a value; interfaces are those of ``network``."""
+
+        def value(tracked: Tracked) -> int | None:
+            if tracked.kind is TrackerKind.INTERFACE:
+                return int(network.is_up(tracked.name))
+            return self._values.get((tracked.kind, tracked.name))
+
+        return value
+
+    def pending_tracker(self, instance: VrrpInstance) -> str:
+        """Return the source whose first value decides whether the instance has a fault; empty if all of those are known.
+
+        Until then the instance does not start, or it might become master only to step down (keepalived waits for scripts).
+        """
+        for tracked in instance.tracked:
+            key = (tracked.kind, tracked.name)
+            # A tracker without a weight is a fault when it is down. A weighted one may prevent preemption of a failing master.
+            decides = tracked.weight == 0 or instance.preempt_failing_master
+            if decides and tracked.kind in _KINDS_TO_WAIT_FOR and key not in self._values:
+                return f"{_NAMES[tracked.kind]} {tracked.name}"
+        return ""
+
+
+def declared_trackers(configuration: Configuration) -> frozenset[SourceKey]:
+    """Return the sources whose values come as observations: the declared ones, and the virtual servers that are tracked."""
+    declared = configuration.trackers
+    return frozenset(
+        (
+            *((TrackerKind.SCRIPT, script.name) for script in declared.scripts),
+            *((TrackerKind.FILE, file.name) for file in declared.files),
+            *((TrackerKind.PROCESS, process.name) for process in declared.processes),
+            *((TrackerKind.BFD, session.name) for session in configuration.bfd_sessions),
+            *((TrackerKind.SERVICE, name) for name in tracked_services(configuration)),
+        )
+    )
+
+
+def tracked_services(configuration: Configuration) -> frozenset[str]:
+    """Return the names of the virtual servers that an instance tracks."""
+    tracked = (source for instance in configuration.vrrp_instances for source in instance.tracked)
+    return frozenset(source.name for source in tracked if source.kind is TrackerKind.SERVICE)

@@ -1,0 +1,393 @@
+"""All virtual routers and sync groups of a node: passes inputs to their state machines, and turns the results into effects.
+
+A router's transition is reported to its sync group, whose commands may change the state of other members in the same step. All
+consequences of an input have therefore been processed when ``feed`` returns::
+
+    feed(outside, an advert of a higher priority)
+        outside: MASTER → BACKUP
+        its group: MASTER → BACKUP, and the other members must follow
+            feed(inside, GroupCommand(BACKUP))
+                inside: MASTER → BACKUP
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from heapq import heapify, heappop, heappush
+from typing import ClassVar
+
+from msgspec.structs import replace
+
+from relevo.fsm import sync_group, vrrp
+from relevo.fsm.events import Log
+from relevo.fsm.reporting import RaiseProblem
+from relevo.fsm.sync_group import SyncGroupMachine
+from relevo.fsm.vrrp import State
+from relevo.model import Configuration, VrrpInstance
+from relevo.model.problem_kinds import Kind
+from relevo.model.reload_diff import changes
+from relevo.node.vrrp import inputs
+from relevo.node.vrrp.effects import (
+    CloseSocket,
+    Confirm,
+    Effect,
+    GroupChanged,
+    InstanceChanged,
+    InstanceContested,
+    InstanceNoticed,
+    TryAddress,
+    state_name,
+)
+from relevo.node.vrrp.garp import GarpScheduler
+from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.router import Router, identity_change
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.sync_groups import SyncGroups
+from relevo.wire.vrrp import PRIORITY_STOP
+
+
+class VirtualRouters:
+    """The component that owns the VRRP state machines.
+
+    After a crash of the worker, ``resume`` names the instances that were master, and ``handed_over`` those that must not preempt.
+    """
+
+    INPUTS: ClassVar[tuple[type, ...]] = (
+        inputs.Observation,
+        inputs.PlaneReady,
+        inputs.Synced,
+        inputs.Stalled,
+        inputs.SocketOpened,
+        inputs.SocketFailed,
+        inputs.SendFailed,
+        inputs.FailoverRequested,
+    )
+
+    def __init__(
+        self,
+        context: VrrpContext,
+        announcements: GarpScheduler,
+        *,
+        resume: frozenset[str],
+        handed_over: frozenset[str],
+        plane_ready: bool,
+        synced: bool,
+        utc: Callable[[], float],
+    ) -> None:
+        self.groups = SyncGroups()
+        self.by_vrid: dict[int, tuple[str, ...]] = {}
+        """The names of the routers for each virtual router ID, used to dispatch adverts."""
+        self.hold_until = 0.0
+        """No router becomes master before this time."""
+        self._context = context
+        self._announcements = announcements
+        self.resume = resume
+        """The instances that were master before a crash, and have not started again yet."""
+        self._handed_over = handed_over
+        self._plane_ready = plane_ready
+        self._synced = synced
+        self._utc = utc
+        self._timers = TimerQueue()
+        self._on_trial: set[str] = set()  # the routers that have retried a failed operation, and wait for ``confirm``
+
+    def has_addresses(self, router: Router) -> bool:
+        """Whether a router must hold its addresses now. A resuming master keeps them while its socket is being opened."""
+        return router.machine.has_addresses or router.instance.name in self.resume
+
+    def is_master(self, change: InstanceChanged | GroupChanged) -> bool:
+        """Whether the router or group of a change is master now."""
+        if isinstance(change, GroupChanged):
+            group = self.groups.machines.get(change.name)
+            return group is not None and group.state is State.MASTER
+        router = self._context.routers.get(change.name)
+        return router is not None and router.machine.state is State.MASTER
+
+    def advertised_to(self) -> dict[str, int]:
+        """Return the unicast peers to which this node sends adverts now, each with the index of the link."""
+        peers: dict[str, int] = {}
+        for router in self._context.routers.values():
+            if router.machine.state is State.MASTER and router.spec is not None and router.spec.link is not None:
+                peers |= dict.fromkeys(router.instance.unicast_peers, router.spec.link.index)
+        return peers
+
+    # -- inputs ------------------------------------------------------------------------------------------------
+
+    def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
+        match observed:
+            case inputs.Observation():
+                self._context.tracker_values.update(observed)
+                return []
+            case inputs.PlaneReady(ready=ready):
+                self._plane_ready = ready
+                return self._feed_all(vrrp.SetPlaneReady(ready), now)
+            case inputs.Synced(synced=synced):
+                self._synced = synced
+                return self._feed_all(vrrp.SetSynced(synced), now)
+            case inputs.Stalled(seconds=seconds):
+                return self._feed_all(vrrp.StallDetected(seconds), now)
+            case inputs.FailoverRequested():
+                return self._start_failover(observed, now)
+            case inputs.SocketOpened(router=name) | inputs.SocketFailed(router=name) | inputs.SendFailed(router=name):
+                router = self._context.routers.get(name)  # a reload may have removed it meanwhile
+                return [] if router is None else self._socket_result(router, observed, now)
+        raise AssertionError(observed)
+
+    def _feed_all(self, event: vrrp.Input, now: float) -> list[Effect]:
+        return [effect for router in self._context.routers.values() for effect in self.feed(router, event, now)]
+
+    def _socket_result(
+        self, router: Router, result: inputs.SocketOpened | inputs.SocketFailed | inputs.SendFailed, now: float
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        match result:
+            case inputs.SocketOpened():
+                router.opened = router.spec is not None  # the socket may have been closed again meanwhile
+                router.socket_backoff.record_success()
+            case inputs.SocketFailed(reason=reason, hint=hint):
+                router.spec, router.opened = None, False
+                router.socket_backoff.record_failure(f"{reason} ({hint})" if hint else reason, now)
+            case inputs.SendFailed(destination=destination, reason=reason):
+                router.record_send_failure(destination, reason, now)
+                # This is a problem of its own: a failure to one of several peers, or with dont_track_primary, causes no FAULT.
+                why = f"cannot send adverts to {destination}: {reason}"
+                lasts_s = 3 + 3 * router.instance.advert_interval_s
+                if router.machine.state is State.MASTER:  # not for a backup's final advert: its virtual link is down on purpose
+                    problem = RaiseProblem(Kind.CANNOT_SEND, router.instance.name, why, expires_after_s=lasts_s)
+                    effects = self._context.raise_throttled(problem, now)
+        self.arm(router)
+        return effects
+
+    def _start_failover(self, request: inputs.FailoverRequested, now: float) -> list[Effect]:
+        """Start a planned failover of an instance, or allow preemption again. The members of a sync group stay together."""
+        members = self.groups.members_with(request.instance)
+        command = vrrp.AllowPreemption() if request.back else vrrp.BeginFailover()
+        routers = [self._context.routers[name] for name in members if name in self._context.routers]
+        return [effect for router in routers for effect in self.feed(router, command, now)]
+
+    def confirm(self) -> bool:
+        """Count the trials as successful, unless a failure was reported; return whether there were any."""
+        tried, self._on_trial = self._on_trial, set()
+        for name in tried & self._context.routers.keys():
+            self._context.routers[name].confirm()
+        return bool(tried)
+
+    def stop(self, now: float) -> list[Effect]:
+        """Stop every router: the first time gracefully, the second time immediately."""
+        self.resume = frozenset()  # their state machines have not started, so only their addresses must be removed
+        running = [router for router in self._context.routers.values() if router.machine.state is not State.INIT]
+        return [effect for router in running for effect in self.feed(router, vrrp.Stop(), now)]
+
+    # -- time --------------------------------------------------------------------------------------------------
+
+    def arm(self, router: Router) -> None:
+        """Put a router's next deadline into the timer queue, which avoids polling each of a thousand routers."""
+        self._timers.set(router.instance.name, router.deadline())
+
+    def deadline(self) -> float | None:
+        return self._timers.earliest()
+
+    def expire(self, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        placed = self._context.addresses.placed
+        for router in [self._context.routers[name] for name in self._timers.due(now)]:
+            self._context.needs_reconcile |= router.retry(now)
+            if router.sending_trial or router.address_failures.in_trial:
+                self._on_trial.add(router.instance.name)
+                self._context.needs_reconcile = True
+                effects.append(Confirm())
+            if router.sending_trial:
+                effects += router.send(PRIORITY_STOP)  # harmless as a trial: a master responds to priority 0 and stays master
+            if router.address_failures.in_trial:  # a trial ends by removing the address, so skip those that are in place
+                effects += (TryAddress(address) for address in router.address_failures.rejected if address.key not in placed)
+            effects += self._execute(router, router.machine.expire(now), now)
+        return effects
+
+    # -- configuration -----------------------------------------------------------------------------------------
+
+    def configure(self, previous: Configuration, configuration: Configuration, now: float) -> list[Effect]:
+        """Apply a configuration. Unchanged instances are not touched; changed ones keep their state where possible."""
+        routers = self._context.routers
+        instances = changes(previous.vrrp_instances, configuration.vrrp_instances)
+        for instance in instances.added:
+            router = routers[instance.name] = Router(instance, grouped=False, utc=self._utc)
+            router.machine.since = now
+            router.machine.hold_until = self.hold_until
+            router.machine.was_announced = self._has_leftover_address(instance)
+            router.machine.preemption.suppressed = instance.name in self._handed_over
+        effects: list[Effect] = []
+        for removed in self.groups.configure(configuration.sync_groups, routers):
+            effects += self.report(removed, sync_group.Symbol.STOP, "", now)  # first, so that it reacts to no deleted member
+        for instance in instances.removed:
+            effects += self._delete(instance.name, now)
+        # Keep the order of the file, as keepalived does: logs and notify scripts then follow that order.
+        self._context.routers = {instance.name: routers[instance.name] for instance in configuration.vrrp_instances}
+        self._index_by_router_id(configuration)
+        for instance in configuration.vrrp_instances:
+            router, grouped = routers[instance.name], instance.name in self.groups.by_member
+            if router.instance != instance or router.machine.grouped is not grouped:
+                effects += self._change(router, instance, grouped, now)
+        for instance in instances.added:
+            effects += self.feed(routers[instance.name], vrrp.SetSynced(self._synced), now)
+            effects += self.feed(routers[instance.name], vrrp.SetPlaneReady(self._plane_ready), now)
+        for group in self.groups.machines.values():
+            effects += self.synchronise_group(group, now)
+        return effects
+
+    def _has_leftover_address(self, instance: VrrpInstance) -> bool:
+        """Whether a previous daemon has left one of the VIPs on its configured interface."""
+        network = self._context.network
+        for address in virtual_addresses(instance):
+            link = network.links.get(address.device or instance.interface)
+            if link is not None and any(present.address == address.address for present in network.addresses_on(link.index)):
+                return True
+        return False
+
+    def _index_by_router_id(self, configuration: Configuration) -> None:
+        names = defaultdict(list)
+        for instance in configuration.vrrp_instances:
+            names[instance.virtual_router_id].append(instance.name)
+        self.by_vrid = {router_id: tuple(sharing) for router_id, sharing in names.items()}
+
+    def _delete(self, name: str, now: float) -> list[Effect]:
+        """Stop a router that the new configuration does not have, and remove its addresses immediately."""
+        router = self._context.routers[name]
+        effects: list[Effect] = []
+        for _ in range(2):  # the first stop waits for a new master, the second does not
+            if router.machine.state is not State.INIT:
+                effects += self.feed(router, vrrp.Stop(), now)
+        self.resume -= {name}
+        self._timers.set(name, None)
+        del self._context.routers[name]
+        return [*(_as_deletion(effect, name) for effect in effects), CloseSocket(name)]
+
+    def _change(self, router: Router, instance: VrrpInstance, grouped: bool, now: float) -> list[Effect]:
+        effects: list[Effect] = []
+        reason = identity_change(router.instance, instance)
+        if reason is not None:
+            effects += self.feed(router, vrrp.Restart(reason), now)  # priority 0 is sent with the old identity
+            router.socket_backoff.record_success()
+            router.send_backoff.record_success()
+        router.instance = instance
+        router.address_failures.reset()
+        router.adverts.clear_cache()
+        return [*effects, *self.feed(router, vrrp.Reconfigure(instance, grouped), now)]
+
+    def synchronise_group(self, group: SyncGroupMachine, now: float) -> list[Effect]:
+        """Bring a group and its members into one state."""
+        masters = [name for name in group.members if self._context.routers[name].machine.state is State.MASTER]
+        return self.execute_commands(group, group.align_members(masters), now)
+
+    # -- state machine effects ---------------------------------------------------------------------------------
+
+    def feed(self, router: Router, event: vrrp.Input, now: float) -> list[Effect]:
+        """Pass an input to a router's state machine; return all effects, including those in its sync group."""
+        return self._execute(router, router.machine.receive(event, now), now)
+
+    def _execute(self, router: Router, machine_effects: Iterable[vrrp.Effect], now: float) -> list[Effect]:
+        """Translate a state machine's effects into the engine's."""
+        name = router.instance.name
+        effects: list[Effect] = []
+        self.arm(router)
+        for effect in machine_effects:
+            match effect:
+                case vrrp.SendAdvert(priority=priority):
+                    effects += router.send(priority)
+                case vrrp.Announce(count=count, other_interfaces=False):
+                    self._announcements.announce_all(router, count, now)
+                case vrrp.Announce():
+                    self._announcements.announce_on_other_links(router, now)
+                case vrrp.HeartbeatStatusChanged():
+                    self._context.needs_reconcile = True
+                case vrrp.LowerPriority():
+                    effects.append(InstanceNoticed(name, "MASTER_RX_LOWER_PRI", router.machine.priority))
+                case vrrp.VipConflict(reason=reason):
+                    effects.append(InstanceContested(name, reason))
+                case Log():
+                    effects.append(effect)
+                case vrrp.Transition():
+                    effects += self._report_transition(router, effect, now)
+                case vrrp.GroupRequest(requested=wants_master):
+                    symbol = sync_group.Symbol.REQUEST if wants_master else sync_group.Symbol.WITHDRAW
+                    effects += self.report(self.groups.by_member.get(name), symbol, name, now)
+        return effects
+
+    def _report_transition(self, router: Router, transition: vrrp.Transition, now: float) -> list[Effect]:
+        """Report a change of state, and notify the sync group, whose other members then follow."""
+        name, after = router.instance.name, transition.after
+        group = self.groups.by_member.get(name)
+        self._context.needs_reconcile = True
+        change = InstanceChanged(name, state_name(after), router.machine.priority, transition.reason)
+        if after is State.MASTER:
+            return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
+        if after is State.BACKUP and transition.before is State.MASTER:
+            return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]
+        if after is State.BACKUP and group is not None:
+            return [change, *self.synchronise_group(group, now)]  # it may have joined a group that is master
+        return [change]
+
+    def report(self, group: SyncGroupMachine | None, symbol: sync_group.Symbol, member: str, now: float) -> list[Effect]:
+        """Report a member's event to its group, and execute the group's commands."""
+        if group is None:
+            return []
+        return self.execute_commands(group, group.receive(sync_group.MemberReport(symbol, member), now), now)
+
+    def execute_commands(self, group: SyncGroupMachine, commands: Iterable[sync_group.Effect], now: float) -> list[Effect]:
+        """Pass a group's commands to its members."""
+        effects: list[Effect] = []
+        for command in commands:
+            match command:
+                case sync_group.SetMemberState(name=name, state=state):
+                    effects += self.feed(self._context.routers[name], vrrp.GroupCommand(state), now)
+                case sync_group.GroupTransition(after=after):
+                    if after is not State.INIT:
+                        effects.append(Log(f"VRRP_Group({group.name}) Syncing instances to {after} state"))
+                    effects.append(GroupChanged(group.name, state_name(after)))
+        return effects
+
+
+def _as_deletion(effect: Effect, name: str) -> Effect:
+    """Turn the report of a router's stop into that of its deletion, for ``notify_deleted``."""
+    if isinstance(effect, InstanceChanged) and (effect.name, effect.state) == (name, "STOP"):
+        return replace(effect, state="DELETED")
+    return effect
+
+
+class TimerQueue:
+    """Deadlines by name, at most one per name, so that only the routers that are due are visited."""
+
+    def __init__(self) -> None:
+        self._at: dict[str, float] = {}
+        self._heap: list[tuple[float, str]] = []  # includes stale deadlines
+
+    def set(self, name: str, at: float | None) -> None:
+        """Set the deadline of a name; ``None`` removes it."""
+        if self._at.get(name) == at:
+            return
+        if at is None:
+            self._at.pop(name, None)
+            return
+        self._at[name] = at
+        heappush(self._heap, (at, name))
+        # An entry in the middle of a heap cannot be removed cheaply. A backup restarts its timer with each advert, so stale
+        # entries would pile up until they are due.
+        if len(self._heap) > 2 * len(self._at) + 64:
+            self._heap = [(due, name) for name, due in self._at.items()]
+            heapify(self._heap)
+
+    def earliest(self) -> float | None:
+        while self._heap:
+            at, name = self._heap[0]
+            if self._at.get(name) == at:
+                return at
+            heappop(self._heap)
+        return None
+
+    def due(self, now: float) -> list[str]:
+        """Remove and return the names whose deadline has come, the earliest first."""
+        names = []
+        while (at := self.earliest()) is not None and at <= now:
+            _, name = heappop(self._heap)
+            del self._at[name]
+            names.append(name)
+        return names

@@ -1,0 +1,18 @@
+"""JSON keys of the first release, kept for existing consumers. New programs should use the current keys."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+def with_legacy_keys(configuration: dict[str, Any]) -> dict[str, Any]:
+    """Add the legacy keys to a configuration in built-in types, and return it."""
+    processes = configuration["global_defs"]["processes"]
+    configuration["global_defs"]["vrrp_realtime_priority"] = processes["director"]["realtime_priority"]
+    for instance in configuration["vrrp_instances"]:
+        interfaces = (tracker for tracker in instance["tracked"] if tracker["kind"] == "interface")
+        instance["track_interfaces"] = [{name: tracker[name] for name in ("name", "weight", "reverse")} for tracker in interfaces]
+    for service in configuration["virtual_servers"]:
+        for check in (check for server in service["real_servers"] for check in server["checks"] if check["type"] == "HTTP_GET"):
+            check["fast_recovery"] = False  # each check always requests all of its URLs
+    return configuration

@@ -1,0 +1,45 @@
+"""Groups problems that have the same cause, and truncates problem lists without hiding any kind.
+
+TCP 192.0.2.80:1001 is degraded: 10.0.0.3 down  ┐
+TCP 192.0.2.80:1002 is degraded: 10.0.0.3 down  ├─▶  TCP 192.0.2.80:1001 is degraded (500 affected in total): 10.0.0.3 down
+…                                               ┘
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from relevo.model.active_problem import Condition
+from relevo.model.problem_kinds import Kind, Level
+
+MIN_GROUP_SIZE: Final = 3
+"""Minimum number of problems that are grouped. Two are listed separately, which is as short and names both."""
+
+
+def group_by_cause(conditions: Iterable[Condition]) -> list[Condition]:
+    """Merge problems with the same kind, level and reason into the first one, which lists the other subjects."""
+    causes: dict[tuple[Kind, Level, str], list[Condition]] = {}
+    for condition in conditions:
+        causes.setdefault((condition.kind, condition.level, condition.reason), []).append(condition)
+    grouped = []
+    for first, *others in causes.values():
+        if len(others) + 1 < MIN_GROUP_SIZE:
+            grouped += [first, *others]
+            continue
+        since_at = min((member.since_at for member in (first, *others) if member.since_at is not None), default=None)
+        grouped.append(replace(first, since_at=since_at, others=tuple(member.subject for member in others)))
+    return grouped
+
+
+def truncate_fairly(conditions: Sequence[Condition], limit: int) -> list[Condition]:
+    """Select at most ``limit`` problems, round-robin by kind, and return them in their original order."""
+    seen: Counter[Kind] = Counter()
+    ranks = []
+    for index, condition in enumerate(conditions):
+        ranks.append((seen[condition.kind], index))
+        seen[condition.kind] += 1
+    return [conditions[index] for index in sorted(index for _, index in sorted(ranks)[:limit])]

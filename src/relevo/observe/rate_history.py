@@ -1,0 +1,73 @@
+"""Counter samples of the last hour for the dashboard's rate graphs: node totals, and the first virtual servers."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+import msgspec
+
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import ServiceSnapshot, Snapshot
+
+INTERVAL_S: Final = 10.0
+"""Seconds between samples, unless sampling is too expensive."""
+MAX_SAMPLES: Final = 361
+"""Number of samples kept: one hour, plus one baseline sample."""
+MAX_SERVICES: Final = 200
+"""Maximum number of virtual servers with their own series; the total includes all of them."""
+ALL: Final = ""
+"""Name of the series of totals."""
+
+
+class Sample(msgspec.Struct, frozen=True, array_like=True):
+    """Traffic counters at one point in time."""
+
+    at: float
+    """Time of the sample."""
+    connections: int = 0
+    """Total connections since the data plane started."""
+    bytes_in: int = 0
+    """Total bytes from clients since the data plane started."""
+    bytes_out: int = 0
+    """Total bytes to clients since the data plane started."""
+    active: int = 0
+    """Number of open connections."""
+
+
+def scaled(count: float) -> tuple[str, str]:
+    """Return a count in about three digits, and its decimal prefix: ``("1.2", "k")``, ``("480", "M")``, ``("12", "")``."""
+    for prefix in ("", "k", "M", "G"):
+        if count < 1000:
+            return (f"{count:.1f}" if prefix and count < 100 else f"{count:.0f}"), prefix
+        count /= 1000
+    return f"{count:.1f}", "T"
+
+
+class Rates:
+    """The samples by ``title`` of a virtual server, oldest first."""
+
+    def __init__(self) -> None:
+        self._samples: dict[str, deque[Sample]] = {}
+
+    def add(self, snapshot: Snapshot) -> None:
+        """Add a sample from a snapshot, and discard the series of removed virtual servers."""
+        # A balancer that is unresponsive or cannot read the data plane reports nothing or zeros, which would erase the history.
+        unresponsive = any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers)
+        if unresponsive or snapshot.balancer.plane_error:
+            return
+        services = snapshot.balancer.services
+        counted = [_counters(service) for service in services]
+        counters = {ALL: tuple(map(sum, zip(*counted, strict=True))) if counted else (0, 0, 0, 0)}
+        counters |= {title(service): counts for service, counts in zip(services[:MAX_SERVICES], counted, strict=False)}
+        self._samples = {name: self._samples.get(name) or deque(maxlen=MAX_SAMPLES) for name in counters}
+        for name, sums in counters.items():
+            self._samples[name].append(Sample(snapshot.taken_at, *sums))
+
+    def series(self) -> dict[str, list[Sample]]:
+        return {name: list(samples) for name, samples in self._samples.items()}
+
+
+def _counters(service: ServiceSnapshot) -> tuple[int, int, int, int]:
+    """Return the counters of a virtual server, in the order of ``Sample``."""
+    return service.connections, service.bytes_in, service.bytes_out, sum(server.active for server in service.servers)

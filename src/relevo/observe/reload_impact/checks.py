@@ -1,0 +1,105 @@
+"""The impact of added or changed health checks, for ``relevo plan``.
+
+The configuration does not show whether a server will pass a new check, so the check is run once before the reload:
+
+    changed_checks   finds the checks whose previous results no longer apply
+    select_trials    selects those that may be run; the caller runs them, because this module does no I/O
+    trial_impact     derives the impact on each server and its service from the results
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from relevo.fsm.check import Failure, Result
+from relevo.model import Check, Configuration, Endpoint, HttpCheck, RealServer, VirtualServer
+from relevo.model.checks import AgentCheck, MiscCheck, ProbeCheck
+from relevo.model.reason import Reason, Why
+from relevo.model.reload_diff import check_names
+from relevo.model.reload_plan import Certainty, Consequence
+from relevo.observe.reload_impact.change import Change, ReloadContext
+
+MAX_TRIALS: Final = 64
+"""Maximum number of concurrent trial checks. Editing a template can change 10,000 checks, and a plan must not cause a flood."""
+
+
+class ChangedCheck(NamedTuple):
+    service: VirtualServer
+    server: RealServer
+    check: Check
+
+
+def changed_checks(previous: Configuration, new: Configuration, *, other_tls_files: bool) -> list[ChangedCheck]:
+    """Return the checks whose previous results will not apply after a reload."""
+    previous_checks = {
+        (service.name, server.endpoint): server.checks for service in previous.virtual_servers for server in service.real_servers
+    }
+    other_tls = other_tls_files or previous.tls != new.tls
+    return [
+        ChangedCheck(service, server, check)
+        for service in new.virtual_servers
+        for server in service.real_servers
+        for check in server.checks
+        if check not in previous_checks.get((service.name, server.endpoint), ())
+        or (other_tls and isinstance(check, HttpCheck) and check.tls)
+    ]
+
+
+def select_trials(changed: list[ChangedCheck]) -> tuple[ProbeCheck, ...]:
+    """Return the checks to run. Scripts are excluded, because a dry run must not execute anything on this node."""
+    harmless = (check for _, _, check in changed if isinstance(check, ProbeCheck))
+    return tuple(dict.fromkeys(harmless))[:MAX_TRIALS]  # services that share a server may have the same check
+
+
+def trial_impact(
+    changed: list[ChangedCheck], results: Mapping[Check, Result | None], down: Collection[tuple[str, Endpoint]] = ()
+) -> Iterator[Consequence]:
+    """Yield the impact of the trial results. A check missing from ``results`` was not run; ``None`` means that it timed out.
+
+    ``down`` lists the servers that are currently down, each with its service name; a server without a port has port 0.
+    """
+    failing: defaultdict[str, set[Endpoint]] = defaultdict(set)  # by service; a server that fails two checks counts once
+    for service, server, check in changed:
+        certainty, why = _assess(check, results)
+        if why.kind == Why.CHECK_PASSES and (service.name, server.endpoint) in down:
+            certainty, why = Certainty.HAPPENS, Reason(Why.CHECK_PASSES_AGAIN)
+        yield Consequence(certainty, (f"{service.name} {server.endpoint} {check.name}",), why)
+        if why.kind == Why.CHECK_FAILS:
+            failing[service.name].add(server.endpoint)
+    services = {service.name: service for service, _, _ in changed}
+    for name, service in services.items():
+        if len(failing[name]) == len(service.real_servers):
+            yield Consequence(Certainty.HAPPENS, (name,), Reason(Why.ALL_FAIL))
+
+
+def _assess(check: Check, results: Mapping[Check, Result | None]) -> tuple[Certainty, Reason]:
+    """Return whether the reload takes a server out because of this check, and why."""
+    if check not in results:
+        return Certainty.NOT_KNOWN, Reason(Why.SCRIPT_NOT_RUN if isinstance(check, MiscCheck) else Why.TRIAL_SKIPPED)
+    result = results[check]
+    if result is None:
+        return Certainty.NOT_KNOWN, Reason(Why.TRIAL_TIMED_OUT)
+    if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT:  # may set the weight; no reply changes nothing
+        return Certainty.NOT_KNOWN, Reason(Why.AGENT_ANSWERED, (result.reason or result.detail,))
+    if result.reason is None:
+        return Certainty.HARMLESS, Reason(Why.CHECK_PASSES)
+    if result.local:  # the reload may provide the missing source address or ping privilege
+        return Certainty.NOT_KNOWN, Reason(Why.TRIAL_IMPOSSIBLE, (result.reason,))
+    return Certainty.HAPPENS, Reason(Why.CHECK_FAILS, (result.reason,))
+
+
+def covered_by_trial(_change: Change, _context: ReloadContext) -> list[Consequence]:
+    """Rule for a changed check setting. It yields nothing, because ``trial_impact`` assesses the check as a whole."""
+    return []
+
+
+def added_or_removed(change: Change, _: ReloadContext) -> list[Consequence]:
+    """Rule for a removed check. An added check gets a trial run instead."""
+    return change.impact(Certainty.NOT_KNOWN, Why.UNCHECKED) if change.after is None else []
+
+
+def by_name(server: RealServer) -> dict[str, Check]:
+    """Return the checks of a server by the names under which a reload pairs them: ``HTTP_GET``, ``HTTP_GET 2``."""
+    return {f"{kind} {number + 1}" if number else kind: check for (kind, number), check in check_names(server)}

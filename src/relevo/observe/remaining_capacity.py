@@ -1,0 +1,46 @@
+"""Calculates the capacity that virtual servers have left after overrides are applied to their real servers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from relevo.model import Endpoint, ServerOverride
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+
+
+class RemainingCapacity(NamedTuple):
+    """``weight`` is the total weight in service; ``active`` counts open connections to the overridden servers."""
+
+    service: str
+    weight: int
+    quorum: int
+    active: int
+    uses_sorry_server: bool
+
+    def __str__(self) -> str:
+        left = f"{self.service} has total weight {self.weight} in service (quorum {self.quorum})"
+        return f"{left}; {self.active} {'connection is' if self.active == 1 else 'connections are'} still open"
+
+
+def overridden_servers(
+    snapshot: Snapshot, overrides: Iterable[ServerOverride]
+) -> Iterator[tuple[ServiceSnapshot, ServerSnapshot]]:
+    """Yield each overridden server with its service; for a group, once for each member."""
+    named = {(override.service, override.server) for override in overrides}
+    for virtual in snapshot.balancer.services:
+        for real in virtual.servers:
+            names = real.endpoint, str(Endpoint(real.address))  # the second form matches a server without a port
+            if not real.sorry and any((virtual.name, name) in named for name in names):
+                yield virtual, real
+
+
+def remaining(snapshot: Snapshot, overrides: Iterable[ServerOverride]) -> list[RemainingCapacity]:
+    """Return the remaining capacity of each service. Members of a group share their servers and count as one service."""
+    left: dict[str, RemainingCapacity] = {}
+    for virtual, real in overridden_servers(snapshot, overrides):
+        active = real.active + (left[virtual.name].active if virtual.name in left else 0)
+        left[virtual.name] = RemainingCapacity(
+            virtual.name, virtual.live_weight, virtual.quorum, active, virtual.uses_sorry_server
+        )
+    return list(left.values())

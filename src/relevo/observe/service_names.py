@@ -1,0 +1,173 @@
+"""Names of virtual and real servers. Logs and emails use keepalived's format; other output uses a shorter one.
+
+    in logs and emails      elsewhere                          also accepted
+    [192.0.2.1]:tcp:80      TCP 192.0.2.1:80                   192.0.2.1:80, which also matches UDP
+    [2001:db8::1]:tcp:80    TCP [2001:db8::1]:80               [2001:DB8:0::1]:80
+    FWM 5                   mark 5                             fwmark 5, FWM 5 IPv6
+    [shop]:0                shop                               [shop]; [shop]:1 is the second service of the group
+    (VI_1), VRRP_Group(G)   VI_1, group G
+    S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as on the dashboard
+
+All name comparisons go through this module, so that a name copied from any output is accepted.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from ipaddress import IPv6Address
+from typing import TYPE_CHECKING, Final
+
+from relevo.model.endpoint import Endpoint
+
+if TYPE_CHECKING:
+    from relevo.observe.snapshot import BgpRouteSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
+
+Matcher = Callable[..., bool]
+"""Takes all names of an object, and returns whether the subject matches one of them."""
+
+_LOG_FORMAT: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
+_SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
+_MARK: Final = re.compile(r"(?:fwm|fwmark|mark) +(?P<number>\d+)(?: ipv(?P<version>[46]))?")
+_IN_BRACKETS: Final = re.compile(r"\[(?P<inside>[^]]+)\](?P<port>:\d+)?")
+_WITH_KIND: Final = re.compile(r"(?:vrrp_group)?\((?P<name>.+)\)|(?:vs|rs|group|bfd) +(?P<rest>.+)")
+_SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<service>.+)")
+
+
+@lru_cache(maxsize=16)  # one subject is compared with ten thousand names
+def normalise(name: str) -> tuple[str, str]:
+    """Return the protocol of a name (empty if none) and the rest in normalised form: ``("tcp", "192.0.2.1:80")``."""
+    name = name.strip().lower()
+    if kind := _WITH_KIND.fullmatch(name):
+        name = kind["name"] or kind["rest"]
+    if logged := _LOG_FORMAT.fullmatch(name):
+        address = f"[{logged['address']}]" if ":" in logged["address"] else logged["address"]
+        return logged["protocol"], _unbracketed(f"{address}:{logged['port']}")
+    if short := _SHORT.fullmatch(name):
+        return short["protocol"], _unbracketed(short["rest"])
+    if mark := _MARK.fullmatch(name):
+        return "", f"mark {mark['number']}"
+    return "", _unbracketed(name)
+
+
+def _unbracketed(name: str) -> str:
+    """Normalise brackets: an IPv6 address is compressed and keeps them only before a port; a group name loses them."""
+    bracketed = _IN_BRACKETS.fullmatch(name)
+    inside, port = (bracketed["inside"], bracketed["port"] or "") if bracketed else (name, "")
+    if inside.count(":") > 1:  # one colon separates a port; more mean an IPv6 address
+        with suppress(ValueError):  # a partial address is also a valid subject
+            return f"[{IPv6Address(inside)}]{port}" if port else str(IPv6Address(inside))
+    is_group = bool(inside.strip("0123456789."))  # a group has an index in place of the port
+    return inside if port in ("", ":0") or is_group else name
+
+
+def server_and_service(subject: str) -> tuple[str, str]:
+    """Split ``SERVER of SERVICE`` into its two names. Any other subject is returned with an empty second name."""
+    both = _SERVER_OF.fullmatch(subject.strip())
+    return (both["server"], both["service"]) if both else (subject, "")
+
+
+def display_name(name: str, *, server: bool = False) -> str:
+    """Convert a name from log format to display format: ``TCP 192.0.2.1:80``, without the protocol for a real server."""
+    if _LOG_FORMAT.fullmatch(name):
+        protocol, endpoint = normalise(name)
+        return endpoint if server else f"{protocol.upper()} {endpoint}"
+    if mark := _MARK.fullmatch(name.lower()):
+        version = f" IPv{mark['version']}" if mark["version"] else ""
+        return f"mark {mark['number']}{version}"
+    return name
+
+
+def title(virtual: ServiceSnapshot) -> str:
+    """Return the name of a virtual server: its protocol and address, or its mark."""
+    if not virtual.mark:
+        return f"{virtual.protocol} {virtual.endpoint}"
+    # The name of a mark's second service includes its IP version. A group member is named after its group.
+    return display_name(virtual.name) if virtual.name.startswith("FWM ") else f"mark {virtual.mark}"
+
+
+def is_same(subject: str, name: str) -> bool:
+    """Whether ``subject`` is another spelling of ``name``. A subject without a protocol matches every protocol."""
+    subject_protocol, subject = normalise(subject)
+    protocol, name = normalise(name)
+    return subject == name and subject_protocol in ("", protocol)
+
+
+def is_substring(subject: str, name: str) -> bool:
+    """Whether ``subject`` is a substring of ``name``, after normalising both."""
+    subject_protocol, subject = normalise(subject)
+    protocol, name = normalise(name)
+    return subject in name and subject_protocol in ("", protocol)
+
+
+def is_named(match: Callable[[str, str], bool], subject: str, *names: str) -> bool:
+    """Whether a subject matches one of an object's names. Empty names are ignored."""
+    return any(match(subject, name) for name in names if name)
+
+
+def matcher(subject: str, match: Callable[[str, str], bool] = is_same) -> Matcher:
+    return partial(is_named, match, subject)
+
+
+def similar(subject: str, names: Iterable[str]) -> list[str]:
+    """Return suggestions for a mistyped name, best match first."""
+    from difflib import get_close_matches  # lazy import: the daemon never needs it
+
+    by_spelling = {normalise(name)[1]: name for name in names}
+    return [by_spelling[spelling] for spelling in get_close_matches(normalise(subject)[1], by_spelling, cutoff=0.7)]
+
+
+# -- names of the objects in a snapshot --------------------------------------------------------------------------------
+
+
+def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
+    """Return the names of a virtual server. The address of a firewall mark service (0.0.0.0 or ::) is not a name."""
+    return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
+
+
+def names_of_unmanaged(name: str) -> tuple[str, ...]:
+    """Return the names of a service that is not in the configuration: its name, and its address if it has one."""
+    _protocol, _, endpoint = name.partition(" ")
+    return name, endpoint.rpartition(":")[0].strip("[]")
+
+
+def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
+    """Return the names of a real server. Logs add its service's protocol, and port 0 if no port is configured."""
+    return (real.address, f"{virtual.protocol} {real.endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
+
+
+def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:
+    """Return the names of the sorry server, which is not in ``servers`` unless it is in the data plane."""
+    address = virtual.sorry_server.rpartition(":")[0]
+    return (address, f"{virtual.protocol} {virtual.sorry_server}", f"{virtual.protocol} {address}:0") if address else ()
+
+
+def secondary_names_of_instance(router: InstanceSnapshot) -> tuple[str, ...]:
+    """Return the secondary names of a VRRP instance: its addresses, masters, interface and trackers."""
+    previous = router.took_over.values[:1] if router.took_over else ()  # the master from which it took over
+    addresses = (*router.addresses, *(address.partition("/")[0] for address in router.addresses))
+    trackers = (tracker.name for tracker in router.trackers)
+    return (*addresses, router.own_address, router.master_address, *map(str, previous), router.interface, *trackers)
+
+
+def names_of_route(announced: BgpRouteSnapshot) -> tuple[str, ...]:
+    return announced.prefix, announced.prefix.partition("/")[0]
+
+
+def names_of_director(name: str, address: str) -> tuple[str, ...]:
+    """Return the names of a node, as used in logs, events and problems."""
+    names = [name, address, f"{name} ({address})"] if name and address else [name or address]
+    return (*names, *(f"director {spelling}" for spelling in names if spelling))
+
+
+def all_names(snapshot: Snapshot) -> Iterator[str]:
+    """Yield the names of everything that can be explained."""
+    yield from (router.name for router in snapshot.director.instances)
+    yield from (group.name for group in snapshot.director.groups)
+    yield from (announced.prefix for announced in snapshot.bgp.routes)
+    for virtual in snapshot.balancer.services:
+        yield from filter(None, names_of_service(virtual))
+        yield from (real.endpoint for real in virtual.servers)
+    yield from snapshot.balancer.other_services

@@ -1,0 +1,111 @@
+"""Builds the VRRP snapshot: copies the state of the state machines into frozen values that can be sent to other processes.
+
+This module neither evaluates health (see ``health``) nor modifies any state. The state machines use monotonic time, so ``offset``
+is added to every timestamp, but not to durations.
+"""
+
+from __future__ import annotations
+
+from relevo.fsm.bfd import BfdMachine
+from relevo.fsm.tracker import tracker_effect
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.router import Router
+from relevo.observe.snapshot import (
+    BfdSnapshot,
+    DroppedSnapshot,
+    GroupSnapshot,
+    InstanceSnapshot,
+    MissingPeerSnapshot,
+    TrackerSnapshot,
+    VrrpSnapshot,
+)
+
+
+def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str) -> VrrpSnapshot:
+    """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
+    return VrrpSnapshot(
+        instances=tuple(_instance(router, _trackers(engine, router), offset) for router in engine.routers.values()),
+        groups=tuple(
+            GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
+            for group in engine.virtual_routers.groups.machines.values()
+        ),
+        sessions=tuple(_session(machine, offset) for machine in engine.sessions.machines.values()),
+        missing_peers=tuple(
+            MissingPeerSnapshot(address=address, reason=str(peer.reason), why=peer.reason, since_at=peer.since + offset)
+            for address, peer in engine.peers.missing.items()
+        ),
+        refused_bfd={str(reason): count for reason, count in engine.sessions.refused.items()},
+        unknown_adverts=dict(engine.receiver.unknown),
+        realtime=realtime,
+    )
+
+
+def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
+    return BfdSnapshot(
+        name=machine.session.name,
+        neighbour=machine.session.neighbour,
+        state=machine.state.name,
+        reason=machine.reason,
+        since_at=machine.since + offset,
+        detection_s=machine.detection_s,
+    )
+
+
+def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: float) -> InstanceSnapshot:
+    instance, machine = router.instance, router.machine
+    counters, dropped = machine.counters, router.dropped
+    return InstanceSnapshot(
+        name=instance.name,
+        state=machine.state.value,
+        reason=str(machine.reason),  # plain text; ``why`` is the structured, translatable form
+        why=machine.reason,
+        since_at=machine.since + offset,
+        waiting=machine.waiting.value if machine.waiting is not None else "",
+        interface=instance.interface,
+        virtual_router_id=instance.virtual_router_id,
+        version=instance.version,
+        priority=machine.priority,
+        base_priority=instance.priority,
+        advert_interval_s=instance.advert_interval_s,
+        master_down_s=machine.master_down_s(),
+        # Advertised addresses come first; ``advertised`` is the index of the first excluded one.
+        addresses=tuple(map(str, instance.all_addresses)),
+        advertised=len(instance.addresses),
+        own_address=machine.own_address,
+        master_address=machine.master_address,
+        master_priority=machine.master_priority,
+        master_hardware_address=machine.master_mac,
+        faults=tuple(map(str, machine.faults)),
+        trackers=trackers,
+        adverts_sent=counters.adverts_sent,
+        adverts_received=counters.adverts_received,
+        became_master=counters.became_master,
+        released_master=counters.released_master,
+        priority_zero_sent=counters.priority_zero_sent,
+        priority_zero_received=counters.priority_zero_received,
+        address_list_mismatches=counters.address_list_mismatches,
+        unanswered=counters.unanswered,
+        latest_advert_s=counters.latest_advert_s,
+        refused={str(reason): count for reason, count in counters.refused.items()},
+        dropped=None
+        if dropped is None
+        else DroppedSnapshot(dropped.source, dropped.reason, dropped.at + offset, dropped.interval_s),
+    )
+
+
+def _trackers(engine: VrrpEngine, router: Router) -> tuple[TrackerSnapshot, ...]:
+    """Return an instance's trackers. Each contribution is calculated by the same function that the state machine uses."""
+    observed = engine.context.tracker_values.lookup(engine.network)
+    effects = [tracker_effect(tracked, observed(tracked)) for tracked in router.instance.tracked]
+    return tuple(
+        TrackerSnapshot(
+            kind=effect.tracked.kind.value,
+            name=effect.tracked.name,
+            weight=effect.tracked.weight,
+            reverse=effect.tracked.reverse,
+            value=effect.value,
+            contribution=effect.weight,
+            fault=effect.fault is not None,
+        )
+        for effect in effects
+    )

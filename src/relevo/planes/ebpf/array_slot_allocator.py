@@ -1,0 +1,81 @@
+"""Tracks the free entries of the arrays that the daemon shares with the eBPF programs.
+
+``Allocator`` allocates ranges of entries, ``SlotAllocator`` single slots. Both prefer the start of the array, because most arrays
+are far larger than their contents and only the used part has to be mapped into memory.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Collection
+
+
+class Allocator:
+    """Allocates the lowest range that fits. A freed one is reused only after ``reclaim``: a CPU may still be reading it."""
+
+    def __init__(self, size: int) -> None:
+        self._free = [range(size)]  # sorted; adjacent ranges are merged
+        self._pending: list[range] = []  # freed since the last ``reclaim``
+
+    def allocate(self, count: int) -> int | None:
+        """Return the first of ``count`` adjacent entries, or ``None`` when there is no such range."""
+        for index, free in enumerate(self._free):
+            if len(free) >= count:
+                self._replace(index, free[count:])
+                return free.start
+        return None
+
+    def reserve(self, first: int, count: int) -> None:
+        """Mark a range as in use. ``ValueError`` if it is not free."""
+        for index, free in enumerate(self._free):
+            if free.start <= first and first + count <= free.stop:
+                self._replace(index, range(free.start, first), range(first + count, free.stop))
+                return
+        raise ValueError(f"range {first}+{count} is reserved twice")
+
+    def _replace(self, index: int, *remainders: range) -> None:
+        self._free[index : index + 1] = [remainder for remainder in remainders if remainder]
+
+    def free(self, first: int, count: int) -> None:
+        if count:
+            self._pending.append(range(first, first + count))
+
+    def reclaim(self) -> None:
+        merged: list[range] = []
+        for free in sorted(self._free + self._pending, key=lambda entries: entries.start):
+            if merged and merged[-1].stop == free.start:
+                merged[-1] = range(merged[-1].start, free.stop)
+            else:
+                merged.append(free)
+        self._free, self._pending = merged, []
+
+
+class SlotAllocator:
+    """The free slots of an array: those from ``first`` up to ``end`` that are not in ``used``.
+
+    Unused slots are allocated first, then the slot that has been free longest, so that a returning owner can reuse its slot.
+    """
+
+    def __init__(self, first: int, end: int, used: Collection[int]) -> None:
+        self._unused = (number for number in range(first, end) if number not in used)
+        self._unused_count = end - first - len(used)
+        self._freed: OrderedDict[int, None] = OrderedDict()
+
+    def __len__(self) -> int:
+        return self._unused_count + len(self._freed)
+
+    def allocate(self) -> int:
+        """Allocate a slot; ``IndexError`` if none is free."""
+        if self._unused_count:
+            self._unused_count -= 1
+            return next(self._unused)
+        if not self._freed:
+            raise IndexError("cannot allocate a slot: the eBPF array is full")
+        return self._freed.popitem(last=False)[0]
+
+    def release(self, number: int) -> None:
+        self._freed[number] = None
+
+    def reallocate(self, number: int) -> None:
+        """Allocate a specific slot that was released and is still free."""
+        del self._freed[number]

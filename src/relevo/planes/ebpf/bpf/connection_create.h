@@ -1,0 +1,405 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Opens connections: checks the packet, picks a server (by template, else by the scheduler), and inserts the entry. */
+#pragma once
+#include "parse.h"
+#include "schedule.h"
+#include "service.h"
+#include "tcp_state.h"
+
+#define FTP_DATA be16(20)
+
+/* GO_ON if the packet may open a connection, else the reason why not. */
+INLINE enum reason may_open(const struct packet *p, const struct service *service)
+{
+	if (service->flags & SERVICE_CLOSED)
+		return PASS_CLOSED;
+	if (p->quoted)
+		return PASS_NO_CONNECTION;
+	if (p->source_port == FTP_DATA)
+		return PASS_FTP_DATA;
+	if (p->fragment == LATER_FRAGMENT)
+		return DROP_FRAGMENT;
+	if (p->protocol != IPPROTO_TCP)
+		return GO_ON;
+	if (p->tcp_flags & TCP_RST)
+		return PASS_NO_CONNECTION;
+	if (!(p->tcp_flags & TCP_SYN) && !(p->flags & SETTING_SLOPPY_TCP))
+		return PASS_NO_CONNECTION;
+	return GO_ON;
+}
+
+/* Fills in the key of the template of `p`'s client. */
+INLINE void fill_template(const struct packet *p, const struct service *service, struct connection *t)
+{
+	__builtin_memset(t, 0, sizeof(*t));
+	t->client.half[0] = p->source.half[0] & service->mask.half[0];
+	t->client.half[1] = p->source.half[1] & service->mask.half[1];
+	t->virtual = service->address;
+	t->virtual_port = service->port;
+	t->protocol = service->protocol;
+	t->flags = CONNECTION_TEMPLATE;
+}
+
+/* Whether a template's server can still be used. */
+INLINE int usable(const struct packet *p, const struct connection *t, const struct server *s)
+{
+	if (s->generation != t->generation || s->is_retained)
+		return 0;
+	return s->weight || !(p->flags & SETTING_EXPIRE_QUIESCENT);
+}
+
+/*
+ * Template lookup: returns the server of the client's template, or 0 when there is no template or its server was removed. The
+ * template's slot + 1 is left in the scratch's `fresh.master`. A template whose server was removed is deleted.
+ */
+GLOBAL __u32 lookup_template(__u32 service_number)
+{
+	struct service *service = service_at(service_number);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	struct connection *t;
+	__u32 number, slot_id;
+	struct server *s;
+
+	if (!service || !settings || !work || !p)
+		return 0;
+	fill_template(p, service, &work->template);
+	slot_id = find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0);
+	t = entry_at(slot_id);
+	if (!t)
+		return 0;
+	number = t->server;
+	s = bpf_map_lookup_elem(&servers, &number);
+	if (!s || !usable(p, t, s)) {
+		delete(slot_id, 0, 0);
+		return 0;
+	}
+	t->expires = p->now + service->persistence;
+	ADD(t->master, 1);
+	work->fresh.master = slot_id + 1;
+	return number;
+}
+
+/* Inserts a template for the client and its server. Returns its slot, or NOWHERE. */
+GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
+{
+	struct service *service = service_at(service_number);
+	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+
+	if (!service || !s || !work || !p)
+		return NOWHERE;
+	fill_template(p, service, &work->fresh);
+	work->fresh.server = server_number;
+	work->fresh.generation = s->generation;
+	work->fresh.expires = p->now + service->persistence;
+	work->fresh.master = 1;
+	return insert(p->now, 0);
+}
+
+/*
+ * Whether the packet retries the SYN of the just-deleted entry `previous`, for which the client sent only that SYN and a reset.
+ * This happens when the server still has an earlier connection from the local port in TIME_WAIT, and acknowledges that one (RFC
+ * 9293 §3.5.1). The reset has ended the earlier connection, so the same port and server are now certain to work.
+ */
+INLINE int is_syn_retry(const struct packet *p, const struct connection *previous)
+{
+	return previous->flags & CONNECTION_FULLNAT && previous->state == STATE_CLOSE && previous->packets == 2 &&
+	       matches_forward(previous, p);
+}
+
+/* Sets the local address (upper half of `choice`) and port (lower half) in the scratch's `fresh` and `translation`. */
+GLOBAL int assign_port(__u32 choice)
+{
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct server *s = work ? bpf_map_lookup_elem(&servers, &work->fresh.server) : 0;
+
+	if (!s || !settings || !settings->local_port_count)
+		return 0;
+	if (s->snat_count)
+		work->fresh.snat_address = (__u16)(s->snat_first + (choice >> 16) % s->snat_count);
+	else if (!(work->fresh.flags & CONNECTION_OWN_ADDRESS))
+		return 0;
+	work->fresh.local_port = be16((__u16)(settings->local_port_first + (choice & 0xffff) % settings->local_port_count));
+	translation_of(&work->fresh, s, &work->translation);
+	return 1;
+}
+
+/*
+ * The eviction rank of the connection that uses a port, as in `eviction_rank`; its slot is stored in the scratch. TCP keeps its port
+ * until one second after it has closed. A short UDP flow keeps it for one second or until it is answered, because the reply would
+ * otherwise go to another client.
+ */
+GLOBAL __u32 port_eviction_rank(__u32 choice)
+{
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	__u32 *slot_id, rank;
+
+	if (!work || !p || !assign_port(choice))
+		return 0;
+	slot_id = bpf_map_lookup_elem(&translations, &work->translation);
+	if (!slot_id)
+		return VACANT << IDLE_BITS;
+	work->slot_id = *slot_id;
+	rank = eviction_rank(work->slot_id, p->now);
+	return (p->protocol == IPPROTO_TCP ? rank >> IDLE_BITS == CLOSED : rank >> IDLE_BITS != IN_HANDSHAKE) ? rank : 0;
+}
+
+enum reservation { REFUSED, RESERVED, MAP_FULL };
+#define E2BIG 7
+
+/* Reserves a port for the scratch's `fresh`, and deletes any connection that is evicted from it. Returns an enum reservation. */
+GLOBAL int try_reserve_port(__u32 choice)
+{
+	struct scratch *work = get_scratch(0);
+	__u32 rank = port_eviction_rank(choice), nowhere = NOWHERE;
+	struct connection *e;
+	int error;
+
+	if (!work || !rank)
+		return REFUSED;
+	if (rank != VACANT << IDLE_BITS) {
+		e = entry_at(work->slot_id);
+		if (!e || !delete(work->slot_id, e->client_port, 0) || !assign_port(choice)) /* `delete` overwrites `translation` */
+			return REFUSED;
+	}
+	error = bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST);
+	return !error ? RESERVED : error == -E2BIG ? MAP_FULL : REFUSED;
+}
+
+#define EVICTION_TRIES 16 /* random buckets */
+
+/* Deletes a closed FULLNAT connection. `translations` fills up long before the table, which has twice its capacity. */
+GLOBAL int free_translation(__u32 now)
+{
+	struct settings *settings = get_settings();
+	int i;
+
+	for (i = 0; settings && i < EVICTION_TRIES; i++) {
+		__u64 victim = best_victim(first_choice(settings, bpf_get_prandom_u32()), now);
+		struct connection *e = entry_at(victim);
+
+		if (e && e->flags & CONNECTION_FULLNAT && victim >> 32 >= JUST_CLOSED << IDLE_BITS)
+			return delete(victim, e->client_port, 0);
+	}
+	return 0;
+}
+
+#define PORT_TRIES 24 /* random ports per attempt: at 90 % usage, one attempt in thirteen finds no unused port */
+
+/*
+ * Chooses an unused port if it finds one, otherwise the port that has been idle longest. The server keeps a closed connection in
+ * TIME_WAIT for a minute, and may treat a SYN from the same port as an old segment.
+ */
+GLOBAL __u32 choose_port(void)
+{
+	__u64 best = 0;
+	int i;
+
+	for (i = 0; i < PORT_TRIES && best >> 32 != VACANT << IDLE_BITS; i++) {
+		__u32 choice = bpf_get_prandom_u32();
+		__u64 candidate = (__u64)port_eviction_rank(choice) << 32 | choice;
+
+		if (candidate > best)
+			best = candidate;
+	}
+	return best;
+}
+
+/*
+ * Reserves a source port towards the server for the scratch's `fresh`, on one of the server's SNAT addresses or, with
+ * CONNECTION_OWN_ADDRESS, on the client's address. Returns 0 if no port is free.
+ */
+INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *previous)
+{
+	int reservation;
+
+	if (is_syn_retry(p, previous))
+		reservation = try_reserve_port((previous->snat_address - s->snat_first) << 16 |
+					       (__u16)(be16(previous->local_port) - settings->local_port_first));
+	else
+		reservation = try_reserve_port(choose_port());
+	if (reservation == MAP_FULL)
+		free_translation(p->now);
+	return reservation == RESERVED || try_reserve_port(choose_port()) == RESERVED; /* another CPU may have chosen the same port */
+}
+
+/*
+ * Whether the scratch's `fresh` would collide with another connection at its server. This happens if the client uses one source
+ * port for two VIPs or ports that share a server. The server's replies would then be ambiguous.
+ */
+GLOBAL int has_collision(__u32 server_number)
+{
+	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	struct packet response = {};
+
+	if (!s || !settings || !work || !p)
+		return 0;
+	response.source = s->address;
+	response.source_port = server_port(&work->fresh, s);
+	response.destination = work->fresh.client;
+	response.destination_port = work->fresh.client_port;
+	response.protocol = work->fresh.protocol;
+	response.now = p->now;
+	return find_reverse(settings, &response, 0) != NOWHERE || find_translation(&response) != NOWHERE;
+}
+
+/* Fills in the connection of `p` to server `number`. */
+INLINE void fill_connection(const struct settings *settings, const struct packet *p, const struct service *service, struct connection *c,
+		     __u32 number, const struct server *s)
+{
+	__builtin_memset(c, 0, sizeof(*c));
+	c->client = p->source;
+	c->virtual = p->destination;
+	c->client_port = p->source_port;
+	c->virtual_port = p->destination_port;
+	c->protocol = p->protocol;
+	c->server = number;
+	c->generation = s->generation;
+	c->packets = 1;
+	/* A local socket receives the client's packets untranslated, unless it uses the other IP version. */
+	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN || (s->is_local && !needs_nat64(p, &s->address)))
+		c->flags |= CONNECTION_NO_OUTPUT;
+	else if (s->forwarding == FORWARDING_FULLNAT)
+		c->flags |= CONNECTION_FULLNAT;
+	if (p->origin == LOCAL_PROCESS)
+		c->flags |= CONNECTION_FROM_HERE;
+	if (service->flags & SERVICE_ANY_PORT || (service->port && service->port != p->destination_port))
+		c->flags |= CONNECTION_KEEP_PORT;
+	if (p->protocol == IPPROTO_TCP) {
+		enum tcp_view view = c->flags & CONNECTION_NO_OUTPUT ? VIEW_INPUT_ONLY : VIEW_INPUT;
+
+		c->state = next_tcp_state(settings, STATE_NONE, p->tcp_flags, view);
+		if (is_active_state(c->state))
+			c->flags |= CONNECTION_ACTIVE;
+	} else {
+		c->state = STATE_UDP;
+	}
+	c->expires = expiry(settings, c->state, p->now);
+}
+
+/* Inserts the packet's connection to a server, controlled by the template in slot `master` - 1 (0: none). */
+GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 master)
+{
+	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
+	struct service *service = service_at(service_number);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	__u32 slot_id, fullnat;
+
+	if (!s || !service || !settings || !work || !p)
+		return DROP_ORPHAN;
+	fill_connection(settings, p, service, &work->fresh, server_number, s);
+	work->fresh.master = master;
+	if (!(work->fresh.flags & (CONNECTION_NO_OUTPUT | CONNECTION_FULLNAT)) && has_collision(server_number))
+		work->fresh.flags |= CONNECTION_FULLNAT | CONNECTION_OWN_ADDRESS;
+	fullnat = work->fresh.flags & CONNECTION_FULLNAT;
+	if (fullnat && !reserve_port(settings, p, s, &work->previous))
+		return DROP_NO_LOCAL_PORT;
+	slot_id = insert(p->now, 0);
+	if (fullnat) {
+		translation_of(&work->fresh, s, &work->translation);
+		if (slot_id == NOWHERE)
+			bpf_map_delete_elem(&translations, &work->translation);
+		else
+			bpf_map_update_elem(&translations, &work->translation, &slot_id, BPF_EXIST);
+	}
+	if (slot_id == NOWHERE)
+		return DROP_TABLE_FULL;
+	work->slot_id = slot_id;
+	count_connection(server_number);
+	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
+		record_close(&work->fresh);
+	if (unlikely(p->flags & SETTING_SYNC))
+		maybe_sync(slot_id, 0);
+	return GO_ON;
+}
+
+/* The server of the SYN that the packet retries, if it still accepts connections for the service; otherwise 0. */
+GLOBAL __u32 previous_server(__u32 service_number)
+{
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	struct server *s;
+
+	if (!work || !p || !is_syn_retry(p, &work->previous))
+		return 0;
+	s = bpf_map_lookup_elem(&servers, &work->previous.server);
+	if (!s || s->generation != work->previous.generation || s->service != service_number || !s->weight || s->overloaded)
+		return 0;
+	return work->previous.server;
+}
+
+/* The server for a new connection: that of the client's template, else the scheduler's pick; 0 when there is none. */
+INLINE __u32 choose(const struct packet *p, struct service *service, __u32 service_number, struct scratch *work, __u32 *master)
+{
+	__u32 number = 0, slot_id;
+
+	if (service->persistence) {
+		number = lookup_template(service_number);
+		*master = work->fresh.master;
+	} else if (unlikely(work->previous.state == STATE_CLOSE)) {
+		number = previous_server(service_number);
+	}
+	if (number)
+		return number;
+	number = pick(service, service_number, p);
+	*master = 0;
+	if (!number) {
+#ifndef RELEVO_XDP /* count once: TC also handles the packet, to send the refusal */
+		ADD(service->refused, 1);
+#endif
+		return 0;
+	}
+	if (service->persistence) {
+		slot_id = insert_template(service_number, number);
+		if (slot_id == NOWHERE)
+			count(COUNT_TEMPLATE_FULL);
+		*master = slot_id + 1; /* NOWHERE + 1 is 0: no template */
+	}
+	return number;
+}
+
+/* Opens a connection for the packet. Its server and slot are left in the scratch's `fresh.server` and `slot_id`. */
+GLOBAL int open_connection(__u32 service_number)
+{
+	struct service *service = service_at(service_number);
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	__u32 master = 0, number, inserted;
+	enum reason reason;
+
+	if (!service || !work || !p)
+		return PASS_NOT_OURS;
+	reason = may_open(p, service);
+	if (reason != GO_ON)
+		return reason;
+	number = choose(p, service, service_number, work, &master);
+	if (!number)
+		return service->flags & SERVICE_RESET && p->protocol == IPPROTO_TCP ? REFUSED_WITH_RESET : REFUSED_NO_DESTINATION;
+	work->fresh.server = number;
+	work->slot_id = NOWHERE;
+	if (service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP) {
+		count_connection(number);
+		reason = GO_ON;
+		inserted = 0;
+	} else {
+		reason = insert_connection(service_number, number, master);
+		inserted = reason == GO_ON;
+	}
+	if (!inserted && master) {
+		struct connection *t = entry_at(master - 1);
+
+		if (t && t->master)
+			ADD(t->master, -1);
+	}
+	return reason;
+}

@@ -1,0 +1,161 @@
+"""Configures and reads the flood protection of the eBPF data plane. Each service has two optional mechanisms:
+
+    guards   ``syn_challenge``: during a SYN flood, new clients must verify their address   (``bpf/syn_challenge.h``)
+    limits   ``src_conn_rate``, ``src_conn_cur``: limits for each source prefix             (``bpf/source_limit.h``)
+
+The eBPF programs activate and deactivate the SYN challenge themselves, so it also works while no daemon runs. This module only
+writes their settings into memory-mapped maps and reads their counters. Times in the maps are 32-bit jiffies, which wrap around.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import secrets
+import time
+from collections import defaultdict
+from heapq import nlargest
+from typing import Final
+
+from relevo.model import Shield
+from relevo.model.service_table import Offender, ShieldState
+from relevo.planes.ebpf.layout import Guard, Limit, ServiceFlag, ShieldKeys, Source, SourceKey
+from relevo.planes.ebpf.loaded_instance import Instance
+from relevo.planes.ebpf.map_entries import mask_bytes
+from relevo.planes.ebpf.mmap_array import MmapArray
+from relevo.planes.ebpf.prefix_map_keys import IPV4_OFFSET, KEY, text_of
+
+KEY_LIFETIME_S: Final = 3600.0
+"""Seconds after which the challenge key is rotated. A client whose challenge is in progress then gets a new one."""
+HOLD_S: Final = 60
+"""``CHALLENGE_HOLD``: seconds for which the SYN challenge stays active after the SYN rate was last above its threshold."""
+RECENT_S: Final = 60.0
+"""Seconds for which the status lists the sources that were refused."""
+MAX_OFFENDERS: Final = 5
+BATCH: Final = 4096
+"""Entries of the map ``sources`` that one system call reads."""
+
+
+class FloodProtection:
+    """The flood protection of all services. ``number`` is always the index of a service in the maps."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._challenges = MmapArray(instance.maps["guards"], Guard)
+        self._limits = MmapArray(instance.maps["limits"], Limit)
+        self._keys = ShieldKeys.from_buffer(instance.maps["shield_keys"].mapped())
+        self._rotated_at: float | None = None  # ``None``: the key is from a previous daemon, and its age is unknown
+        self._times: dict[tuple[int, str], tuple[int, float]] = {}  # the cache of ``_unix_time``
+        self._offenders: dict[int, tuple[Offender, ...]] = {}  # the most refused sources of each service
+
+    # -- settings ----------------------------------------------------------------------------------------------
+
+    def write(self, number: int, old_flags: int, shield: Shield, *, ipv6: bool) -> ServiceFlag:
+        """Write a service's flood protection settings; return the service flags that they require."""
+        flags = ServiceFlag(0)
+        if shield.syn_proof is not None:
+            self._write_challenge(number, old_flags, shield.syn_proof)
+            flags |= ServiceFlag.SYN_PROOF
+        if shield.src_conn_rate or shield.src_conn_cur:
+            limit = self._limits[number]
+            if not old_flags & ServiceFlag.LIMITED:
+                ctypes.memset(ctypes.byref(limit), 0, ctypes.sizeof(limit))
+            limit.mask.bytes[:] = mask_bytes(shield.src_prefix_v6 if ipv6 else shield.src_prefix_v4, ipv6)
+            limit.burst, limit.rate, limit.open = shield.src_conn_burst, shield.src_conn_rate, shield.src_conn_cur
+            flags |= ServiceFlag.LIMITED
+        return flags
+
+    def _write_challenge(self, number: int, old_flags: int, threshold: int) -> None:
+        challenge = self._challenges[number]
+        if not old_flags & ServiceFlag.SYN_PROOF or challenge.above != threshold:  # other edits must not end an active challenge
+            ctypes.memset(ctypes.byref(challenge), 0, ctypes.sizeof(challenge))
+            challenge.since = challenge.began = self._instance.jiffies()
+            challenge.above = threshold
+            challenge.up = threshold == 0  # a threshold of 0 keeps the challenge always active
+        self.rotate_keys()
+
+    def read(self, number: int, flags: int, *, ipv6: bool) -> Shield:
+        syn_proof = int(self._challenges[number].above) if flags & ServiceFlag.SYN_PROOF else None
+        if not flags & ServiceFlag.LIMITED:
+            return Shield(syn_proof=syn_proof)
+        limit = self._limits[number]
+        length = _prefix_length(limit)
+        prefix = {"src_prefix_v6": length} if ipv6 else {"src_prefix_v4": length - IPV4_OFFSET}
+        return Shield(
+            syn_proof=syn_proof,
+            src_conn_rate=int(limit.rate),
+            src_conn_burst=int(limit.burst),
+            src_conn_cur=int(limit.open),
+            **prefix,
+        )
+
+    def rotate_keys(self) -> None:
+        """Rotate the challenge key if it is an hour old or was left by a previous daemon."""
+        now = time.monotonic()
+        if self._rotated_at is None or now - self._rotated_at >= KEY_LIFETIME_S:
+            self._rotated_at = now
+            self._keys.key[0], self._keys.key[1] = secrets.randbits(64), secrets.randbits(64)
+
+    # -- status ------------------------------------------------------------------------------------------------
+
+    def state(self, number: int, flags: int) -> ShieldState | None:
+        """Return the state and counters of a service's flood protection, or ``None`` if it has none."""
+        if not flags & (ServiceFlag.SYN_PROOF | ServiceFlag.LIMITED):
+            return None
+        challenge, limit = self._challenges[number], self._limits[number]
+        until, now = challenge.until, self._instance.jiffies()  # read in this order, because a flood advances ``until``
+        has_challenge = bool(flags & ServiceFlag.SYN_PROOF)
+        # The programs update this state only on a SYN. Until the next one, an expired challenge keeps ``up`` and a stale rate.
+        longest = HOLD_S * self._instance.settings.hz  # an ``until`` further ahead is in the past: jiffies wrap around
+        is_held = not challenge.above or (until - now) & 0xFFFFFFFF <= longest
+        up = has_challenge and bool(challenge.up) and is_held
+        has_fresh_rate = has_challenge and self._age_s(challenge.began, now) < 2
+        has_refused = bool(flags & ServiceFlag.LIMITED and limit.refused)
+        return ShieldState(
+            up=up,
+            above=int(challenge.above) if has_challenge else None,
+            since_at=self._unix_time(number, "up", challenge.since, now) if up else None,
+            strangers_per_s=int(challenge.rate) if has_fresh_rate else 0,
+            asked=int(challenge.asked) if has_challenge else 0,
+            proven=int(challenge.proven) if has_challenge else 0,
+            refused=int(limit.refused) if has_refused else 0,
+            refused_at=self._unix_time(number, "refused", limit.refused_at, now) if has_refused else None,
+            offenders=self._offenders.get(number, ()) if self.refused_recently(number, flags) else (),
+        )
+
+    def refused_recently(self, number: int, flags: int) -> bool:
+        if not flags & ServiceFlag.LIMITED:
+            return False
+        limit = self._limits[number]
+        return bool(limit.refused) and self._age_s(limit.refused_at, self._instance.jiffies()) < RECENT_S
+
+    def find_offenders(self) -> None:
+        """Find the most refused sources of each service. With 100,000 sources this takes 0.1 s."""
+        refusals: defaultdict[int, list[tuple[int, bytes]]] = defaultdict(list)
+        for keys, values in self._instance.maps["sources"].batches(BATCH):
+            for index in range(len(values) // ctypes.sizeof(Source)):
+                refused = Source.from_buffer_copy(values, index * ctypes.sizeof(Source)).refused
+                if refused:
+                    key = SourceKey.from_buffer_copy(keys, index * ctypes.sizeof(SourceKey))
+                    refusals[key.service].append((refused, bytes(key.client.bytes)))
+        self._offenders = {number: self._top_offenders(number, sources) for number, sources in refusals.items()}
+
+    def _top_offenders(self, number: int, sources: list[tuple[int, bytes]]) -> tuple[Offender, ...]:
+        length = _prefix_length(self._limits[number])
+        worst = nlargest(MAX_OFFENDERS, sources)
+        return tuple(Offender(source=text_of(KEY.pack(length, client)), refused=refused) for refused, client in worst)
+
+    def _age_s(self, jiffies: int, now: int) -> float:
+        return float(((now - jiffies) & 0xFFFFFFFF) / self._instance.settings.hz)
+
+    def _unix_time(self, number: int, event: str, jiffies: int, now: int) -> float:
+        """Convert an event's time to Unix seconds. The result is cached, because each conversion would differ slightly."""
+        cached_jiffies, timestamp = self._times.get((number, event), (None, 0.0))
+        if cached_jiffies != jiffies:
+            timestamp = time.time() - self._age_s(jiffies, now)
+            self._times[number, event] = jiffies, timestamp
+        return timestamp
+
+
+def _prefix_length(limit: Limit) -> int:
+    """Return the prefix length of a limit's mask, out of 128 bits."""
+    return int.from_bytes(bytes(limit.mask.bytes), "big").bit_count()

@@ -1,0 +1,192 @@
+"""Sets up the host for the eBPF data plane, and keeps that setup current while the host changes:
+
+    attach             attaches the programs to every interface
+    netfilter          lets the firewall filter new connections
+    IpsecPolicies      sends packets to IPsec-protected networks through the kernel's stack
+    loopback_sysctls   sets the sysctls of ``lo`` that the programs need
+    local_ports        gives FULLNAT source ports that the kernel does not use
+
+The kernel announces most changes by netlink. ``refresh`` runs every few seconds to detect the others, such as iptables rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections.abc import Callable, Iterable
+from ipaddress import IPv4Network, IPv6Network
+from typing import Final
+
+from relevo.host.network.netlink import ROUTE, XFRM, request_once
+from relevo.host.network.netlink_monitor import NetlinkMonitor
+from relevo.planes.ebpf import loopback_sysctls
+from relevo.planes.ebpf.attach import Attacher
+from relevo.planes.ebpf.fullnat_port_range import LocalPorts
+from relevo.planes.ebpf.layout import mapped
+from relevo.planes.ebpf.loaded_instance import Instance
+from relevo.planes.ebpf.netfilter import NetfilterProgram
+from relevo.planes.ebpf.syscall import Map
+from relevo.planes.ebpf.table import Table
+from relevo.planes.interface import PlaneEvent
+from relevo.planes.run_in_thread import in_thread
+from relevo.wire import xfrm
+
+# Multicast groups of rtnetlink.
+LINK_CHANGES: Final = 0x1  # RTMGRP_LINK
+ADDRESS_CHANGES: Final = 0x10 | 0x40 | 0x100 | 0x400  # RTMGRP_IPV4_IFADDR, IPV4_ROUTE, IPV6_IFADDR, IPV6_ROUTE
+
+
+class HostIntegration:
+    """The host setup of an instance. Callers of ``refresh`` and ``configure`` hold ``lock``. Events go to ``report``."""
+
+    def __init__(
+        self, instance: Instance, table: Table, hooks: str, lock: asyncio.Lock, report: Callable[[list[PlaneEvent]], None]
+    ) -> None:
+        self._table = table
+        self._lock = lock
+        self._report = report
+        self._last_events: list[PlaneEvent] = []  # from the last ``configure``
+        self.attacher = Attacher(instance, hooks)
+        self._netfilter = NetfilterProgram(instance)
+        self._policies = IpsecPolicies(instance.maps["policies"], instance.maps["neighbours"])
+        self._source_validation = loopback_sysctls.SourceValidation()
+        self._local_ports = LocalPorts()
+        self._addresses = NetlinkMonitor(ROUTE, ADDRESS_CHANGES, self._on_address_change)
+        self._addresses_changed = False
+        self._links = NetlinkMonitor(ROUTE, LINK_CHANGES, self._on_link_change)
+        self._links_changed = False
+        self._attach_task: asyncio.Task[None] | None = None
+
+    async def refresh(self) -> None:
+        """Update the host's settings, the attachments, and the node addresses that the table uses."""
+        await self.configure()  # first: the choice of hooks depends on ``NetfilterProgram.attach_error``
+        self._links.subscribe()
+        await self._attach()
+        if self._addresses_changed:
+            self._addresses_changed = False
+            await in_thread(self._table.refresh_addresses)
+
+    async def configure(self) -> None:
+        """Apply the host settings that the table requires, and subscribe to the host's changes."""
+        self._policies.monitor()
+        self._addresses.subscribe()
+        self._source_validation.relax()
+        families = self._table.families()
+        events = loopback_sysctls.enable_route_lookups(families)
+        events += await self._netfilter.update(marks=self._table.has_marks, ipv6=6 in families)
+        if self._table.uses_fullnat:
+            ports, event = self._local_ports.claim()
+            self._table.use_local_ports(ports)
+            if event is not None:
+                events.append(event)
+        # A problem (``subject``) is reported for as long as it lasts; a plain log line is reported once.
+        self._report([event for event in events if event.subject or event not in self._last_events])
+        self._last_events = events
+
+    def _on_address_change(self) -> None:
+        self._addresses_changed = True
+
+    def _on_link_change(self) -> None:
+        """Attach without waiting for ``refresh``: the connections of a recreated interface stall until it has the program."""
+        self._links_changed = True
+        if self._attach_task is None or self._attach_task.done():
+            self._attach_task = asyncio.create_task(self._attach_while_changing())
+
+    async def _attach_while_changing(self) -> None:
+        while self._links_changed:
+            async with self._lock:
+                started = time.monotonic()
+                if self._links_changed:  # ``refresh`` may have attached while this task waited for the lock
+                    with contextlib.suppress(OSError):  # the next ``refresh`` gets the same error and raises it
+                        await self._attach()
+            await asyncio.sleep(time.monotonic() - started)  # under container churn, hold the lock at most half the time
+
+    async def _attach(self) -> None:
+        self._links_changed = False
+        # Without the netfilter program, only ``tc`` filters can set firewall marks, so they must run before Relevo's filter.
+        after_tc_filters = self._table.has_marks and bool(self._netfilter.attach_error)
+        self._report(await in_thread(self.attacher.audit, after_tc_filters=after_tc_filters))
+
+    async def _stop_attaching(self) -> None:
+        self._links.close()
+        if self._attach_task is not None and self._attach_task.cancel():
+            await asyncio.wait({self._attach_task})
+
+    async def close(self) -> None:
+        """Stop monitoring the host. The programs stay attached, and the sysctls stay set."""
+        await self._stop_attaching()
+        self._netfilter.close()
+        self._policies.close()
+        self._addresses.close()
+
+    async def tear_down(self) -> None:
+        """Stop monitoring the host, restore its sysctls, and detach all programs."""
+        await self._stop_attaching()
+        self._netfilter.detach()
+        await self.close()
+        self._source_validation.restore()
+        self._local_ports.restore()
+        loopback_sysctls.restore()
+        await in_thread(self.attacher.detach)
+
+
+def local_address_towards(address: str) -> str:
+    """Return the source address of this node's packets to ``address``, or the unspecified address if there is no route.
+
+    A local address is returned unchanged, even if the kernel would choose the primary address of its interface.
+    """
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        if family == socket.AF_INET:
+            with contextlib.suppress(OSError):  # this succeeds only for a local address, whereas bind(2) may accept any
+                probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
+                return address
+        try:
+            probe.connect((address, 9))  # sends nothing: this only triggers a route lookup, so the port is arbitrary
+        except OSError:
+            return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - not a listening address
+        return str(probe.getsockname()[0])
+
+
+# IPsec policies: the programs send packets to a protected network through the kernel's stack.
+
+
+_PRESENT: Final = b"\1\0\0\0"
+"""The value of every entry. The programs only test whether an entry exists."""
+
+
+class IpsecPolicies:
+    """Mirrors this network namespace's IPsec policies in the map ``policies``. ``neighbours`` is the programs' route cache."""
+
+    def __init__(self, policies: Map, neighbours: Map) -> None:
+        self._policies, self._neighbours = policies, neighbours
+        self._changes = NetlinkMonitor(XFRM, xfrm.POLICY_CHANGES, self._read)
+
+    def monitor(self) -> None:
+        self._changes.subscribe()
+
+    def _read(self) -> None:
+        with contextlib.suppress(OSError):  # the kernel may have no IPsec support
+            self._store(xfrm.protected_networks(request_once(XFRM, xfrm.list_policies)))
+
+    def _store(self, networks: Iterable[IPv4Network | IPv6Network]) -> None:
+        protected = {_key(network) for network in networks}
+        present = set(self._policies.keys())
+        for key in present - protected:
+            self._policies.delete(key)
+        for key in protected - present:
+            self._policies.update(key, _PRESENT)
+        if protected != present:  # flush the route cache, or packets would leave unencrypted for up to 0.1 s
+            for index in range(self._neighbours.max_entries):
+                self._neighbours.update(index.to_bytes(4, "little"), bytes(self._neighbours.value_size))
+
+    def close(self) -> None:
+        self._changes.close()
+
+
+def _key(network: IPv4Network | IPv6Network) -> bytes:
+    """Return ``struct policy_key``."""
+    bits = network.prefixlen + (96 if network.version == 4 else 0)
+    return bits.to_bytes(4, "little") + mapped(network.network_address.packed)

@@ -1,0 +1,86 @@
+"""The capabilities of the eBPF data plane, and its system requirements.
+
+Every ``relevo check`` needs both, and would take 50 % longer if it imported the whole data plane. This module therefore imports
+only the modules that its checks use.
+"""
+
+from __future__ import annotations
+
+import errno
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from relevo.errors import PlaneError
+from relevo.host.network.inspect_firewall_and_routing import kernel_version
+from relevo.host.processes import privileges
+from relevo.model import Forwarding, Protocol, TunnelKind
+from relevo.planes.ebpf import syscall
+from relevo.planes.ebpf.libbpf import library, require_programs
+from relevo.planes.ebpf.pins import ensure_bpf_fs
+from relevo.planes.interface import Capabilities
+
+SCHEDULERS: Final = ("none", "rr", "wrr", "lc", "wlc", "sed", "nq", "fo", "ovf", "sh", "dh", "mh")
+TUNNEL_KINDS: Final = (TunnelKind.IPIP, TunnelKind.GUE)
+SYSCTL_FLAGS: Final = {
+    "sloppy_tcp": "SLOPPY_TCP",
+    "secure_tcp": "SECURE_TCP",
+    "expire_nodest_conn": "KEEP_ORPHANS",
+    "expire_quiescent_template": "EXPIRE_QUIESCENT",
+    "sync_persist_mode": "SYNC_TEMPLATES_ONLY",
+}
+"""The sysctls that map to flags of the programs, with their names in ``SettingFlag``. They are off unless configured, regardless
+of IPVS's default (without ``expire_nodest_conn``, connections to a removed server are reset).
+"""
+SYNC_SYSCTLS: Final = ("sync_ports", "sync_refresh_period", "sync_retries", "sync_threshold")
+"""The numeric sysctls, all of which control connection sync."""
+MISSING_CAPABILITIES: Final = "CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN are required"
+MIN_NETFILTER_KERNEL: Final = (6, 4)
+"""The first Linux version that supports eBPF programs at netfilter hooks."""
+
+
+def capabilities_of_ebpf() -> Capabilities:
+    return Capabilities(
+        name="ebpf",
+        transports=frozenset((Protocol.TCP, Protocol.UDP)),
+        schedulers=frozenset(SCHEDULERS),
+        forwarding=frozenset(Forwarding),
+        any_port=True,
+        any_address=True,
+        translates_versions=True,
+        marks=True,
+        one_packet=True,
+        tunnels=frozenset(TUNNEL_KINDS),
+        connection_sync=True,
+        flood_protection=True,
+        sync_keys=True,
+        sysctls=frozenset((*SYSCTL_FLAGS, *SYNC_SYSCTLS)),
+    )
+
+
+@cache
+def unavailable_reason() -> str:
+    """Return why this system cannot run the data plane, or an empty string.
+
+    This checks the causes that occur in practice: permissions, ring buffer support (Linux 5.8), libbpf, the BPF file system and
+    the object files. Loading the programs would be conclusive, but takes a second.
+    """
+    try:
+        if not privileges.can_load_bpf():  # first: some kernels let any user create a ring buffer, but no program
+            return MISSING_CAPABILITIES
+        library()
+        require_programs()
+        syscall.try_ring_buffer()
+        ensure_bpf_fs()
+    except PlaneError as error:
+        return str(error)
+    except OSError as error:
+        return f"{error.strerror}: {MISSING_CAPABILITIES}" if error.errno == errno.EPERM else str(error)
+    return ""
+
+
+def netfilter_unavailable_reason() -> str:
+    """Return why this kernel cannot run the netfilter program, or an empty string. Only loading it is conclusive."""
+    if kernel_version() < MIN_NETFILTER_KERNEL:
+        return f"netfilter does not support eBPF programs before Linux {'.'.join(map(str, MIN_NETFILTER_KERNEL))}"
+    return "" if Path("/sys/kernel/btf/vmlinux").exists() else "this kernel has no BTF type information (CONFIG_DEBUG_INFO_BTF)"

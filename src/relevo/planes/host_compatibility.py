@@ -1,0 +1,105 @@
+"""Warns about conflicts between a data plane and this host's network setup, for ``check``, ``doctor``, ``status`` and the log.
+
+``HostNetworkSurvey`` describes the host's firewall, policy routing and IPsec. Each function here compares that with how one data
+plane forwards packets, and yields a warning for each conflict:
+
+    ipvs     is part of the kernel's stack, and needs IP forwarding
+    ebpf     sends most packets itself, bypassing the stack and its rules
+    proxy    terminates connections on this host, so nothing is forwarded
+
+Host-independent limitations are in ``unsupported_features.py``. Test results by host are in
+``docs/reference/host-compatibility.md``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from relevo.host.network.inspect_firewall_and_routing import HostNetworkSurvey
+from relevo.model import Configuration, Forwarding
+
+
+def host_limitations(
+    plane: str, rules: HostNetworkSurvey, configuration: Configuration | None = None, problem: str = ""
+) -> Iterator[str]:
+    """Yield a warning for each limitation of a data plane on this host.
+
+    Without a configuration, cover all possible ones. ``problem`` is the reason why the eBPF data plane has no netfilter program.
+    """
+    if rules.vrfs:
+        yield f"clients and servers in VRF {' or '.join(rules.vrfs)} may be unreachable: no data plane supports VRFs"
+    if plane == "ipvs":
+        yield from _ipvs_limitations(rules, _nat_versions(configuration))
+        return
+    if plane == "ebpf":
+        yield from _local_server_limitations(rules, configuration)
+        yield from _bypass_limitations(rules, uses_nat=bool(_nat_versions(configuration)))
+    if plane == "proxy" and configuration is None:
+        yield "firewall marks, DR and TUN are not supported: the proxy terminates connections"
+    if problem:
+        yield (
+            "the host's firewall does not apply to virtual servers, nftables and iptables marks are ignored, "
+            f"and recreating an interface may reset connections: {problem}"
+        )
+    yield from _reply_limitations(rules)
+
+
+def _nat_versions(configuration: Configuration | None) -> set[int]:
+    if configuration is None:
+        return {4}  # most hosts do not forward IPv6, and do not need to
+    servers = (server for server in configuration.possible_servers() if server.forwarding is Forwarding.NAT)
+    return {6 if ":" in server.endpoint.address else 4 for server in servers}
+
+
+def _ipvs_limitations(rules: HostNetworkSurvey, nat_versions: set[int]) -> Iterator[str]:
+    """IPVS translates replies at the FORWARD hook, which they reach only if forwarding is enabled for their IP version."""
+    if 4 in nat_versions and not rules.forwards:
+        yield "net.ipv4.ip_forward is 0: with IPVS, replies from lb_kind NAT servers are dropped"
+    if 6 in nat_versions and not rules.forwards_ipv6:
+        yield "net.ipv6.conf.all.forwarding is 0: with IPVS, replies from lb_kind NAT servers are dropped"
+    if rules.encrypts:
+        yield "IPsec policies do not apply to packets that IPVS sends to servers"
+
+
+def _local_server_limitations(rules: HostNetworkSurvey, configuration: Configuration | None) -> Iterator[str]:
+    """The eBPF data plane assigns packets for a local server directly to its socket, which not every socket allows."""
+    declared = configuration.possible_servers() if configuration is not None else ()
+    addresses = {server.endpoint.address for server in declared if server.forwarding not in (Forwarding.DR, Forwarding.TUN)}
+    no_reuseport, cloned = addresses & rules.no_reuseport_addresses, addresses & rules.cloned_packet_addresses
+    if no_reuseport:
+        yield f"the local server at {min(no_reuseport)} must not use SO_REUSEPORT before Linux 6.6"
+    if cloned or (rules.cloned_packet_addresses and configuration is None):
+        subject = f"the local server at {min(cloned)}" if cloned else "a real server on this node"
+        cause = "a process has an IPv4-only or IPv6-only packet socket open (see ss -0p)"
+        yield f"{subject} must listen on the service's port on all addresses while {cause}"
+
+
+def _bypass_limitations(rules: HostNetworkSurvey, *, uses_nat: bool) -> Iterator[str]:
+    """The eBPF data plane sends most packets itself. Those that need the kernel's stack enter it through ``lo``."""
+    if rules.translates_sources and uses_nat:
+        yield (
+            "the host's source NAT (MASQUERADE, SNAT) does not apply to lb_kind NAT: use lb_kind FULLNAT for servers that need it"
+        )
+    if rules.tc_filter_interfaces:
+        interfaces = " and ".join(rules.tc_filter_interfaces)
+        yield f"established connections bypass the tc ingress filters on {interfaces}: they are not policed or shaped"
+    if rules.uses_nfqueue:
+        yield (
+            "an NFQUEUE program, such as Suricata, receives only the first packet of a connection: use ipvs to inspect all "
+            "packets"
+        )
+    if rules.encrypts and rules.filters_forwarded:
+        yield "packets that IPsec encrypts reach the firewall's forward hook with input interface lo: the rules must accept them"
+    if rules.encrypts_by_mark:
+        yield (
+            "mark-based IPsec policies apply to packets routed through their interface (VTI), not to packets marked by the "
+            "firewall"
+        )
+
+
+def _reply_limitations(rules: HostNetworkSurvey) -> Iterator[str]:
+    """With the eBPF and proxy data planes, the kernel does not forward the servers' replies."""
+    if rules.filters_forwarded:
+        yield "rules in the firewall's forward hook do not apply to replies from servers: the data plane sends them itself"
+    if rules.routes_by_mark:
+        yield "ip rules that match firewall marks (fwmark) do not apply to replies from servers"

@@ -1,0 +1,202 @@
+"""The interface that every data plane implements.
+
+The layers above are the same for every data plane: the balancer observes the table, computes the operations that lead to the
+desired table with ``reconcile``, and applies them. A data plane rejects an unsupported operation with a reason, and changes
+nothing. A rejected operation is logged once and retried in the next round.
+
+The balancer calls a data plane in this order::
+
+    prepare                                             once, before the process drops its privileges
+    set_local, synchronise, observe, apply, events      each round
+    close                                               at exit, if the table is kept for the next balancer
+    synchronise(None), remove                           at exit otherwise
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+import msgspec
+
+from relevo.model import Forwarding, PlaneTimeouts, Sysctl, TunnelChecksum, TunnelKind
+from relevo.model import Protocol as Transport
+from relevo.model.access_lists import AccessChange, AccessListSummary, AccessPart, ListRead
+from relevo.model.configuration import KERNEL_TIMEOUTS
+from relevo.model.service_table import (
+    Connection,
+    ConnectionFilter,
+    Flow,
+    Operation,
+    PlaneSettings,
+    RetainedServers,
+    ServiceState,
+    SyncState,
+    SyncTask,
+    Trace,
+)
+from relevo.planes.errors import Refusal
+
+
+class RejectReason(enum.StrEnum):
+    """The reason why a new connection got no server. The values are stable metric labels."""
+
+    NO_DESTINATION = "no_destination"
+    """The service has no server, or all have weight 0 or are overloaded."""
+    NO_SERVICE = "no_service"
+    """No service has the address and port."""
+    TOO_MANY_CONNECTIONS = "too_many_connections"
+    """This node is out of file descriptors."""
+    NO_PORT = "no_port"
+    NO_MEMORY = "no_memory"
+    NO_ROUTE = "no_route"
+    """These three are local failures when connecting to the server."""
+    TOO_BUSY = "too_busy"
+    """Datagrams arrived faster than the data plane could read them."""
+    CONNECT_FAILED = "connect_failed"
+    """Every server that was tried refused the connection or timed out."""
+
+
+class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
+    """The features of a data plane; ``unsupported_features.py`` compares them with the configuration."""
+
+    name: str
+    transports: frozenset[Transport]
+    schedulers: frozenset[str]
+    forwarding: frozenset[Forwarding]
+    any_port: bool
+    """Whether wildcard-port services (port 0) are supported."""
+    any_address: bool = False
+    """Whether addresses that are not assigned to this node can be served."""
+    translates_versions: bool = False
+    """Whether clients of one IP version can have servers of the other without a tunnel."""
+    marks: bool
+    """Whether a service can be selected by a firewall mark."""
+    one_packet: bool
+    """Whether one-packet scheduling (``ops``) is supported."""
+    tunnels: frozenset[TunnelKind]
+    tunnel_checksums: frozenset[TunnelChecksum] = frozenset((TunnelChecksum.NONE,))
+    connection_sync: bool
+    """Whether connections can be synced to another node."""
+    flood_protection: bool = False
+    """Whether SYN flood protection and deny lists are supported."""
+    sync_keys: bool = False
+    """Whether connection sync messages can be authenticated with a key."""
+    sysctls: frozenset[str] = frozenset()
+    """The supported IPVS sysctls (``net.ipv4.vs.*``)."""
+    timeouts: PlaneTimeouts = KERNEL_TIMEOUTS
+    """The default timeouts."""
+    template_lag_s: float = 0.0
+    """How long a persistence template may exceed its timeout after its last connection has ended."""
+    shared: bool = False
+    """Whether the table may hold services of other programs; those are left alone."""
+
+
+class Refused(msgspec.Struct, frozen=True):
+    """An operation that the data plane rejected, and the reason."""
+
+    operation: Operation
+    reason: Refusal
+
+
+class PlaneEvent(msgspec.Struct, frozen=True):
+    """A log message or, if ``subject`` is set, a problem. ``affects_traffic`` is set if the problem affects traffic.
+
+    A problem is reported again after each ``observe`` for as long as it lasts.
+    """
+
+    text: str
+    subject: str = ""
+    affects_traffic: bool = False
+
+
+class ConnectionSync(Protocol):
+    """The connection sync methods of a data plane."""
+
+    async def synchronise(self, task: SyncTask | None, in_sync: Callable[[bool], None]) -> str:
+        """Run connection sync as configured in ``task``, or stop it with ``None``; return an error message or an empty string.
+
+        If the data plane can detect it, ``in_sync`` is called with True once all connections of the masters on other nodes have
+        been received, and with False when that is no longer the case.
+        """
+
+    async def complete_sync(self) -> int:
+        """Send all connections to the peers immediately, before a planned failover; return how many were sent."""
+
+    async def sync_state(self, *, counted: bool) -> SyncState | None:
+        """Return the state of connection sync; ``None`` if the data plane does not sync.
+
+        With ``counted`` it includes the number of connections, which may take seconds.
+        """
+
+
+class Plane(ConnectionSync, Protocol):
+    """A data plane."""
+
+    def capabilities(self) -> Capabilities:
+        """Return the supported features."""
+
+    def prepare(self, owner: tuple[int, int]) -> None:
+        """Do the setup that needs root, for a process that will run as ``owner`` (UID, GID). ``PlaneError`` on failure."""
+
+    async def observe(self) -> list[ServiceState]:
+        """Return the table with its counters."""
+
+    async def apply(self, operations: Sequence[Operation], retained: RetainedServers | None = None) -> list[Refused]:
+        """Apply operations in order; return the rejected ones, as the same objects, because two may be equal.
+
+        A removed server keeps its connections while it is in ``retained``, and regains them when it is added again. ``None``
+        leaves that set unchanged.
+        """
+
+    async def connections(self) -> list[Connection]:
+        """Return connections and persistence templates."""
+
+    async def drop(self, selection: ConnectionFilter) -> int:
+        """Drop the matching connections and templates; return how many. Raises ``PlaneError`` if unsupported."""
+
+    async def change_access(self, change: AccessChange, limit: int) -> AccessListSummary:
+        """Deny or allow prefixes; return the lists. Raises ``PlaneError`` if unsupported, or if a prefix is invalid."""
+
+    async def read_access(self, chunk: AccessPart) -> ListRead:
+        """Load one chunk of a deny or allow file; after the last chunk, return a summary of the file."""
+
+    def access_counts(self) -> tuple[int, int]:
+        """Return how many prefixes are denied, and how many allowed."""
+
+    def fully_denied_families(self) -> tuple[str, ...]:
+        """Return the IP versions for which all clients are denied: ``IPv4``, ``IPv6``."""
+
+    async def trace(self, flow: Flow) -> Trace:
+        """Return the server that a new connection would get now, and why, without changing any state."""
+
+    async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
+        """Set which of the ``floating`` addresses, those that VRRP moves, are on this node now (``local``)."""
+
+    async def settings(self) -> PlaneSettings:
+        """Return the size of the connection table, and the timeouts."""
+
+    async def set_timeouts(self, timeouts: PlaneTimeouts) -> str:
+        """Change the timeouts; 0 leaves one unchanged. Return an error message or an empty string."""
+
+    async def set_sysctls(self, sysctls: Sequence[Sysctl]) -> list[str]:
+        """Set IPVS sysctls, and restore those that are no longer configured; return a message for each failure."""
+
+    def events(self) -> list[PlaneEvent]:
+        """Return the events since the last call."""
+
+    def attachments(self) -> tuple[str, ...]:
+        """Return one line for ``status`` per attachment point, such as an interface or hook."""
+
+    def drop_counters(self) -> dict[str, int]:
+        """Return how many packets were dropped or treated specially, by reason."""
+
+    async def close(self) -> None:
+        """Release the data plane. Its table is kept if the data plane persists without the daemon."""
+
+    async def remove(self, *, keep_connections: bool = False) -> None:
+        """Release the data plane and remove its services, so that it stops forwarding.
+
+        With ``keep_connections``, established connections are kept, if supported, for a daemon that is started later.
+        """

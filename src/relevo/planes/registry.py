@@ -1,0 +1,192 @@
+"""The registry of data planes: selects one for a configuration, and creates it by name.
+
+No other module depends on the name of a data plane. Each is imported on demand, so a daemon loads only its own.
+
+``data_plane auto`` selects the first that applies:
+
+    proxy   the configuration needs a proxy feature, such as the PROXY protocol
+    ipvs    the kernel supports it, and the configuration does not use FULLNAT
+    ebpf    the kernel accepts its programs
+    proxy   always available, because it needs no privileges
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from ipaddress import ip_address
+from pathlib import Path
+from types import MappingProxyType
+
+import msgspec
+
+from relevo.errors import PlaneError
+from relevo.host.network.inspect_firewall_and_routing import survey_host_network
+from relevo.model import Configuration, Forwarding
+from relevo.planes import host_compatibility
+from relevo.planes.interface import Capabilities, Plane
+from relevo.planes.unsupported_features import unsupported_features
+
+
+class Choice(msgspec.Struct, frozen=True):
+    """The name of the selected data plane, and the reason for selecting it."""
+
+    name: str
+    reason: str
+
+
+def choose(configuration: Configuration, load_errors: Mapping[str, str] = MappingProxyType({})) -> Choice:
+    """Select the data plane for a configuration. Raises ``PlaneError`` if the configured one is unavailable.
+
+    ``load_errors`` maps the data planes that failed to load to their errors.
+    """
+    named = configuration.global_defs.plane
+    if named != "auto":
+        if reason := load_errors.get(named) or _unavailable_reason(named):
+            raise PlaneError(f"data_plane {named}: {reason}", hint="use data_plane auto")
+        return Choice(named, "as configured")
+    # Check the configuration first: that is cheap, whereas probing a data plane may load a kernel module.
+    if needs_proxy := _proxy_required_reason(configuration):
+        return Choice("proxy", f"auto: {needs_proxy}")
+    no_ipvs = _ipvs_unsuitable_reason(configuration) or _unavailable_reason("ipvs")
+    if not no_ipvs:
+        return Choice("ipvs", "auto: the kernel supports IPVS")
+    no_ebpf = load_errors.get("ebpf") or _unavailable_reason("ebpf")
+    if not no_ebpf:
+        return Choice("ebpf", f"auto: {no_ipvs}")
+    return Choice("proxy", f"auto: {no_ipvs}; ebpf is unavailable: {no_ebpf}")
+
+
+def _proxy_required_reason(configuration: Configuration) -> str:
+    """Return why these services require the proxy; empty if a packet-forwarding data plane can serve them."""
+    services = configuration.virtual_servers
+    if services and all(ip_address(service.endpoint.address).is_loopback for service in services):
+        return "every virtual server has a loopback address"
+    if any(server.proxy_protocol for server in configuration.possible_servers()):
+        return "the PROXY protocol requires a proxy"
+    crossing = (server.endpoint for service in services if service.translates_versions for server in service.real_servers)
+    if any(ip_address(server.address).is_loopback for server in crossing):
+        # Unless other services would then lose DR, SCTP or firewall marks. In that case this server is rejected and logged.
+        lost = {feature.keyword for feature in unsupported_features(configuration, capabilities("proxy"))}
+        if not lost & {"lb_kind", "protocol", "virtual_server"}:
+            return "a server on a loopback address with a different IP version from its clients requires a proxy"
+    return ""
+
+
+def _ipvs_unsuitable_reason(configuration: Configuration) -> str:
+    """Return why the kernel's IPVS cannot serve these services; empty when it can."""
+    if any(server.forwarding is Forwarding.FULLNAT for server in configuration.possible_servers()):
+        return "ipvs does not support lb_kind FULLNAT"
+    return ""
+
+
+def _unavailable_reason(name: str) -> str:
+    """Return why a data plane is unavailable on this host; empty if it is available."""
+    match name:
+        case "ipvs":
+            from relevo.planes import ipvs
+
+            return ipvs.unavailable_reason()
+        case "ebpf":
+            from relevo.planes import ebpf
+
+            return ebpf.unavailable_reason()
+        case _:
+            return ""  # the user-space data planes are always available
+
+
+def make(name: str, runtime: Path, configuration: Configuration) -> Plane:
+    """Create the data plane ``name`` for the daemon whose run directory is ``runtime``."""
+    settings = configuration.global_defs
+    match name:
+        case "memory":
+            from relevo.planes.memory import MemoryPlane
+
+            return MemoryPlane()
+        case "ipvs":
+            from relevo.planes.ipvs.plane import IpvsPlane
+
+            return IpvsPlane(settings.lvs_timeouts)
+        case "ebpf":
+            from relevo.planes.ebpf.map_sizes import sizes_for
+            from relevo.planes.ebpf.plane import EbpfPlane
+
+            return EbpfPlane(
+                pin_directory(runtime),
+                sizes_for(configuration),
+                hooks=settings.ebpf_hooks,
+                maglev_size=settings.mh_table_size,
+                timeouts=settings.lvs_timeouts,
+            )
+        case _:
+            from relevo.planes.proxy.control_client import ProxyPlane
+
+            return ProxyPlane(str(proxy_socket(runtime)), settings.lvs_timeouts)
+
+
+def capabilities(name: str) -> Capabilities:
+    match name:
+        case "ipvs":
+            from relevo.planes.ipvs.plane import ipvs_capabilities
+
+            return ipvs_capabilities()
+        case "ebpf":
+            from relevo.planes.ebpf.requirements import capabilities_of_ebpf
+
+            return capabilities_of_ebpf()
+        case _:
+            from relevo.planes.user_space import user_space_capabilities
+
+            return user_space_capabilities(name)
+
+
+def needs_process(name: str) -> bool:
+    """Whether the data plane forwards connections in a separate process."""
+    return name == "proxy"
+
+
+def is_kernel_table(name: str) -> bool:
+    """Whether the data plane's table is the kernel's IPVS, which other tools can read."""
+    return name == "ipvs"
+
+
+def needs_loading(name: str) -> bool:
+    """Whether the data plane consists of programs that must be loaded into the kernel first."""
+    return name == "ebpf"
+
+
+def host_limitations(name: str, configuration: Configuration | None = None) -> list[str]:
+    """Return the limitations of a data plane on this host, for ``configuration`` or, without one, for any."""
+    problem = ""
+    if name == "ebpf":
+        from relevo.planes.ebpf.requirements import netfilter_unavailable_reason
+
+        problem = netfilter_unavailable_reason()
+    return list(host_compatibility.host_limitations(name, survey_host_network(), configuration, problem))
+
+
+def general_limitations(name: str, configuration: Configuration) -> list[str]:
+    """Return the configured features that a data plane does not support on any host."""
+    return [feature.message for feature in unsupported_features(configuration, capabilities(name))]
+
+
+def limitations(name: str, configuration: Configuration, general: Sequence[str] | None = None) -> list[str]:
+    """Return both the general and the host-specific limitations of a data plane for a configuration.
+
+    ``general`` is an earlier result of ``general_limitations``, which is slow with ten thousand services.
+    """
+    if general is None:
+        general = general_limitations(name, configuration)
+    return [*general, *(f"data plane {name} on this host: {text}" for text in host_limitations(name, configuration))]
+
+
+def pin_directory(runtime: Path) -> Path:
+    """Return the directory in which this daemon's eBPF objects are pinned. The BPF file system allows no dots in names."""
+    from relevo.planes.ebpf.pins import ROOT
+
+    return ROOT / "relevo" / re.sub(r"[^A-Za-z0-9_-]+", "-", str(runtime.resolve())).strip("-")
+
+
+def proxy_socket(runtime: Path) -> Path:
+    """Return the path of the proxy's control socket, in a directory that only the balancer's user can enter."""
+    return runtime / "proxy" / "control.sock"

@@ -1,0 +1,231 @@
+"""Paginated API lists of virtual and real servers, and their counts. A full snapshot would take 1 kB per server.
+
+    GET /api/v1/servers?state=DOWN&limit=2    {"total": 3, "next": "TCP 192.0.2.80:80 10.0.0.7:80", "servers": [{…}, {…}]}
+    GET /api/v1/servers?state=DOWN&limit=2&after=TCP+192.0.2.80%3A80+10.0.0.7%3A80
+
+While the state is unchanged, a response must stay the same byte for byte, so that its ``ETag`` avoids the transfer. Rows
+therefore contain no ages, and counters are included only on request. The field docstrings appear in the OpenAPI document.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from relevo.model.problem_kinds import Level
+from relevo.observe.explain import state_of_server, state_of_service, worst_check
+from relevo.observe.health import health_of
+from relevo.observe.service_names import is_named, is_same, is_substring, names_of_server, names_of_service
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
+from relevo.web.api_arguments import PageArguments, ServerListArguments, ServiceListArguments, SummaryArguments
+from relevo.web.snapshot_cache import CachedSnapshot, Server, ServerStatus, Service, ServiceStatus, natural_key
+
+Row = TypeVar("Row", Service, Server)
+
+
+class Counters(msgspec.Struct, frozen=True, kw_only=True):
+    """Counters since the data plane started."""
+
+    active: int
+    """Number of active connections."""
+    connections: int
+    """Total number of connections."""
+    bytes_in: int
+    """Bytes received from clients."""
+    bytes_out: int
+    """Bytes sent to clients."""
+
+
+class ServiceRow(msgspec.Struct, frozen=True, kw_only=True):
+    """Summary of a virtual server."""
+
+    name: str
+    """Protocol, address and port, or firewall mark."""
+    group: str
+    """Name of its ``virtual_server_group``; empty if it has none."""
+    state: ServiceStatus
+    """State of the virtual server."""
+    since_at: float
+    """When the virtual server last went up or down."""
+    servers: int
+    """Number of real servers."""
+    servers_up: int
+    """Number of real servers that receive new connections."""
+    counters: Counters | UnsetType = UNSET
+    """Included only if ``counters`` is requested."""
+
+
+class ServerRow(msgspec.Struct, frozen=True, kw_only=True):
+    """Summary of a real server in one virtual server."""
+
+    service: str
+    """Name of the virtual server."""
+    name: str
+    """Address and port of the real server."""
+    state: ServerStatus
+    """State of the real server."""
+    since_at: float
+    """When its health check status last changed."""
+    weight: int
+    """Weight in the data plane. A server with weight 0 receives no new connections."""
+    reason: str
+    """The override with its author and reason, or why the server is unused, or the result of a failing check; else empty."""
+    counters: Counters | UnsetType = UNSET
+    """Included only if ``counters`` is requested."""
+
+
+class ServiceList(msgspec.Struct, frozen=True, kw_only=True):
+    """A page of virtual servers, sorted by name."""
+
+    total: int
+    """Number of matches on all pages."""
+    next: str
+    """The ``after`` value for the next page; empty on the last page."""
+    services: list[ServiceRow]
+    """The virtual servers on this page."""
+
+
+class ServerList(msgspec.Struct, frozen=True, kw_only=True):
+    """A page of real servers, sorted by virtual server and then by name."""
+
+    total: int
+    """Number of matches on all pages."""
+    next: str
+    """The ``after`` value for the next page; empty on the last page."""
+    servers: list[ServerRow]
+    """The real servers on this page."""
+
+
+class Summary(msgspec.Struct, frozen=True, kw_only=True):
+    """Summary of a node's state."""
+
+    router_id: str
+    """Name of the node."""
+    level: Level
+    """Level of the most severe problem."""
+    problems: int
+    """Number of problems."""
+    instances: dict[str, int]
+    """Number of VRRP instances in each state."""
+    services: dict[str, int]
+    """Number of virtual servers in each state."""
+    servers: dict[str, int]
+    """Number of real servers in each state. A server is counted once for each of its virtual servers."""
+    counters: Counters | UnsetType = UNSET
+    """Included only if ``counters`` is requested."""
+
+
+def services(cached: CachedSnapshot, query: ServiceListArguments) -> ServiceList:
+    matching = _filter_by_name(query.name, cached.services, _names_of_service)
+    matching = [service for service in matching if query.state in (None, service.state)]
+    page, cursor = _page(matching, query)
+    return ServiceList(total=len(matching), next=cursor, services=[_service_row(service, query) for service in page])
+
+
+def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
+    matching = cached.servers
+    if query.service:
+        chosen = {service.name for service in _filter_by_name(query.service, cached.services, _names_of_service)}
+        matching = [server for server in matching if server.service.name in chosen]
+    matching = _filter_by_name(query.name, matching, lambda server: names_of_server(server.snapshot, server.service.snapshot))
+    matching = [server for server in matching if query.state in (None, server.state)]
+    page, cursor = _page(matching, query)
+    return ServerList(total=len(matching), next=cursor, servers=[_server_row(server, query) for server in page])
+
+
+def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
+    health = health_of(cached.snapshot)
+    routers, services = cached.snapshot.director.instances, cached.snapshot.balancer.services
+    return Summary(
+        router_id=cached.snapshot.router_id,
+        level=health.level,
+        problems=len(health.problems),
+        instances=_count((router.state for router in routers), always=("MASTER", "BACKUP", "FAULT")),
+        services=_count(map(state_of_service, services), always=ServiceStatus),
+        servers=_count(map(state_of_server, cached.snapshot.balancer.servers), always=ServerStatus),
+        counters=_counters(services) if query.counters else UNSET,
+    )
+
+
+def _count(states: Iterable[str], always: Iterable[str]) -> dict[str, int]:
+    """Count states. The states in ``always`` are included even with a count of 0, so clients need no special case."""
+    return dict.fromkeys(always, 0) | Counter(states)
+
+
+def _names_of_service(service: Service) -> Iterable[str]:
+    return names_of_service(service.snapshot)
+
+
+def _filter_by_name(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:
+    """Return the rows named ``subject``; if there are none, the rows whose name contains it."""
+    if not subject:
+        return rows
+    for match in is_same, is_substring:
+        if matching := [row for row in rows if is_named(match, subject, *names(row))]:
+            return matching
+    return []
+
+
+def _page(rows: Sequence[Row], query: PageArguments) -> tuple[Sequence[Row], str]:
+    """Return the rows of a page, and the cursor for the next page.
+
+    A page begins after a name, even one that no longer exists, so adding or removing rows never skips or repeats another.
+    """
+    first = bisect_right(rows, natural_key(query.after), key=lambda row: natural_key(row.name)) if query.after else 0
+    last = min(first + query.limit, len(rows))
+    # IPv4 and IPv6 services with the same firewall mark share a name. The next page begins after it, so include both here.
+    while 0 < last < len(rows) and rows[last].name == rows[last - 1].name:
+        last += 1
+    return rows[first:last], rows[last - 1].name if last < len(rows) else ""
+
+
+def _service_row(service: Service, query: SummaryArguments) -> ServiceRow:
+    servers = service.snapshot.real_servers
+    return ServiceRow(
+        name=service.name,
+        group=service.snapshot.group,
+        state=service.state,
+        since_at=service.snapshot.since_at,
+        servers=len(servers),
+        servers_up=sum(real.gets_connections for real in servers),
+        counters=_counters([service.snapshot]) if query.counters else UNSET,
+    )
+
+
+def _counters(services: Sequence[ServiceSnapshot]) -> Counters:
+    return Counters(
+        active=sum(real.active for service in services for real in service.servers),
+        connections=sum(service.connections for service in services),
+        bytes_in=sum(service.bytes_in for service in services),
+        bytes_out=sum(service.bytes_out for service in services),
+    )
+
+
+def _server_row(server: Server, query: SummaryArguments) -> ServerRow:
+    real = server.snapshot
+    counters = Counters(active=real.active, connections=real.connections, bytes_in=real.bytes_in, bytes_out=real.bytes_out)
+    return ServerRow(
+        service=server.service.name,
+        name=real.endpoint,
+        state=server.state,
+        since_at=real.since_at,
+        weight=real.weight,
+        reason=_reason(real),
+        counters=counters if query.counters else UNSET,
+    )
+
+
+def _reason(real: ServerSnapshot) -> str:
+    """Return the ``reason`` of a row. It contains no ages, which would change every response."""
+    if real.order:
+        by = f" by {real.ordered_by}" if real.ordered_by else ""
+        reason = f": {real.order_reason}" if real.order_reason else ""
+        return f"{real.order}{by}{reason}"
+    if real.unused:
+        return str(real.unused)
+    return "" if all(check.up for check in real.checks) else str(worst_check(real) or "")

@@ -1,0 +1,75 @@
+"""Translation of the dashboard. The English text in the templates and the code is the key of each translation.
+
+``translate`` handles fixed labels, and ``translate_message`` handles status messages with values. Names, and text that comes from
+servers or the operating system, are not translated.
+
+Translations are gettext catalogues, ``locale/LANGUAGE/LC_MESSAGES/relevo.po``. Python's ``gettext`` reads only compiled files, so
+this module parses the source format, and no build step is needed.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from relevo.model.reason import Reason
+from relevo.observe.explain import Sentence
+
+LANGUAGES: Final = ("en", "es")
+MAX_TAGS: Final = 20
+"""Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
+LOCALE: Final = Path(__file__).with_name("locale")
+_ENTRY: Final = re.compile(r'^msgid ((?:".*"\s*)+)^msgstr ((?:".*"\s*)+)', re.MULTILINE)
+
+
+def parse_catalogue(text: str) -> dict[str, str]:
+    """Return the msgid/msgstr pairs of a PO file, without the header and untranslated entries. Flags are ignored."""
+    pairs = ((_unquote(msgid), _unquote(msgstr)) for msgid, msgstr in _ENTRY.findall(text))
+    return {msgid: msgstr for msgid, msgstr in pairs if msgid and msgstr}
+
+
+def _unquote(lines: str) -> str:
+    """Join the quoted lines of a PO string. JSON has the same escapes for quotes, backslashes, tabs and newlines."""
+    return "".join(json.loads(line) for line in lines.split("\n") if line.strip())
+
+
+CATALOGUES: Final = {
+    language: parse_catalogue((LOCALE / language / "LC_MESSAGES" / "relevo.po").read_text(encoding="utf-8"))
+    for language in LANGUAGES
+    if language != "en"
+}
+"""The translations by language. They are loaded at import, because the sandboxed web process cannot open files."""
+
+
+def translate(text: str, language: str) -> str:
+    """Translate a text. A text without a translation is returned unchanged."""
+    return CATALOGUES.get(language, {}).get(text, text)
+
+
+def translate_message(message: Sentence | Reason | str, language: str) -> str:
+    """Translate a status message. A plain string is a name or external text, and is returned unchanged."""
+    if isinstance(message, str):
+        return message
+    if isinstance(message, Reason):
+        return message.render(partial(translate, language=language))
+    values = {
+        name: translate_message(value, language) if isinstance(value, Reason) else value for name, value in message.values.items()
+    }
+    return translate(message.template, language).format(**values)
+
+
+def preferred_language(accepted: str) -> str:
+    """Return the preferred language from an ``Accept-Language`` header (RFC 9110 §12.5.4)."""
+    best, weight = "en", 0.0
+    for part in accepted.split(",")[:MAX_TAGS]:
+        tag, _, quality = part.strip().partition(";q=")
+        try:
+            value = float(quality or 1)
+        except ValueError:
+            continue
+        if tag[:2].lower() in LANGUAGES and value > weight:  # es-MX matches es; the first tag wins a tie
+            best, weight = tag[:2].lower(), value
+    return best

@@ -1,0 +1,101 @@
+"""One snapshot of the daemon, shared by all clients: as JSON, decoded, and as lists sorted by name."""
+
+from __future__ import annotations
+
+import enum
+import re
+from functools import cached_property
+from typing import Final, NamedTuple
+
+import msgspec
+
+from relevo.observe.explain import state_of_server, state_of_service
+from relevo.observe.service_names import title
+from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
+
+_NUMBER: Final = re.compile("([0-9]+)")
+
+
+def natural_key(name: str) -> list[str | int]:
+    """Return a natural sort key, so that 10.0.0.9 comes before 10.0.0.10."""
+    # Strings and numbers alternate, starting with a (possibly empty) string, so a string is never compared with a number.
+    return [int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name))]
+
+
+class ServiceStatus(enum.StrEnum):
+    """State of a virtual server."""
+
+    UP = "UP"
+    """The virtual server has quorum."""
+    SORRY = "SORRY"
+    """The virtual server has no quorum, and its sorry server receives the traffic."""
+    DOWN = "DOWN"
+    """The virtual server has no quorum, and no sorry server is in use."""
+
+
+class ServerStatus(enum.StrEnum):
+    """State of a real server."""
+
+    UP = "UP"
+    """The server passes its health checks."""
+    DOWN = "DOWN"
+    """A health check is failing."""
+    KEPT = "KEPT"
+    """A health check is failing, but the server stays in service because of ``max_unavailable``."""
+    DRAIN = "DRAIN"
+    """An administrator has drained the server, so it receives no new connections."""
+    MAINT = "MAINT"
+    """An administrator has taken the server out of service."""
+    SORRY = "SORRY"
+    """The server is the sorry server."""
+
+
+class Service(NamedTuple):
+    """A virtual server in a list."""
+
+    name: str
+    snapshot: ServiceSnapshot
+
+    @property
+    def state(self) -> ServiceStatus:
+        return ServiceStatus(state_of_service(self.snapshot))
+
+
+class Server(NamedTuple):
+    """A real server in a list. It appears once for each of its virtual servers, and ``name`` contains both names."""
+
+    name: str
+    service: Service
+    snapshot: ServerSnapshot
+
+    @property
+    def state(self) -> ServerStatus:
+        return ServerStatus(state_of_server(self.snapshot))
+
+
+class CachedSnapshot:
+    """A snapshot that several clients share. Derived values are computed once, on first use."""
+
+    def __init__(self, raw: bytes) -> None:
+        self.raw = raw
+
+    @cached_property
+    def snapshot(self) -> Snapshot:
+        return msgspec.json.decode(self.raw, type=Snapshot)
+
+    @cached_property
+    def services(self) -> list[Service]:
+        services = [Service(title(virtual), virtual) for virtual in self.snapshot.balancer.services]
+        return sorted(services, key=lambda service: natural_key(service.name))
+
+    @cached_property
+    def servers(self) -> list[Server]:
+        """All real servers, grouped by virtual server."""
+        return [
+            server
+            for service in self.services
+            for server in sorted(
+                (Server(f"{service.name} {real.endpoint}", service, real) for real in service.snapshot.servers),
+                key=lambda server: natural_key(server.name),
+            )
+        ]

@@ -1,0 +1,10 @@
+"""Runs the simulator's clusters and events with real daemons, and compares VIP ownership, client replies and notify scripts.
+
+    switch              the LAN, with link fault injection
+    real_cluster        runs a scenario with Relevo or keepalived in network namespaces
+    compare             compares a run with the simulator
+    known_differences   intended differences from keepalived, each with a row in docs/reference/keepalived-differences.md
+    run_seeds           runs scenarios in parallel, repeats runs disturbed by host load, and shrinks those that differ
+
+``python -m tests.interop.failover_differential 0-99`` tests 100 seeds with both programs. It requires root.
+"""

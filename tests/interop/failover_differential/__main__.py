@@ -1,0 +1,59 @@
+"""python -m tests.interop.failover_differential SEEDS: run these seeds, such as 0-99, with Relevo and with keepalived."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import statistics
+import sys
+from collections.abc import Iterator
+
+from tests.conftest import PATH
+from tests.interop.config_differential.__main__ import seeds
+from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("seeds", type=seeds, metavar="SEEDS")
+    parser.add_argument("--at-once", type=int, default=8, help="number of clusters to run in parallel (default: 8)")
+    parser.add_argument("--whole", action="store_true", help="do not shrink differing scenarios, which takes minutes")
+    options = parser.parse_args()
+    keepalived = shutil.which("keepalived", path=PATH)
+    if os.geteuid() != 0 or keepalived is None:
+        parser.error("root and keepalived are required")
+    trials = []
+    for trial in run_trials((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
+        trials.append(trial)
+        if any(result.differences for result in trial.results):
+            print(shrink_trial(trial) if trial.differs and not options.whole else trial, flush=True)  # noqa: T201
+    print("\n".join(_summary(trials)))  # noqa: T201
+    return 0 if all(trial.agrees for trial in trials) else 1
+
+
+def _summary(trials: list[Trial]) -> Iterator[str]:
+    for program in dict.fromkeys(trial.keepalived for trial in trials):
+        own = [trial for trial in trials if trial.keepalived == program]
+        agreed, differing = [trial for trial in own if trial.agrees], sum(trial.differs for trial in own)
+        yield (
+            f"{program or 'Relevo'}: {sum(len(trial.events) for trial in own)} events; {len(agreed)} seeds agree "
+            f"({sum(len(trial.results) > 1 for trial in agreed)} in the second run), {differing} differ, "
+            f"{len(own) - len(agreed) - differing} are inconclusive; time without replies while a reachable node held the VIP: "
+            f"{sum(trial.results[-1].avoidable_outage_s for trial in agreed):.0f} s"
+        )
+    if gaps := [gap for trial in trials if trial.agrees for gap in trial.results[-1].gaps]:
+        errors, worst = [_relative_error(gap) for gap in gaps], max(gaps, key=_relative_error)
+        yield (
+            f"{len(gaps)} failover gaps: median simulation error {statistics.median(errors):.1%}, "
+            f"{sum(error > 0.05 for error in errors)} above 5 %; "
+            f"worst case {worst[0]:.3f} s simulated and {worst[1]:.3f} s measured"
+        )
+
+
+def _relative_error(gap: tuple[float, float]) -> float:
+    return abs(gap[0] - gap[1]) / gap[1]
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,85 @@
+"""A learning switch between TAP devices that injects the faults of ``relevo.sim.fault_events``, as not every kernel has netem."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import struct
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from relevo.sim.fault_events import Fault
+
+TUN = "/dev/net/tun"
+TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0x1000
+"""From linux/if_tun.h."""
+PROTOCOL_OFFSET = {b"\x08\x00": 23, b"\x86\xdd": 20}
+"""Offset of the IP protocol number in a frame, by EtherType."""
+VRRP = 112
+BLOCKS_SENDING = {Fault.CRASH, Fault.PAUSE, Fault.LINK_DOWN, Fault.CUT, Fault.CUT_OUT}
+BLOCKS_RECEIVING = {Fault.CRASH, Fault.PAUSE, Fault.LINK_DOWN, Fault.CUT, Fault.CUT_IN}
+
+
+@dataclass(eq=False)
+class Port:
+    """A switch port, with its active faults and their parameters."""
+
+    descriptor: int
+    faults: dict[Fault, float] = field(default_factory=dict)
+    before_advert: Callable[[], None] = lambda: None
+
+    def set_carrier(self, present: bool) -> None:
+        fcntl.ioctl(self.descriptor, TUNSETCARRIER, struct.pack("i", present))
+
+
+class Switch:
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._ports: list[Port] = []
+        self._mac_table: dict[bytes, Port] = {}
+
+    def plug(self, link: str) -> Port:
+        """Create a TAP interface in the current thread's namespace and attach it to the switch."""
+        port = Port(os.open(TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
+        self._ports.append(port)
+        fcntl.ioctl(port.descriptor, TUNSETIFF, struct.pack("16sH22x", link.encode(), IFF_TAP | IFF_NO_PI))
+        self._loop.add_reader(port.descriptor, self._receive, port)
+        return port
+
+    def forward(self, frame: bytes, sender: Port | None = None) -> None:
+        if sender is not None:
+            self._mac_table[frame[6:12]] = sender
+        known = self._mac_table.get(frame[:6])
+        for port in self._ports if known is None or Fault.LINK_DOWN in known.faults else (known,):
+            if port is not sender and not _drops(port, frame, BLOCKS_RECEIVING):
+                with contextlib.suppress(OSError):  # the interface is not up yet
+                    os.write(port.descriptor, frame)
+
+    def close(self) -> None:
+        while self._ports:
+            descriptor = self._ports.pop().descriptor
+            self._loop.remove_reader(descriptor)
+            os.close(descriptor)
+        self._mac_table.clear()
+
+    def _receive(self, port: Port) -> None:
+        frame = os.read(port.descriptor, 2048)
+        if _is_advert(frame):
+            port.before_advert()
+        if _drops(port, frame, BLOCKS_SENDING):
+            return
+        for _ in range(1 + (Fault.DUPLICATES in port.faults)):
+            if Fault.DELAY in port.faults:
+                self._loop.call_later(port.faults[Fault.DELAY], self.forward, frame, port)
+            else:
+                self.forward(frame, port)
+
+
+def _drops(port: Port, frame: bytes, faults: set[Fault]) -> bool:
+    return not faults.isdisjoint(port.faults) or (Fault.FILTER in port.faults and _is_advert(frame))
+
+
+def _is_advert(frame: bytes) -> bool:
+    return frame[12:14] in PROTOCOL_OFFSET and frame[PROTOCOL_OFFSET[frame[12:14]]] == VRRP

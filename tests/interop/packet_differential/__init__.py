@@ -1,0 +1,10 @@
+"""Differential test of packet handling: the eBPF data plane must behave like IPVS on the same hosts and scenarios.
+
+    generate            produces a host setup and its scenarios from a seed
+    packets             builds the packets that clients, servers and routers send, and decodes the frames that they receive
+    player              runs scenarios through one data plane, locally or in user-mode Linux
+    compare             compares the two results, and shrinks a scenario that differs
+    known_differences   intended differences, each with a row in docs/reference/keepalived-differences.md
+
+``python -m tests.interop.packet_differential 0-499`` compares 10 000 scenarios on 500 hosts. It requires root.
+"""

@@ -1,0 +1,166 @@
+"""Generates random host setups and scenarios. A seed gives the same result on every host."""
+
+from __future__ import annotations
+
+import enum
+import random
+from typing import Final
+
+import msgspec
+
+from relevo.model import Forwarding, Protocol
+
+
+def _rules(*rules: str) -> str:
+    """Return iptables commands for IPv4 and IPv6. User-mode Linux has no nftables support for IP."""
+    versions = (("iptables", "10.7.0.66", "icmp"), ("ip6tables", "fd00:7::66", "icmpv6"))
+    return "\n".join(
+        f"{program}-legacy -w {rule.format(banned=banned, icmp=icmp)}" for program, banned, icmp in versions for rule in rules
+    )
+
+
+def _port_matches(port: int) -> list[str]:
+    return [f"-p {protocol} --dport {port}:9999" for protocol in ("tcp", "udp")]
+
+
+MARK, MARKED_PORTS = 7, 5000
+DEVICES: Final = {
+    "macvlan": "ip link set outside name o up; ip link add outside link o type macvlan",
+    "bridge": "ip link set inside name i up; ip link add inside type bridge; ip link set i master inside",
+}
+"""Commands that replace an interface with another device type before addresses are assigned."""
+TRAITS: Final = {
+    "accepts all": _rules("-A INPUT -i lo -j ACCEPT"),
+    "tracks connections": _rules("-A INPUT -m conntrack --ctstate INVALID"),
+    "opens its ports": _rules(
+        "-P INPUT DROP", "-A INPUT -p {icmp} -j ACCEPT", *(f"-A INPUT {ports} -j ACCEPT" for ports in _port_matches(1000))
+    ),
+    "forwards for servers only": _rules("-P FORWARD DROP", "-A FORWARD -i inside -j ACCEPT"),
+    "bans early": _rules("-t raw -A PREROUTING -s {banned} -j DROP"),
+    "bans": _rules("-I INPUT -s {banned} -j DROP"),
+    "rejects": _rules("-I INPUT -s {banned} -j REJECT"),
+    "marks": _rules(*(f"-t mangle -A PREROUTING {ports} -j MARK --set-mark {MARK}" for ports in _port_matches(MARKED_PORTS))),
+    "null route": "ip route add blackhole 10.7.0.66; sysctl -w net.ipv4.conf.all.rp_filter=2",
+    "strict rp_filter": "sysctl -w net.ipv4.conf.all.rp_filter=1",
+    "strict rp_filter per interface, as on Red Hat": "sysctl -w net.ipv4.conf.outside.rp_filter=1 net.ipv4.conf.lo.rp_filter=1",
+    "routes by source": "ip rule add from 10.1.0.240 table 7; ip route add default via 10.1.0.3 table 7",
+    "low MTU to servers": "ip link set inside mtu 1400",
+    "low client MTU": "ip route change 10.7.0.0/16 via 10.1.0.2 mtu 1300; ip route change fd00:7::/64 via fd00:1::2 mtu 1300",
+    "traffic shaping": "tc qdisc add dev inside root tbf rate 10gbit burst 1m latency 1s",
+}
+"""Optional host settings, as shell commands. User-mode Linux supports all of them."""
+
+Host = tuple[str, ...]
+"""Names of ``DEVICES`` and ``TRAITS``."""
+
+
+class Action(enum.StrEnum):
+    """The action of a step. A server replies to the source of the last packet that it received from that client, if any."""
+
+    SYN = "SYN"
+    SEND = "client sends"
+    FIN = "client closes"
+    RESET = "client resets"
+    ACCEPT = "server accepts"
+    ANSWER = "server sends"
+    SERVER_FIN = "server closes"
+    SERVER_RESET = "server resets"
+    TOO_BIG = "router reports that the last reply was too big"
+    CLOSED = "server reports that its port is closed"
+    SILENCE = "idle for longer than the timeout"
+    DRAIN = "its server gets weight 0"
+    REMOVE = "its server is removed"
+    RESTORE = "all servers are restored"
+
+
+class Form(enum.StrEnum):
+    """How a packet is sent."""
+
+    PLAIN = "plain"
+    TWICE = "twice at once"
+    LARGE = "1500 bytes, then resent smaller"
+    FRAGMENTS = "in fragments"
+    LAST_FIRST = "in fragments, the last one first"
+    OPTIONS = "with IP options"
+    MARKED = "with DSCP and ECN"
+    LAST_HOP = "with TTL 1, then resent with a normal TTL"
+
+
+class Step(msgspec.Struct, frozen=True):
+    """One step. Clients 0 and 1 are two ports of one address; client 2 is the address that the ban rules match."""
+
+    client: int
+    act: Action
+    form: Form = Form.PLAIN
+
+    def __str__(self) -> str:
+        return f"{self.client}: {self.act}" + ("" if self.form is Form.PLAIN else f", {self.form}")
+
+
+class Scenario(msgspec.Struct, frozen=True):
+    """A service with two servers, and the steps run against it. IPVS has no FULLNAT, so its NAT serves as the reference."""
+
+    version: int
+    protocol: Protocol
+    forwarding: Forwarding
+    scheduler: str
+    persistent: bool
+    by_mark: bool
+    steps: tuple[Step, ...]
+
+    def __str__(self) -> str:
+        more = " persistent" * self.persistent + " by mark" * self.by_mark
+        return f"IPv{self.version} {self.protocol} {self.forwarding} {self.scheduler}{more}"
+
+
+_CLOSE_SEQUENCES: Final = (
+    (Action.FIN, Action.SERVER_FIN, Action.SEND),
+    (Action.SERVER_FIN, Action.FIN, Action.ANSWER),
+    (Action.RESET,),
+    (Action.SERVER_RESET,),
+    (),
+)
+_EVENTS: Final = (Action.TOO_BIG, Action.CLOSED, Action.DRAIN, Action.REMOVE, Action.RESTORE)
+_IDLE_FRACTION: Final = 0.02
+"""Fraction of scenarios with an idle period, which takes seconds."""
+
+
+def generate(seed: int, count: int) -> tuple[Host, list[Scenario]]:
+    """Return a host setup and ``count`` scenarios. A larger count starts with the same scenarios."""
+    rng = random.Random(seed)
+    host = tuple(rng.sample([*DEVICES, *TRAITS], rng.choice((0, 1, 2, 3, 4, 6))))
+    return host, [_scenario(rng, by_mark="marks" in host and rng.random() < 0.5) for _ in range(count)]
+
+
+def _scenario(rng: random.Random, *, by_mark: bool) -> Scenario:
+    protocol = rng.choice((Protocol.TCP, Protocol.TCP, Protocol.UDP))
+    scripts = [_client_steps(rng, client, protocol) for client in rng.sample(range(3), rng.randint(1, 3))]
+    steps = []
+    while scripts := [script for script in scripts if script]:
+        steps.append(rng.choice(scripts).pop(0))
+    if rng.random() < _IDLE_FRACTION:
+        steps.insert(at := rng.randint(1, len(steps)), Step(steps[at - 1].client, Action.SILENCE))
+    forwarding, scheduler = rng.choice(list(Forwarding)), rng.choice(("rr", "wrr", "lc", "wlc"))
+    return Scenario(rng.choice((4, 6)), protocol, forwarding, scheduler, rng.random() < 0.2, by_mark, tuple(steps))
+
+
+def _client_steps(rng: random.Random, client: int, protocol: Protocol) -> list[Step]:
+    """Return the steps of one client port: a regular exchange, with random losses, duplicates and events added."""
+    acts: list[Action] = []
+    for _ in range(rng.choice((1, 1, 2))):  # two iterations reuse the port
+        data = rng.choices((Action.SEND, Action.ANSWER), k=rng.randint(0, 3))
+        acts += (
+            (Action.SYN, Action.ACCEPT, Action.SEND, *data, *rng.choice(_CLOSE_SEQUENCES))
+            if protocol is Protocol.TCP
+            else (Action.SEND, *data)
+        )
+    acts = [act for act in acts for _ in range(rng.choices((0, 1, 2), (1, 18, 1))[0])]
+    for event in rng.choices(_EVENTS, k=rng.choice((0, 0, 1, 2))):
+        acts.insert(rng.randint(0, len(acts)), event)
+    steps = []
+    for act in acts:
+        # Only data packets are large, and TCP splits data into segments instead of fragments.
+        forms = [Form.TWICE, Form.OPTIONS, Form.MARKED, Form.LAST_HOP, *[Form.LARGE] * (act in (Action.SEND, Action.ANSWER))]
+        forms += [Form.FRAGMENTS, Form.LAST_FIRST] * (protocol is Protocol.UDP)
+        steps.append(Step(client, act, rng.choice(forms) if act not in _EVENTS and rng.random() < 0.2 else Form.PLAIN))
+    return steps

@@ -1,0 +1,312 @@
+"""Runs scenarios through one data plane. This process acts as all clients, routers and servers on the director's links.
+
+    clients 10.7.0.x ── routers 10.1.0.2, .3 ── outside │ director │ inside ── servers 10.2.0.11, .12
+
+``python -m tests.interop.packet_differential.player DIRECTORY`` runs the requests in a directory through IPVS. The directory is
+shared with user-mode Linux.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import fcntl
+import itertools
+import os
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from scapy.layers.l2 import ARP, Ether
+from scapy.packet import Packet
+
+from relevo.lab.namespaces import NetworkNamespaces
+from relevo.model import Endpoint, Forwarding, PlaneTimeouts, ServiceKey
+from relevo.model.configuration import KERNEL_TIMEOUTS
+from relevo.model.service_table import (
+    AddServer,
+    AddService,
+    DeleteServer,
+    DeleteService,
+    EditServer,
+    Operation,
+    ServerEntry,
+    ServiceEntry,
+)
+from relevo.planes.interface import Plane
+from relevo.planes.ipvs.plane import IpvsPlane
+from tests.interop.packet_differential import packets
+from tests.interop.packet_differential.generate import DEVICES, MARK, MARKED_PORTS, TRAITS, Action, Form, Host, Scenario, Step
+from tests.interop.packet_differential.packets import ReceivedPacket
+
+DIRECTOR: Final = bytes.fromhex("020000000001")
+NEIGHBOURS: Final = {2: "router", 3: "second router", 11: "server 1", 12: "server 2"}
+"""Keyed by the last byte of the IP address, which is also the last byte of the MAC address."""
+ADDRESSES: Final = """
+sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0
+ip -batch - <<END
+link set lo up
+link set outside address 02:00:00:00:00:01 up
+link set inside address 02:00:00:00:00:01 up
+address add 10.1.0.1/24 dev outside
+address add 10.1.0.240/32 dev outside
+address add 10.2.0.1/24 dev inside
+address add fd00:1::1/64 dev outside nodad
+address add fd00:1::240/128 dev outside nodad preferred_lft 0
+address add fd00:2::1/64 dev inside nodad
+route add 10.7.0.0/16 via 10.1.0.2
+route add fd00:7::/64 via fd00:1::2
+{neighbours}
+END
+"""
+PAUSE_S: Final = 0.03
+IDLE_S: Final = 2.5
+"""Long enough for a timeout of one second to expire, given the kernel's coarse timers."""
+_ETH_P_ALL, _SIOCETHTOOL, _ETHTOOL_STXCSUM, _PACKET_IGNORE_OUTGOING, _SOL_PACKET = 3, 0x8946, 0x17, 23, 263
+_ARP_REQUEST: Final = bytes(
+    Ether(src="02:00:00:00:00:02", dst="02:00:00:00:00:01") / ARP(hwsrc="02:00:00:00:00:02", psrc="10.1.0.2", pdst="10.1.0.1")
+)
+
+
+class Batch(msgspec.Struct, frozen=True):
+    """A batch of scenarios for one host. ``slowly`` adds a pause after each step."""
+
+    host: Host
+    scenarios: list[Scenario]
+    slowly: bool = False
+
+
+Transcript = list[list[ReceivedPacket]]
+"""The packets received after each step, followed by the contents of the connection table."""
+
+
+def address(version: int, network: int, host: int) -> str:
+    """Return an address of the network in the module docstring."""
+    return f"10.{network}.0.{host}" if version == 4 else f"fd00:{network}::{host}"
+
+
+class Links:
+    """The peer ends of the director's two links."""
+
+    def __init__(self, *, slowly: bool) -> None:
+        self._slowly = slowly
+        self._ends = {name: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) for name in ("outside", "inside")}
+        for name, end in self._ends.items():
+            end.bind((name, _ETH_P_ALL))
+            end.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+            end.settimeout(10)
+
+    def close(self) -> None:
+        for end in self._ends.values():
+            end.close()
+
+    async def send(self, sender: int, sent: list[Packet]) -> dict[int, list[bytes]]:
+        """Send packets from a neighbour; return what each neighbour has received once no packet is in flight."""
+        link, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
+        for packet in sent:
+            with contextlib.suppress(OSError):  # exceeds the director's MTU: a real link would drop it silently
+                link.send(addresses + (b"\x08\x00" if packet.version == 4 else b"\x86\xdd") + bytes(packet))
+        await asyncio.sleep(PAUSE_S if self._slowly or len(sent) > 2 else 0)  # fragments may pass through user space
+        frames, outside = [], self._ends["outside"]
+        # A CPU has one backlog queue for all devices, and no IP filter blocks ARP. Each ARP reply therefore proves that the
+        # packets have advanced two more hops. The path through ``lo`` has five.
+        for _ in range(3):
+            await asyncio.sleep(0)  # let the data plane work, for example on packets that filters have queued
+            outside.send(_ARP_REQUEST)
+            while (frame := outside.recv(9000))[12:14] != _ARP_REQUEST[12:14]:
+                frames.append(frame)
+        for end in self._ends.values():
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    frames.append(os.read(end.fileno(), 9000))
+        arrived: dict[int, list[bytes]] = {}
+        for frame in frames:
+            if frame[:5] == DIRECTOR[:5] and frame[5] in NEIGHBOURS:  # ignore IPv6 multicast
+                arrived.setdefault(frame[5], []).append(frame[14:])
+        return arrived
+
+
+class ScenarioRunner:
+    """Runs one scenario with its own service and ports."""
+
+    def __init__(self, plane: Plane, links: Links, scenario: Scenario, number: int) -> None:
+        self._plane, self._links, self._scenario = plane, links, scenario
+        version, forwarding = scenario.version, scenario.forwarding
+        if forwarding not in plane.capabilities().forwarding:
+            forwarding = Forwarding.NAT
+        self._virtual = Endpoint(address(version, 1, 240), (MARKED_PORTS if scenario.by_mark else 1000) + number)
+        self._key = ServiceKey(scenario.protocol, self._virtual)
+        if scenario.by_mark:
+            self._key = ServiceKey(scenario.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
+        self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
+        self._translates = forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
+        # Use a unique port: IPVS restores a removed server with its connections if it recognises the address and port.
+        port = 10_000 + number if self._translates else self._virtual.port
+        self._servers = {
+            host: ServerEntry(endpoint=Endpoint(address(version, 2, host), port), weight=host - 10, forwarding=forwarding)
+            for host in (11, 12)
+        }
+        self._removed: set[int] = set()
+        self._served: dict[int, tuple[int, Packet]] = {}  # by client: its last packet and the server that received it
+        self._replies: dict[int, Packet] = {}
+        self._aliases: dict[str, Endpoint] = {}  # maps FULLNAT source endpoints to clients
+        self._numbers = itertools.count(100 * number + 1)
+
+    async def run(self) -> Transcript:
+        scenario = self._scenario
+        service = ServiceEntry(
+            key=self._key,
+            scheduler=scenario.scheduler,
+            persistence_timeout_s=300 * scenario.persistent,
+            persistence_granularity=32 if scenario.version == 4 else 128,
+        )
+        await self._apply(AddService(service), *(AddServer(self._key, server) for server in self._servers.values()))
+        steps = [sorted(await self._run_step(step)) for step in scenario.steps]
+        listed = await self._plane.connections()
+        ours = [entry for entry in listed if entry.client in self._clients and not entry.template]
+        await self._apply(DeleteService(self._key))
+        return [*steps, sorted(ReceivedPacket("the table", entry.state, str(entry.client), str(entry.server)) for entry in ours)]
+
+    async def _apply(self, *operations: Operation) -> None:
+        refused = await self._plane.apply(operations)
+        assert not refused, refused
+
+    async def _run_step(self, step: Step) -> list[ReceivedPacket]:
+        client, protocol = self._clients[step.client], self._scenario.protocol
+        server, last = self._served.get(step.client, (0, None))
+        number = next(self._numbers)
+        match step.act:
+            case Action.SYN | Action.SEND | Action.FIN | Action.RESET:
+                return await self._send(step, 2, packets.packets(client, self._virtual, protocol, step.act, step.form, number))
+            case Action.ACCEPT | Action.ANSWER | Action.SERVER_FIN | Action.SERVER_RESET if last and self._translates:
+                peer, own = packets.ends(last)  # with DR and TUN, replies bypass the director
+                return await self._send(step, server, packets.packets(own, peer, protocol, step.act, step.form, number))
+            case Action.CLOSED if last and self._translates:
+                return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
+            case Action.TOO_BIG if last:
+                (direct,) = packets.packets(self._virtual, client, protocol, Action.ANSWER, Form.PLAIN, number)
+                reply = self._replies.get(step.client, direct)
+                return await self._send(step, 2, [packets.error(address(self._scenario.version, 7, 9), reply, too_big=True)])
+            case Action.SILENCE:
+                await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))  # applies to a connection from its next packet
+                seen = await self._run_step(Step(step.client, Action.SEND))
+                await self._plane.set_timeouts(KERNEL_TIMEOUTS)
+                await asyncio.sleep(IDLE_S)
+                await self._plane.observe()  # the balancer process polls continuously
+                self._served.pop(step.client, None)  # a reply without a connection is routed, not load-balanced
+                return seen
+            case Action.DRAIN if server and server not in self._removed:
+                await self._apply(EditServer(self._key, msgspec.structs.replace(self._servers[server], weight=0)))
+            case Action.REMOVE if server and server not in self._removed:
+                self._removed.add(server)
+                await self._apply(DeleteServer(self._key, self._servers[server].endpoint))
+            case Action.RESTORE:
+                for host, entry in self._servers.items():
+                    await self._apply((AddServer if host in self._removed else EditServer)(self._key, entry))
+                self._removed.clear()
+        return []
+
+    async def _send(self, step: Step, sender: int, sent: list[Packet]) -> list[ReceivedPacket]:
+        seen = []
+        for receiver, datagrams in (await self._links.send(sender, sent)).items():
+            for packet, tunnelled in packets.received(datagrams):
+                description = packets.describe(NEIGHBOURS[receiver] + " by tunnel" * tunnelled, packet)
+                if not description.what.startswith("error"):
+                    self._remember(step.client, sender, receiver, packet)
+                seen.append(self._undo_fullnat(description))
+        return seen
+
+    def _remember(self, client: int, sender: int, receiver: int, packet: Packet) -> None:
+        if sender not in self._servers and receiver in self._servers:
+            self._served[client] = receiver, packet
+            source, _ = packets.ends(packet)
+            if source.address == address(self._scenario.version, 2, 1):
+                self._aliases[str(source)] = self._clients[client]
+        elif sender in self._servers and receiver not in self._servers:
+            self._replies[client] = packet
+
+    def _undo_fullnat(self, seen: ReceivedPacket) -> ReceivedPacket:
+        """Return the packet with the FULLNAT source address and port replaced by those of the client."""
+        text = msgspec.json.encode(seen).decode()
+        for alias, client in self._aliases.items():
+            text = text.replace(alias, str(client))
+        return msgspec.json.decode(text, type=ReceivedPacket)
+
+
+@contextlib.asynccontextmanager
+async def _host(batch: Batch) -> AsyncIterator[Links]:
+    """Create the director's namespace and enter it."""
+    neighbours = (
+        f"neighbour add {address(version, network, host)} lladdr 02:00:00:00:00:{host:02x} dev {link}"
+        for version in (4, 6)
+        for network, link, hosts in ((1, "outside", (2, 3)), (2, "inside", (11, 12)))
+        for host in hosts
+    )
+    devices = [DEVICES[name] for name in batch.host if name in DEVICES]
+    with contextlib.closing(NetworkNamespaces()) as namespaces:
+        namespaces.create("ends")
+        namespaces.create("director")
+        ends = f"/proc/{os.getpid()}/fd/{namespaces.descriptor('ends')}"
+        with namespaces.inside("director"):
+            _run(*(f"ip link add {name} type veth peer {name} netns {ends}" for name in ("outside", "inside")))
+            _disable_checksum_offload("outside", "inside")
+        with namespaces.inside("ends"):
+            _run("sysctl -w net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
+            _run("ip link set outside up", "ip link set inside up")
+            links = Links(slowly=batch.slowly)
+        with namespaces.inside("director"), contextlib.closing(links):
+            _run(
+                *devices,
+                ADDRESSES.format(neighbours="\n".join(neighbours)),
+                *(TRAITS[name] for name in batch.host if name in TRAITS),
+            )
+            _run("for link in outside inside; do until ip link show $link | grep -q 'state UP'; do sleep 0.05; done; done")
+            yield links
+
+
+def _run(*commands: str) -> None:
+    done = subprocess.run(["sh", "-ec", "\n".join(commands)], capture_output=True, text=True, check=False, timeout=60)
+    assert done.returncode == 0, f"{commands}: {done.stderr}"
+
+
+def _disable_checksum_offload(*interfaces: str) -> None:
+    """Disable checksum offload, because a veth device does not compute the offloaded checksums."""
+    off = ctypes.create_string_buffer(struct.pack("II", _ETHTOOL_STXCSUM, 0))
+    with socket.socket() as any_socket:
+        for name in interfaces:
+            fcntl.ioctl(any_socket, _SIOCETHTOOL, struct.pack("16sP16x", name.encode(), ctypes.addressof(off)))
+
+
+async def run_batch(plane: Plane, batch: Batch) -> list[Transcript]:
+    """Run all scenarios through a data plane that has not been opened yet, then remove it."""
+    cpus = os.sched_getaffinity(0)
+    async with _host(batch) as links:
+        try:
+            await plane.observe()
+            os.sched_setaffinity(0, {max(cpus)})  # see ``Links.send``
+            return [await ScenarioRunner(plane, links, scenario, number).run() for number, scenario in enumerate(batch.scenarios)]
+        finally:
+            os.sched_setaffinity(0, cpus)
+            await plane.remove()
+
+
+def serve_ipvs_requests(directory: Path) -> None:
+    """Process the request files ``play-0``, ``play-1`` … as they appear, until the guest is powered off."""
+    _run("modprobe -a ipv6 ip_vs")
+    for number in itertools.count():
+        while not (request := directory / f"play-{number}").exists():
+            time.sleep(0.02)
+        transcripts = asyncio.run(run_batch(IpvsPlane(PlaneTimeouts()), msgspec.json.decode(request.read_bytes(), type=Batch)))
+        (directory / "part").write_bytes(msgspec.json.encode(transcripts))
+        (directory / "part").rename(directory / f"transcripts-{number}")
+
+
+if __name__ == "__main__":
+    serve_ipvs_requests(Path(sys.argv[1]))

@@ -1,0 +1,138 @@
+"""Runs BIRD, FRR and ExaBGP on lab hosts, each with the router as its BGP neighbour."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from relevo.lab.cluster import DIRECTOR_AS, EXPORT_FILTER, HIGH_PRIORITY, ROUTER_AS, Cluster
+from relevo.lab.topology import Host
+from tests.netns.conftest import wait_until
+
+PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/usr/lib/frr"
+CONTROLS = {"bird": "bird.ctl", "frr": "", "exabgp": "exabgp.sock"}
+"""The value of ``control`` for each daemon, relative to its directory."""
+ROUTES = "routes/relevo.conf"
+BIRD = """
+router id {own};
+protocol device {{ scan time 1; }}
+include "{directory}/route*/relevo.conf";
+protocol bfd {{ interface "*" {{ min rx interval 20 ms; min tx interval 20 ms; multiplier 5; }}; }}
+protocol bgp 'rack-1' {{
+    local {own} as {own_as};
+    neighbor {router} as {router_as};
+    connect retry time 1; connect delay time 1; error wait time 1, 2; bfd on;
+    ipv4 {{ import none; export filter {{ {filter} }}; }};
+}}
+"""
+FRR = """
+bfd
+ profile fast
+  detect-multiplier 5
+  receive-interval 20
+  transmit-interval 20
+ exit
+exit
+router bgp {own_as}
+ bgp router-id {own}
+ no bgp ebgp-requires-policy
+ neighbor {router} remote-as {router_as}
+ neighbor {router} timers connect 1
+ neighbor {router} bfd
+ neighbor {router} bfd profile fast
+ address-family ipv4 unicast
+  redistribute static route-map relevo
+ exit-address-family
+"""
+EXABGP = """
+process relevo {{ run {relevo} exabgp --socket {directory}/exabgp.sock; encoder text; }}
+process hand {{ run /usr/bin/tail -n +1 -f {directory}/hand; encoder text; }}
+neighbor {router} {{
+    router-id {own}; local-address {own}; local-as {own_as}; peer-as {router_as}; hold-time 3;
+    api {{ processes [ relevo, hand ]; }}
+}}
+"""
+
+
+def program(name: str) -> str:
+    """Return the path of a program, or skip the test if it is not installed."""
+    found = shutil.which(name, path=PATH)
+    if found is None:
+        pytest.skip(f"{name} is not installed")
+    return found
+
+
+def run_frr(cluster: Cluster, host: Host, directory: Path, bgpd: str) -> None:
+    """Start the FRR daemons on a host. ``bgpd`` is the combined configuration of bfdd and bgpd."""
+    bfdd, _, _ = bgpd.partition("router bgp")
+    texts = {"zebra": "", "staticd": "", "bfdd": bfdd, "bgpd": bgpd.removeprefix(bfdd)}
+    has_mgmtd = shutil.which("mgmtd", path=PATH) is not None  # where it exists, mgmtd manages the static routes
+    texts = {"mgmtd": "", **texts} if has_mgmtd else texts
+    for name, text in texts.items():
+        conf, pid = directory / f"{name}.conf", directory / f"{name}.pid"
+        conf.write_text(text)
+        shared = ["--vty_socket", str(directory), "-z", str(directory / "zserv"), "-P", "0", "--log", "stdout"]
+        shared += ["--bfdctl", str(directory / "bfdd.sock")] if name == "bfdd" and not has_mgmtd else []
+        argv = [*HIGH_PRIORITY, program(name), *(["-f", str(conf)] if text else []), "-i", str(pid), *shared]
+        cluster.run_in(host, f"{host.name}-{name}", argv, directory / f"{name}.log")
+        wait_until(pid.exists, 10, f"{name} is running")
+
+
+class RoutingDaemon:
+    """The routing daemon of one director. ``directory`` must be world-writable, because each daemon runs as its own user."""
+
+    def __init__(self, cluster: Cluster, host: Host, kind: str, directory: Path, router: str) -> None:
+        self.kind = kind
+        self.directory = directory
+        self._cluster = cluster
+        self._host = host
+        self._values = {
+            "own": host.address,
+            "router": router,
+            "own_as": DIRECTOR_AS,
+            "router_as": ROUTER_AS,
+            "directory": directory,
+            "filter": EXPORT_FILTER,
+        }
+
+    @property
+    def bgp_settings(self) -> dict[str, str]:
+        """The values that a ``bgp`` block needs to connect to this daemon."""
+        return {"daemon": self.kind, "control": str(self.directory / CONTROLS[self.kind]), "file": str(self.directory / ROUTES)}
+
+    def start(self) -> None:
+        match self.kind:
+            case "bird":
+                self._run(
+                    "bird", [program("bird"), "-f", "-u", "bird", "-g", "bird", "-s", str(self.directory / "bird.ctl")], BIRD
+                )
+            case "frr":
+                run_frr(self._cluster, self._host, self.directory, FRR.format(**self._values))
+            case "exabgp":
+                (self.directory / "hand").touch()
+                settings = ["exabgp.daemon.user=root", "exabgp.log.destination=stderr", "exabgp.api.cli=false"]
+                text = EXABGP.replace("{relevo}", program("relevo"))
+                self._run("exabgp", ["/usr/bin/env", *settings, program("exabgp")], text)
+
+    def _run(self, name: str, argv: list[str], text: str) -> None:
+        conf = self.directory / f"{name}.conf"
+        conf.write_text(text.format(**self._values))
+        argv += ["-c", str(conf)] if name == "bird" else [str(conf)]
+        self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*HIGH_PRIORITY, *argv], self.directory / f"{name}.log")
+
+    def kill(self) -> None:
+        """Kill all processes of the daemon, and remove the files that a clean exit would have removed."""
+        for name in ("bird", "exabgp", "bgpd", "bfdd", "staticd", "zebra", "mgmtd"):
+            self._cluster.terminate(f"{self._host.name}-{name}", signal.SIGKILL)
+        for stale in (
+            *self.directory.glob("*.pid"),
+            *self.directory.glob("*.vty"),
+            self.directory / "zserv",
+            self.directory / "bfdd.sock",
+        ):
+            stale.unlink(missing_ok=True)

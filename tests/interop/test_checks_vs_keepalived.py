@@ -1,0 +1,119 @@
+"""HTTP_GET against misbehaving servers: Relevo's check results compared with keepalived's for the same configuration.
+
+keepalived's checkers need a kernel with IPVS, so ``tests/uml`` runs this file under one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from relevo.config import compile_text
+from relevo.fsm.check import Result
+from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
+from relevo.model import Check
+from relevo.probes import run_probe
+from tests.interop.keepalived_checks import STARTS_UP_VIP, VIRTUAL_SERVER, keepalived_check_results, skip_without_ipvs
+from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, TIMEOUT_S, Behaviour, Servers
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+_CRLF = "keepalived recognises only CR LF CR LF as the end of the headers"
+_REASON = "keepalived requires a space after the status code"
+_BUFFER = "keepalived's buffer for the status line and headers is 4 kB"
+_CLOSE = "keepalived waits for the connection to close, even with a length; Relevo stops once it has the status or the body"
+DIFFERENCES = {
+    # These pass in Relevo and fail in keepalived 2.2.7.
+    "bare-lf-headers": _CRLF,
+    "bare-lf-headers-with-digest": _CRLF,
+    "unterminated-headers": _CRLF,
+    "chunked-with-digest": "keepalived hashes the body with its chunk framing, Relevo hashes the decoded body",
+    "100-before-200": "keepalived treats the first status as the final one",
+    "status-without-reason": _REASON,
+    "http-2-status-line": _REASON,
+    "two-spaces-before-the-status": "keepalived reads the status code directly after the first space",
+    "60-kb-of-headers": _BUFFER,
+    "long-status-line": _BUFFER,
+    "200-then-reset": "keepalived continues to read after the status and gets the reset",
+    "lower-case-names-and-held-open": _CLOSE,
+    "held-open-with-a-length": _CLOSE,
+    "held-open-without-length": _CLOSE,
+    # These fail in Relevo and pass in keepalived 2.2.7.
+    "drip-exceeds-timeout": "keepalived restarts its timeout with every byte; Relevo's timeout covers the whole response",
+    "content-length-too-large-with-digest": "keepalived warns about the truncated body and hashes the part received",
+    "nuls-before-the-status": "keepalived reads the status code after the first space and ignores what precedes it",
+}
+"""Behaviours for which keepalived has the opposite result, with the reason."""
+
+REAL_SERVER = """
+real_server {address} {port} {{
+    {kind} {{
+        url {{
+            path /
+            {wanted}
+        }}
+        connect_timeout {timeout}
+    }}
+}}
+"""
+
+
+def real_server(behaviour: Behaviour, port: int) -> str:
+    expected = f"digest {behaviour.digest}" if behaviour.digest else ""
+    expected += f"\nstatus_code {behaviour.status_code}" if behaviour.status_code else ""
+    kind = "SSL_GET" if behaviour.tls else "HTTP_GET"
+    return REAL_SERVER.format(port=port, address=ADDRESS, kind=kind, wanted=expected, timeout=TIMEOUT_S)
+
+
+@pytest.fixture(scope="module")
+def spaces(namespace_refusal: str) -> Iterator[NetworkNamespaces]:
+    """A network namespace with only a loopback interface."""
+    if namespace_refusal or os.geteuid() != 0:
+        pytest.skip(namespace_refusal or "not root")
+    made = NetworkNamespaces()
+    made.create("checks")
+    with made.inside("checks"), netlink() as ip:
+        bring_up(ip, "lo")
+    yield made
+    made.close()
+
+
+@pytest.fixture(scope="module")
+def servers(spaces: NetworkNamespaces) -> Iterator[Servers]:
+    with spaces.inside("checks"):
+        made = Servers()
+    yield made
+    made.close()
+
+
+def check_of(behaviour: Behaviour, port: int) -> Check:
+    """Return the check compiled from the configuration text."""
+    text = VIRTUAL_SERVER.format(virtual=STARTS_UP_VIP, port=port, alpha="", server=real_server(behaviour, port))
+    (service,) = compile_text(text, "checks.conf").configuration.virtual_servers
+    (server,) = service.real_servers
+    (check,) = server.checks
+    return check
+
+
+@pytest.mark.parametrize("behaviour", BEHAVIOURS, ids=lambda behaviour: behaviour.name)
+def test_relevo_check_has_the_expected_result(spaces: NetworkNamespaces, servers: Servers, behaviour: Behaviour) -> None:
+    with spaces.inside("checks"):
+        result: Result = asyncio.run(run_probe(check_of(behaviour, servers.ports[behaviour.name])))
+    assert result.passed == behaviour.passes, result
+
+
+@pytest.mark.slow
+def test_keepalived_results_differ_only_for_known_behaviours(spaces: NetworkNamespaces, servers: Servers, tmp_path: Path) -> None:
+    skip_without_ipvs()
+    with spaces.inside("checks"):
+        results = keepalived_check_results([real_server(server, servers.ports[server.name]) for server in BEHAVIOURS], tmp_path)
+    differing = {server.name for server, passed in zip(BEHAVIOURS, results, strict=True) if passed != server.passes}
+    assert differing == set(DIFFERENCES)
+
+
+def test_every_known_difference_names_a_behaviour() -> None:
+    assert set(DIFFERENCES) <= {behaviour.name for behaviour in BEHAVIOURS}

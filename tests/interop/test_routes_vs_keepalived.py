@@ -1,0 +1,64 @@
+"""Virtual routes and rules: ``ip`` shows the same for keepalived and Relevo as master, and none after they stop."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import time
+
+import pytest
+
+from tests.conftest import program
+from tests.interop.pair import Node, Pair
+from tests.netns.conftest import wait_until
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
+
+ROUTES = """
+    virtual_routes {
+        src 192.168.6.240 to 10.1.0.0/16 via 192.168.6.250 dev eth0
+        10.2.0.0/16 via 192.168.6.250 metric 5 table 100
+        10.3.0.0/16 dev eth0 mtu 1400
+        blackhole 10.4.0.0/16
+        10.5.0.0/16 nexthop via 192.168.6.250 dev eth0 weight 2 nexthop via 192.168.6.249 dev eth0 weight 1
+    }
+    virtual_rules {
+        from 192.168.6.240 table 100 priority 1000
+        to 10.9.0.0/16 iif eth0 table 100 priority 1001
+        from 10.8.0.0/16 fwmark 0x10 table 100 priority 1002
+        from 10.7.0.0/16 blackhole priority 1003
+    }"""
+ENTRIES = 9
+
+
+def routes_and_rules(pair: Pair, node: Node) -> list[str]:
+    """Return a director's routes and rules as ``ip`` shows them, without the system's own."""
+    found = []
+    with pair.cluster.backend.inside(node.host):
+        for command in ("route show table all proto keepalived", "rule show"):
+            text = subprocess.run(["ip", "-4", *command.split()], check=True, capture_output=True, text=True).stdout
+            joined = re.sub(r"\n\s+", " ", text)  # next hops are printed on separate lines
+            # Relevo gives a route without a gateway link scope, as ip-route(8) does; keepalived uses global scope.
+            found += [" ".join(line.replace(" scope link", "").split()) for line in joined.splitlines()]
+    return sorted(line for line in found if not re.search(r"lookup (local|main|default)$", line))
+
+
+def installed_by(name: str) -> list[str]:
+    """Return the routes and rules that a program installs as master, and check that it removes them when it stops."""
+    pair = Pair((name, name), version=3, interval=0.1, more=ROUTES, keepalived=program("keepalived"))
+    node = pair.nodes[0]
+    try:
+        pair.start(node)
+        pair.wait_for_master(node)
+        wait_until(lambda: len(routes_and_rules(pair, node)) >= ENTRIES, 10, f"{name} has installed its routes\n{pair.logs()}")
+        time.sleep(0.2)  # an unexpected extra entry would appear by now
+        shown = routes_and_rules(pair, node)
+        pair.stop(node)
+        wait_until(lambda: not routes_and_rules(pair, node), 10, f"{name} has removed its routes")
+        return shown
+    finally:
+        pair.close()
+
+
+def test_virtual_routes_and_rules_match_keepalived_and_are_removed_on_stop() -> None:
+    assert installed_by("relevo") == installed_by("keepalived")

@@ -1,0 +1,545 @@
+"""Nodes with heartbeats on a simulated LAN: which one is master when a channel is blocked, and the failover time after a
+crash.
+"""
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.config import compile_text
+from relevo.fsm.vrrp import State
+from relevo.model.configuration import Directors
+from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed
+from relevo.sim.host import Host
+from relevo.sim.lan import Simulation
+from relevo.wire.heartbeat import Reachability
+from tests.recordings import decisions, segments
+
+VIP, ROUTER = "10.0.0.240", "10.0.0.254"
+KEY = "directors_key file:/key"
+FILE = """
+global_defs {{
+    directors {directors}
+    {more}
+}}
+vrrp_instance V {{
+    interface eth0
+    virtual_router_id 51
+    priority {priority}
+    {instance}
+    virtual_ipaddress {{
+        10.0.0.240/24
+    }}
+}}
+"""
+STEP_S = 0.01
+
+
+class Cluster:
+    """Nodes a, b, … and a router on a LAN. With ``cable`` the heartbeats use a dedicated network."""
+
+    def __init__(self, priorities=(150, 100), *, more=KEY, instance="", cable=False, seed=0, file=FILE):
+        self.simulation = Simulation(seed)
+        self.lan, self.cable = self.simulation.segment("lan"), self.simulation.segment("cable")
+        self.router = self._host("router", 254)
+        self.hosts = {"abc"[index]: self._host("abc"[index], index + 1) for index in range(len(priorities))}
+        directors = " ".join(f"10.0.{int(cable)}.{number + 1}" for number in range(len(priorities)))
+        self.files = {}
+        for (name, host), priority in zip(self.hosts.items(), priorities, strict=True):
+            text = file.format(directors=directors, more=more, priority=priority, instance=instance)
+            self.files[name] = compile_text(text, name).configuration
+            host.start(self.files[name])
+            self.run(0.033)
+        self.simulation.run(5.0)
+        for host in self.hosts.values():
+            host.events.clear()
+
+    def _host(self, name, number):
+        host = Host(name, self.simulation)
+        for index, segment in enumerate(("lan", "cable")):
+            link = host.kernel.add_link(f"eth{index}")
+            host.kernel.add(InterfaceAddress(link.index, f"10.0.{index}.{number}", 24))
+            host.attach(link.name, segment)
+        return host
+
+    def run(self, seconds):
+        """Run, and return the nodes that then have the VIP. ``two_s`` and ``none_s`` are the times with two holders or none."""
+        counts = []
+        for _ in range(round(seconds / STEP_S)):
+            self.simulation.run(self.simulation.now + STEP_S)
+            counts.append(len(self.holders()))
+        self.two_s, self.none_s = STEP_S * sum(count > 1 for count in counts), STEP_S * counts.count(0)
+        return self.holders()
+
+    def holders(self):
+        return "".join(name for name, host in self.hosts.items() if host.engine and host.has(VIP))
+
+    def crash(self, name):
+        self.hosts[name].crash()
+        self.lan.cut.add(name)
+        self.cable.cut.add(name)
+
+    def pause(self, name, seconds):
+        self.hosts[name].paused_at = self.simulation.now
+        self.run(seconds)
+        self.hosts[name].unpause()
+
+    def reload(self, name, **changes):
+        file = self.files[name]
+        directors = replace(file.directors, **changes) if changes else Directors()
+        self.hosts[name].reload(replace(file, global_defs=replace(file.global_defs, directors=directors)))
+
+    def takeovers(self):
+        events = (event for host in self.hosts.values() for event in host.events)
+        return sum(isinstance(event, InstanceChanged) and event.state == "MASTER" for event in events)
+
+    def problems(self, name):
+        return [(condition.kind, condition.why.kind) for condition in self.hosts[name].conditions()]
+
+
+@pytest.mark.parametrize("after_s", [0.0, 0.03, 0.06, 0.09])
+@pytest.mark.parametrize("more", [KEY, "", f"witness {ROUTER}\nno_quorum_policy yield"])
+def test_failover_after_crash_takes_at_most_400_ms(after_s, more):
+    cluster = Cluster(more=more)
+    cluster.run(after_s)
+    cluster.crash("a")
+    assert cluster.run(1.0) == "b"
+    assert 0.28 <= cluster.none_s <= 0.41
+    assert cluster.hosts["b"].events[-1].reason.kind == "master_silent"
+
+
+@pytest.mark.parametrize(("cable", "within_s"), [(True, 0.12), (False, 0.41)])
+def test_link_failure_of_master_is_detected_by_heartbeat_content_or_timeout(cable, within_s):
+    cluster = Cluster(cable=cable)
+    cluster.hosts["a"].kernel.set_up("eth0", False)
+    cluster.hosts["a"].observe()
+    assert cluster.run(within_s) == "b"
+
+
+def test_killed_daemon_causes_fast_failover_although_its_kernel_answers():
+    cluster = Cluster()
+    cluster.hosts["a"].crash()
+    assert cluster.run(0.45) == "b"
+
+
+def test_stalled_daemon_with_live_kernel_gets_vrrp_timeout():
+    cluster = Cluster()
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    cluster.run(1.2)
+    assert cluster.takeovers() == 1
+
+
+def test_only_highest_priority_backup_takes_over():
+    cluster = Cluster((150, 99, 100))
+    cluster.crash("a")
+    assert (cluster.run(5.0), cluster.takeovers()) == ("c", 1)
+    assert cluster.none_s <= 0.41
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_pauses_of_250_ms_cause_no_failover(name):
+    cluster = Cluster()
+    for _ in range(12):
+        cluster.pause(name, 0.25)
+        cluster.run(0.36)
+    assert cluster.takeovers() == 0
+
+
+@pytest.mark.parametrize("seconds", [0.39, 0.4, 0.41, 5.0])
+def test_paused_backup_does_not_take_over(seconds):
+    cluster = Cluster()
+    cluster.pause("b", seconds)
+    assert (cluster.run(5.0), cluster.takeovers()) == ("a", 0)
+
+
+@pytest.mark.parametrize("seconds", [0.3, 0.33, 0.36, 0.39, 0.4, 0.41])
+def test_master_paused_near_timeout_is_only_master_afterwards(seconds):
+    cluster = Cluster()
+    cluster.pause("a", seconds)
+    assert cluster.run(5.0) == "a"
+    assert cluster.two_s <= 0.05
+    assert cluster.none_s == 0
+    assert cluster.lan.arp_cache[VIP] == "a"
+
+
+def test_packet_loss_of_one_third_causes_no_failover():
+    cluster = Cluster()
+    cluster.lan.losses = {"a": 0.33, "b": 0.33}
+    cluster.simulation.run(300.0)
+    assert cluster.takeovers() == 0
+
+
+@pytest.mark.parametrize("instance", ["", "nopreempt", "use_vmac", "version 3\nadvert_int 0.1"])
+def test_blocked_adverts_keep_master_and_both_nodes_report_problem(instance):
+    cluster = Cluster(instance=instance)
+    cluster.lan.vrrp_blocked = {"b"}
+    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+    assert cluster.problems("a") == [("adverts_cut", "adverts_not_taken")]
+    assert cluster.problems("b") == [("adverts_cut", "adverts_missing")]
+    cluster.lan.vrrp_blocked = set()
+    assert (cluster.run(2.0), cluster.problems("a"), cluster.problems("b")) == ("a", [], [])
+
+
+def test_adverts_faster_than_heartbeats_fail_over_at_once_and_split_brain_ends():
+    cluster = Cluster(instance="version 3\nadvert_int 0.01")
+    cluster.lan.vrrp_blocked = {"b"}
+    assert (cluster.run(3.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == ("a", 1, "a")
+    assert cluster.two_s <= 0.3
+    cluster.lan.vrrp_blocked = set()
+    cluster.run(1.0)
+    cluster.crash("a")
+    assert cluster.run(0.05) == "b"
+
+
+@pytest.mark.parametrize("event", ["crash", "stop", "hand over", "lower priority"])
+def test_failover_works_while_adverts_are_blocked(event):
+    cluster = Cluster()
+    cluster.lan.vrrp_blocked = {"b"}
+    cluster.run(5.0)
+    master, file = cluster.hosts["a"], cluster.files["a"]
+    {
+        "crash": lambda: cluster.crash("a"),
+        "stop": master.stop,
+        "hand over": lambda: master.observe_source(FailoverRequested("V")),
+        "lower priority": lambda: master.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),))),
+    }[event]()
+    assert (cluster.run(12.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == ("b", 1, "b")
+    assert max(cluster.two_s, cluster.none_s) <= 0.41
+
+
+@pytest.mark.parametrize("fault", ["cut", "cut_in", "cut_out", "slow", "another key", "no key", "no directors"])
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_lost_heartbeats_fall_back_to_plain_vrrp(fault, name):
+    """ARP requests for the VIP get no reply here, as in some clouds, so the fast adverts must be sufficient."""
+    cluster = Cluster(cable=True)
+    cluster.simulation.send_arp_request = lambda *_: None
+    match fault:
+        case "slow":
+            cluster.cable.delays_s[name] = 2.0
+        case "another key" | "no key":
+            cluster.reload(name, key_file="/other" if fault == "another key" else "")
+        case "no directors":
+            cluster.reload(name)
+        case _:
+            getattr(cluster.cable, fault).add(name)
+    assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
+    cluster.crash("a")
+    assert cluster.run(4.0) == "b"
+    assert cluster.none_s > 2.5
+
+
+def test_blocking_adverts_and_heartbeats_to_backup_causes_no_failover():
+    cluster = Cluster()
+    cluster.lan.vrrp_blocked, cluster.hosts["b"].heartbeats.filtered = {"b"}, True
+    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+    cluster.pause("a", 5.0)
+    assert cluster.run(5.0) == "ab"  # the firewall may block clients too, so a must not step down
+
+
+def test_backup_with_adverts_but_no_heartbeats_still_preempts():
+    cluster = Cluster()
+    cluster.hosts["b"].heartbeats.filtered = True
+    cluster.run(2.0)
+    file = cluster.files["a"]
+    cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
+    assert cluster.run(5.0) == "b"
+
+
+def test_master_that_cannot_send_steps_down_until_it_can():
+    cluster = Cluster()
+    cluster.lan.cut_out = {"a"}
+    assert (cluster.run(5.0), cluster.takeovers()) == ("b", 1)
+    assert cluster.two_s <= 0.3
+    cluster.hosts["a"].heartbeats.filtered = True  # b's kernel stops sending when its ARP entry has expired
+    assert (cluster.run(8.0), cluster.takeovers(), cluster.problems("a")) == ("b", 1, [("adverts_cut", "deaf_master")])
+    cluster.lan.cut_out, cluster.hosts["a"].heartbeats.filtered = set(), False
+    assert (cluster.run(5.0), cluster.lan.arp_cache[VIP]) == ("a", "a")
+
+
+def with_known_router(cluster, how):
+    for host in cluster.hosts.values():
+        host.neighbours["eth0"] = NeighboursListed("eth0", (ROUTER,) * (how == "gateway"), (ROUTER,) * (how == "neighbour"))
+    return cluster
+
+
+@pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
+def test_master_does_not_step_down_for_peer_that_cannot_receive(how):
+    cluster = with_known_router(Cluster(more=f"witness {ROUTER}" * (how == "witness")), how)
+    cluster.lan.cut_in = {"b"}
+    assert "a" in cluster.run(12.0)
+    assert not any(isinstance(event, InstanceChanged) for event in cluster.hosts["a"].events)
+
+
+@pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
+@pytest.mark.parametrize(("cut", "serves"), [("a", "b"), ("b", "a")])
+def test_node_with_client_connectivity_is_master_during_lan_partition(how, cut, serves):
+    cluster = with_known_router(Cluster(cable=True, more=f"witness {ROUTER}" * (how == "witness")), how)
+    cluster.lan.cut = {cut}
+    assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (serves, int(serves == "b"), serves)
+    assert cluster.two_s <= 0.3
+    cluster.lan.cut = set()
+    assert (cluster.run(14.0), cluster.lan.arp_cache[VIP], cluster.problems("a"), cluster.problems("b")) == ("a", "a", [], [])
+
+
+def backup_without_lan_address(more=KEY):
+    """Return a pair with a dedicated heartbeat link, whose backup has no LAN address from which to send ARP probes."""
+    cluster = with_known_router(Cluster(cable=True, more=more), "gateway")
+    b, file = cluster.hosts["b"], cluster.files["b"]
+    b.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], source_address="10.0.1.2"),)))
+    b.kernel.remove(InterfaceAddress(b.kernel.links["eth0"].index, "10.0.0.2", 24))
+    b.observe()
+    assert cluster.run(5.0) == "a"
+    return cluster
+
+
+def test_backup_without_arp_probes_waits_vrrp_timeout_for_stalled_daemon():
+    cluster = backup_without_lan_address()
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    cluster.run(1.2)
+    assert cluster.takeovers() == 1
+
+
+def test_backup_without_arp_probes_takes_over_from_isolated_master():
+    cluster = backup_without_lan_address()
+    cluster.lan.cut = {"a"}
+    assert "b" in cluster.run(5.0)
+    assert cluster.hosts["b"].engine.heartbeat_failover.prober.reach("eth0") is Reachability.NOT_PROBED
+
+
+def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
+    cluster = backup_without_lan_address(f"no_quorum_policy yield\nwitness {ROUTER}")
+    cluster.crash("a")
+    cluster.run(5.0)
+    assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
+    assert "not_in_force" in [condition.kind for condition in cluster.hosts["b"].conditions()]
+
+
+def test_node_that_can_only_receive_does_not_preempt_new_master():
+    cluster = with_known_router(Cluster(cable=True), "gateway")
+    cluster.lan.cut_out = {"a"}
+    assert (cluster.run(15.0), cluster.takeovers()) == ("b", 1)
+
+
+def test_both_nodes_stay_master_and_report_it_if_connectivity_is_unknown():
+    cluster = Cluster(cable=True)
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(12.0), cluster.takeovers()) == ("ab", 1)
+    assert cluster.problems("a") == cluster.problems("b") == [("adverts_cut", "both_serve")]
+
+
+@pytest.mark.parametrize(
+    ("priorities", "more", "cut", "serves"),
+    [
+        ((150, 100), "", "a", "ab"),
+        ((150, 100), "no_quorum_policy yield", "a", "ab"),
+        ((150, 100), f"no_quorum_policy yield\nwitness {ROUTER}", "a", "b"),
+        ((150, 100), f"no_quorum_policy yield\nwitness {ROUTER}", "b", "a"),
+        ((150, 100, 50), "no_quorum_policy yield", "a", "b"),
+        ((150, 100, 50), "no_quorum_policy yield", "b", "a"),
+    ],
+)
+def test_full_partition_follows_no_quorum_policy(priorities, more, cut, serves):
+    cluster = Cluster(priorities, more=more)
+    cluster.lan.cut = {cut}
+    assert cluster.run(8.0) == serves
+    if len(serves) == 1:
+        assert cluster.two_s <= 0.15
+        assert cluster.hosts[cut].engine.routers["V"].machine.state is State.FAULT
+    cluster.lan.cut = set()
+    assert cluster.run(6.0) == "a"
+
+
+@pytest.mark.parametrize(
+    ("more", "lifetimes"),
+    [
+        ("", {}),
+        ("no_quorum_policy yield", {}),
+        (f"no_quorum_policy yield\nwitness {ROUTER}", {VIP: 2, "fd00::1": 2, "fd01::1": 2, "10.3.0.1": 2, "10.3.0.2": 2}),
+    ],
+)
+def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresses(more, lifetimes):
+    excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
+    cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
+    a, b = cluster.hosts.values()
+    a.kernel.add(InterfaceAddress(a.engine.network.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
+    a.observe()
+    assert {address.address: seconds for address, seconds in a.engine.lifetimes.items()} == lifetimes
+    assert not b.engine.lifetimes
+
+
+def test_backup_trusts_third_node_that_receives_master(monkeypatch):
+    cluster = Cluster((150, 100, 50))
+    monkeypatch.setattr(type(cluster.lan), "connects", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})
+    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+
+
+def test_takeover_waits_until_fence_script_succeeds():
+    cluster = Cluster(more="fence_script /sbin/power-off")
+    runs, results = [], iter(("exit status 1", ""))
+    cluster.hosts["b"].fence = lambda address: runs.append(address) or next(results)
+    cluster.crash("a")
+    assert (cluster.run(5.0), cluster.problems("b")) == ("", [("not_fenced", "text")])
+    assert (cluster.run(1.0), runs, cluster.problems("b")) == ("b", ["10.0.0.1"] * 2, [])
+
+
+def with_fence_script(more="", **how):
+    cluster, runs = Cluster(more=f"fence_script /sbin/power-off\n{more}", **how), []
+    cluster.hosts["b"].fence = lambda address: runs.append(address) or "exit status 1"
+    return cluster, runs
+
+
+def test_backup_that_lost_master_during_fault_fences_it_after_recovery():
+    cluster, runs = with_fence_script()
+    b = cluster.hosts["b"]
+    b.kernel.set_up("eth0", False)
+    b.observe()
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(5.0), runs) == ("a", [])
+    b.kernel.set_up("eth0", True)
+    b.observe()
+    assert (cluster.run(3.0), runs) == ("a", [])  # its switch port may not be forwarding yet
+    assert (cluster.run(7.0), set(runs)) == ("a", {"10.0.0.1"})
+
+
+@pytest.mark.parametrize(("then", "serves", "fenced"), [("lower priority", "b", False), ("cut", "a", True)])
+@pytest.mark.parametrize("more", ["", f"witness {ROUTER}"])
+def test_with_heartbeats_blocked_master_is_preempted_and_silent_master_is_fenced(more, then, serves, fenced):
+    cluster, runs = with_fence_script(more, cable=True)
+    cluster.cable.cut = {"a"}
+    cluster.run(5.0)
+    if then == "cut":
+        cluster.lan.cut = {"a"}
+    else:
+        file = cluster.files["a"]
+        cluster.hosts["a"].reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),)))
+    assert (cluster.run(10.0), bool(runs)) == (serves, fenced)
+
+
+def test_master_that_returned_without_heartbeats_is_fenced():
+    cluster, runs = with_fence_script(cable=True)
+    cluster.cable.cut = {"a"}
+    for back, serves in ((False, "b"), (True, "a")):
+        cluster.run(2.0)
+        cluster.hosts["a"].observe_source(FailoverRequested("V", back=back))
+        assert cluster.run(6.0) == serves
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.1.1"})
+
+
+def test_stalled_master_with_blocked_adverts_is_not_fenced_early():
+    cluster, runs = with_fence_script()
+    cluster.lan.vrrp_blocked = {"b"}
+    cluster.run(8.0)
+    cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
+    assert (cluster.run(3.0), runs) == ("a", [])
+    assert (cluster.run(1.0), runs) == ("a", ["10.0.0.1"])
+
+
+@pytest.mark.parametrize(("more", "cable_too"), [(f"witness {ROUTER}", True), ("", False)])
+def test_backup_isolated_from_clients_does_not_fence_for_its_other_instance(more, cable_too):
+    cluster, runs = with_fence_script(more, file=FILE + INSIDE, cable=cable_too)
+    cluster.lan.cut, cluster.cable.cut = {"b"}, {"b"} if cable_too else set()
+    assert (cluster.run(15.0), runs) == ("a", [])
+
+
+def test_fence_script_does_not_let_node_that_cannot_send_preempt():
+    cluster, runs = with_fence_script()
+    a = cluster.hosts["a"]
+    a.observe_source(FailoverRequested("V"))
+    cluster.run(2.0)
+    cluster.lan.cut_out = {"a"}
+    cluster.run(1.0)
+    a.observe_source(FailoverRequested("V", back=True))
+    cluster.run(8.0)
+    a.heartbeats.filtered = True
+    assert (cluster.run(15.0), runs) == ("b", [])
+
+
+def test_planned_failover_waits_for_skew_time_of_long_interval():
+    cluster = Cluster(instance="version 3\nadvert_int 2")
+    cluster.run(5.0)
+    cluster.hosts["a"].observe_source(FailoverRequested("V"))
+    assert cluster.run(2.0) == "b"
+
+
+def test_heartbeats_report_master_again_after_failed_planned_failover():
+    cluster = Cluster(cable=True)
+    a, b = cluster.hosts.values()
+    b.kernel.set_up("eth0", False)
+    b.observe()
+    a.observe_source(FailoverRequested("V"))
+    assert cluster.run(1.5) == "a"
+    assert b.engine.heartbeat_failover.peers.competing_master(b.engine.routers["V"]) is not None
+
+
+def test_vip_order_may_differ_between_nodes():
+    cluster = Cluster(instance="virtual_ipaddress {\n10.0.0.241/24\n}")
+    file = cluster.files["b"]
+    (instance,) = file.vrrp_instances
+    assert len(instance.addresses) == 2
+    cluster.hosts["b"].reload(replace(file, vrrp_instances=(replace(instance, addresses=instance.addresses[::-1]),)))
+    cluster.lan.vrrp_blocked = {"b"}
+    assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
+
+
+def test_witness_reachable_only_through_vip_subnet_is_ignored_by_master_too():
+    cluster = Cluster(more="witness 192.0.2.254\nno_quorum_policy yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
+    assert cluster.problems("a") == cluster.problems("b") == [("not_in_force", "text")]
+    cluster.lan.cut = {"b"}
+    cluster.run(20.0)
+    assert cluster.takeovers() == 1
+
+
+INSIDE = """
+vrrp_sync_group G {{
+    group {{
+        V
+        INSIDE
+    }}
+}}
+vrrp_instance INSIDE {{
+    interface eth1
+    virtual_router_id 52
+    priority {priority}
+    virtual_ipaddress {{
+        10.0.1.240/24
+    }}
+}}
+"""
+
+
+@pytest.mark.parametrize(("how", "cut", "serves"), [("cut", "a", "b"), ("cut_out", "a", "b"), ("cut", "b", "a")])
+def test_sync_group_moves_to_node_with_client_connectivity_although_other_network_works(how, cut, serves):
+    cluster = Cluster(file=FILE + INSIDE, cable=True, more=f"witness {ROUTER}")
+    setattr(cluster.lan, how, {cut})
+    assert cluster.run(6.0) == serves
+    assert (cluster.run(30.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (serves, 2 * (serves == "b"), serves)
+    setattr(cluster.lan, how, set())
+    assert (cluster.run(14.0), cluster.problems("a"), cluster.problems("b")) == ("a", [], [])
+
+
+def test_heartbeats_without_key_do_not_override_authenticated_adverts():
+    cluster = Cluster(more="", instance="authentication {\nauth_type AH\nauth_pass secret\n}")
+    assert any("The master of V is elected by VRRP adverts only" in line.text for line in cluster.hosts["b"].log)
+    cluster.lan.vrrp_blocked = {"b"}
+    assert cluster.run(5.0) == "ab"
+
+
+def test_witness_outside_all_local_subnets_is_reported():
+    cluster = Cluster(more="witness 192.0.2.1\nno_quorum_policy yield")
+    assert cluster.problems("b") == [("not_in_force", "text")]
+    cluster.crash("a")
+    assert cluster.run(0.5) == "b"
+
+
+def test_recording_started_while_adverts_are_blocked_replays_same_decisions():
+    cluster = Cluster()
+    backup, cluster.lan.vrrp_blocked = cluster.hosts["b"], {"b"}
+    cluster.simulation.run(10.0)
+    backup.recorder.begin(10.0)
+    cluster.simulation.run(100.0)
+    cluster.crash("a")
+    assert cluster.run(0.5) == "b"
+    assert decisions(segments(director=backup.recording)[-1:], InstanceChanged) == backup.events

@@ -1,0 +1,81 @@
+"""Tests for when ``virtual_server`` blocks are merged, kept separate or ignored."""
+
+import pytest
+
+from relevo.model import Protocol, VirtualServer
+from tests.unit.config.compile_shortcuts import compiled, messages
+
+GROUP = "virtual_server_group DNS {\n192.0.2.1 53\n192.0.2.2 53\n}\n"
+
+
+def block(head: str, settings: str, *servers: str) -> str:
+    return f"virtual_server {head} {{\n{settings}\n" + "".join(f"real_server {server} 53 {{\n}}\n" for server in servers) + "}\n"
+
+
+def services(*blocks: str) -> tuple[VirtualServer, ...]:
+    return compiled("".join(blocks)).configuration.virtual_servers
+
+
+TCP, UDP = (block("group DNS", f"protocol {protocol}", "10.0.0.1") for protocol in ("TCP", "UDP"))
+
+
+def test_group_has_one_service_per_protocol_with_keepalived_names() -> None:
+    assert messages(compiled(GROUP + TCP + UDP)) == []
+    assert [(service.name, service.protocol) for service in services(GROUP, TCP, UDP)] == [("[DNS]:0", "TCP"), ("[DNS]:1", "UDP")]
+
+
+def test_service_identity_does_not_depend_on_earlier_services() -> None:
+    (tcp, udp), (alone,) = services(GROUP, TCP, UDP), services(GROUP, UDP)
+    assert tcp.identity != udp.identity == alone.identity
+
+
+def test_fwmark_has_one_service_per_ip_version_and_first_has_plain_name() -> None:
+    ipv4, ipv6 = block("fwmark 5", "", "10.0.0.1"), block("fwmark 5", "", "2001:db8::1")
+    assert [service.name for service in services(ipv4, ipv6)] == ["FWM 5", "FWM 5 IPv6"]
+    assert [service.name for service in services(ipv6, ipv4)] == ["FWM 5", "FWM 5 IPv4"]
+
+
+def test_group_loses_only_conflicting_members() -> None:
+    text = GROUP + block("192.0.2.1 53", "protocol TCP", "10.0.0.9") + TCP
+    assert [str(key) for key in services(text)[1].keys] == ["TCP 192.0.2.2:53"]
+    assert messages(compiled(text))[0].endswith("[DNS]:0 serves 1 of its 2 members")
+
+
+@pytest.mark.parametrize("head", ["192.0.2.1 53", "group DNS"])
+@pytest.mark.parametrize(("settings", "severity"), [("weight 7", "note"), ("weight 7\nlb_algo sh", "warning")])
+def test_duplicate_service_merges_servers_and_keeps_first_settings(head: str, settings: str, severity: str) -> None:
+    text = GROUP + block(head, "protocol TCP", "10.0.0.1") + block(head, f"protocol TCP\n{settings}", "10.0.0.1", "10.0.0.2")
+    (service,) = services(text)
+    assert [(server.endpoint.address, server.weight) for server in service.real_servers] == [("10.0.0.1", 1), ("10.0.0.2", 7)]
+    assert service.scheduler == "wlc"
+    assert [message.partition(":")[0] for message in messages(compiled(text))] == [severity]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_refused"), [("", False), ("real_server 10.0.0.300 53 {\n}", True), ("real_sever 10.0.0.1 53 {\n}", True)]
+)
+def test_empty_only_pool_is_accepted_unless_its_servers_are_invalid(line: str, is_refused: bool) -> None:
+    result = compiled(block("192.0.2.1 53", f"protocol UDP\n{line}"))
+    assert result.configuration.virtual_servers == ()
+    assert any(message.startswith("fatal") for message in messages(result)) is is_refused
+
+
+def test_sctp_protocol_is_accepted() -> None:
+    (service,) = services(block("192.0.2.1 53", "protocol SCTP", "10.0.0.1"))
+    assert service.keys[0].protocol is Protocol.SCTP
+
+
+@pytest.mark.parametrize(("weight", "notes"), [(1, 1), (100, 0)])
+def test_agent_check_with_weight_1_gets_note(weight: int, notes: int) -> None:
+    server = f"protocol TCP\nreal_server 10.0.0.1 53 {{\nweight {weight}\nAGENT_CHECK {{\nconnect_port 9\n}}\n}}"
+    assert (
+        sum(
+            "AGENT_CHECK percentages require a weight" in message for message in messages(compiled(block("192.0.2.1 53", server)))
+        )
+        == notes
+    )
+
+
+def test_group_accepts_slash_20_with_two_ports() -> None:
+    (service,) = services("virtual_server_group DNS {\n10.1.0.0/20 80\n10.1.0.0/20 443\n}\n", TCP)
+    assert len(service.keys) == 8192

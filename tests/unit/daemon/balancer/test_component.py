@@ -1,0 +1,140 @@
+"""The supervisor's side of the balancer process."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+
+from relevo.config import compile_text
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.balancer.ipc_messages import FromWorker, UseOverrides
+from relevo.daemon.balancer.worker import BalancerWorker
+from relevo.daemon.bgp.ipc_messages import SpeakerReport
+from relevo.fsm.check import Failure, Result
+from relevo.fsm.events import QuorumChanged
+from relevo.model import Configuration, Endpoint, Protocol, RealServer, ServerMode, ServerOverride, VirtualServer
+from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.recorder.ring_buffer import SIZE
+from relevo.planes.memory import MemoryPlane
+from relevo.planes.registry import Choice
+from tests import recordings
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
+from tests.unit.node.balancer.test_balancer import at, configuration_of, server, service, tcp
+
+CONF = """
+virtual_server 192.0.2.1 80 {
+    protocol TCP
+    discover file /etc/servers
+    real_server * 80 {
+        %s {
+        }
+    }
+}
+"""
+
+
+class FakeEchoRange:
+    """A fake ``ping_group_range``."""
+
+    def __init__(self):
+        self.allowed = False
+
+    def allow(self, _group):
+        self.allowed = True
+        return ""
+
+    def restore(self):
+        self.allowed = False
+
+
+def test_ping_is_allowed_before_servers_with_ping_check_are_discovered(monkeypatch, tmp_path):
+    component, groups = BalancerComponent(FakeDaemon(tmp_path)), FakeEchoRange()
+    monkeypatch.setattr(component, "_echo_range", groups)
+    for check, allowed in (("PING_CHECK", True), ("TCP_CHECK", False)):
+        component._allow_echo(compile_text(CONF % check, "a.conf").configuration)
+        assert groups.allowed is allowed
+
+
+SERVER = RealServer(endpoint=Endpoint("10.0.0.1", 80))
+SERVICE = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
+
+
+class FakeComponents:
+    """A fake for the VRRP and tracker components."""
+
+    masters = ()
+
+    def observed(self) -> tuple[()]:
+        return ()
+
+
+def test_replacement_worker_gets_the_services_that_reloads_removed(tmp_path: Path) -> None:
+    """The dead worker may not have removed them yet."""
+    component = BalancerComponent(FakeDaemon(tmp_path, FakeComponents()))
+    other = msgspec.structs.replace(SERVICE, endpoint=Endpoint("192.0.2.2", 80))
+    for services in ((SERVICE, other), (SERVICE,), ()):
+        component.configure(Configuration(virtual_servers=services))
+    assert cast(Any, component.entry_point()).args[0].removed == {*SERVICE.keys, *other.keys}
+    component.configure(Configuration(virtual_servers=(other,)))
+    assert cast(Any, component.entry_point()).args[0].removed == {*SERVICE.keys}
+
+
+def test_replacement_worker_and_its_replay_restore_the_table(tmp_path: Path) -> None:
+    daemon = FakeDaemon(tmp_path, FakeComponents())
+    daemon.configuration = configuration_of(
+        service(*(server(n, tcp(n, alpha=n < 3, retry=0)) for n in (1, 2, 3)), quorum=2, hysteresis=1)
+    )
+    component = BalancerComponent(daemon)
+
+    async def run_worker(*rounds: set[Endpoint]) -> tuple[list[Endpoint], list[bool]]:
+        """Run a worker for some check rounds, each a set of failed servers. Return its table and the replayed quorum states."""
+        start, process, plane, memory = cast(Any, component.entry_point()).args[0], FakeProcess(), MemoryPlane(), bytearray(SIZE)
+        worker = BalancerWorker(start, cast(Any, process), plane, memory)
+        for observed in (*start.inputs(), UseConfiguration(start.configuration)):
+            worker._feed(observed)
+        for dead in rounds:
+            probes = worker._recorder.expire(time.monotonic() + 60)  # they are not sent
+            worker._finish_probes([(p.key, Result(Failure.REFUSED if p.key.server in dead else None)) for p in probes])
+            await worker._reconcile()
+        await worker._reconcile()
+        cast(Any, worker._timer).cancel()
+        worker._engine.close()
+        for message in process.sent:
+            component.handle_message(msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=FromWorker))
+        quorums = recordings.decisions(recordings.segments(balancer=memory), QuorumChanged)
+        return sorted(s.server.endpoint for s in (await plane.observe())[0].servers), [quorum.up for quorum in quorums]
+
+    assert asyncio.run(run_worker({at(3)}, set(), {at(2)})) == ([at(1), at(3)], [True])
+    assert asyncio.run(run_worker()) == ([at(1), at(3)], [True])
+
+
+def test_undiscovered_server_is_removed_before_its_maint_override(tmp_path: Path) -> None:
+    component, process = BalancerComponent(FakeDaemon(tmp_path)), FakeProcess()
+    component.process = process.as_process()
+    component.overrides.active = (ServerOverride(SERVICE.name, str(SERVER.endpoint), ServerMode.MAINT),)
+    component.receive(UseConfiguration(Configuration(virtual_servers=(msgspec.structs.replace(SERVICE, real_servers=()),))))
+    assert [type(message) for message in process.sent] == [UseConfiguration, UseOverrides]
+
+
+def test_speaker_report_is_forwarded_to_the_balancer(tmp_path: Path) -> None:
+    component, worker = BalancerComponent(FakeDaemon(tmp_path)), FakeProcess()
+    component.process = worker.as_process()
+    component.receive(SpeakerReport())
+    assert worker.sent == [SpeakerReport()]
+
+
+def test_reload_without_a_balancer_reports_no_prefix_list_problem(tmp_path: Path) -> None:
+    """A VRRP-only daemon has no balancer, whichever data plane its host supports."""
+
+    async def work() -> list[str]:
+        daemon = FakeDaemon(tmp_path)
+        daemon.plane = Choice("ebpf", "")
+        BalancerComponent(daemon).configure(Configuration())
+        await asyncio.gather(*daemon._tasks)
+        return daemon.lines
+
+    assert asyncio.run(work()) == []

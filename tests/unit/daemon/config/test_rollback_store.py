@@ -1,0 +1,125 @@
+"""Rollback: a stored configuration compiles to the same result after its files have changed."""
+
+from __future__ import annotations
+
+import asyncio
+import stat
+from pathlib import Path
+
+import pytest
+
+from relevo.daemon.config.load_protocol import LoadResult, SourceFiles
+from relevo.daemon.config.reader_process import load_in_child
+from relevo.daemon.config.rollback_store import RollbackStore
+from relevo.daemon.config.validate_candidate import load_async
+from relevo.daemon.options import Options
+from relevo.errors import ControlError
+
+
+class Node:
+    """A configuration with includes, and a state directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.store = RollbackStore(directory)
+        self.index = self.store.directory / "index.json"
+        (directory / "d").mkdir()
+        (directory / "main.conf").write_bytes(b"# B\xfcro\ninclude d/*.conf\ninclude nowhere.conf\n")
+
+    def use(self, name: str, comment: str = "") -> LoadResult:
+        (self.directory / "d" / "a.conf").write_text(f"global_defs {{\n router_id {name}\n}}\n# {comment}\n")
+        result = load_in_child(str(self.directory / "main.conf"), None, strict=False)
+        self.failure = self.store.store(result.texts, result.configuration)
+        return result
+
+    def compiled(self, texts: SourceFiles) -> LoadResult:
+        return asyncio.run(load_async(texts, Options("-", self.directory, self.directory)))
+
+    def previous(self) -> str:
+        return self.compiled(self.store.previous().texts).configuration.global_defs.router_id
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    return Node(tmp_path)
+
+
+def test_previous_configuration_is_complete_after_its_files_change(node: Node) -> None:
+    good, written = node.use("good"), (node.directory / "main.conf").read_bytes()
+    (node.directory / "d" / "b.conf").write_text("vrrp_sync_group G {\n}\n")
+    node.use("bad")
+    (node.directory / "main.conf").unlink()
+    previous = RollbackStore(node.directory).previous()  # as after a restart
+    assert node.compiled(previous.texts) == good
+    assert Path(previous.copy).read_bytes() == written
+
+
+def test_copies_are_private_and_removed_when_unneeded(node: Node) -> None:
+    for name in ("one", "two", "three"):
+        node.use(name)
+    files = list(node.store.directory.iterdir())
+    assert stat.S_IMODE(node.store.directory.stat().st_mode) == 0o700
+    assert {stat.S_IMODE(file.stat().st_mode) for file in files} == {0o600}
+    assert not [file for file in files if b"router_id one" in file.read_bytes()]
+
+
+def test_reload_with_an_equal_model_keeps_the_rollback_target(node: Node) -> None:
+    node.use("good")
+    node.use("bad")
+    node.use("bad", "why does it fail?")
+    assert node.previous() == "good"
+
+
+def test_second_rollback_does_not_restore_the_bad_configuration(node: Node) -> None:
+    node.use("good")
+    node.use("bad")
+    node.store.record_rollback()
+    assert node.previous() == "good"
+    node.use("another try")
+    assert node.previous() == "good"
+
+
+def test_first_configuration_has_no_rollback_target(node: Node) -> None:
+    node.use("first")
+    with pytest.raises(ControlError, match="no previous configuration is stored"):
+        node.store.previous()
+
+
+def test_index_of_a_later_release_is_left_unchanged(node: Node) -> None:
+    node.store.directory.mkdir()
+    node.index.write_text(later := '{"format": 2, "present": 7}')
+    node.use("one")
+    assert "a later release" in node.failure
+    assert [file.read_text() for file in node.store.directory.iterdir()] == [later]
+
+
+def test_corrupt_index_is_rewritten(node: Node) -> None:
+    node.use("one")
+    node.index.write_text("{")
+    node.use("two")
+    node.use("three")
+    assert node.previous() == "two"
+
+
+def test_corrupt_copy_is_rejected(node: Node) -> None:
+    node.use("good")
+    node.use("bad")
+    next(file for file in node.store.directory.iterdir() if b"good" in file.read_bytes()).write_text("")
+    with pytest.raises(ControlError, match="is corrupt or was modified"):
+        node.store.previous()
+
+
+def test_rollback_is_rejected_after_a_failed_store(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    node.use("old")
+    node.use("good")
+    monkeypatch.setattr("relevo.daemon.config.rollback_store.write_atomically", full)
+    node.use("bad")
+    with pytest.raises(ControlError, match="No space left"):
+        node.store.previous()
+
+
+def test_missing_stored_include_rejects_the_configuration(node: Node) -> None:
+    assert "does not match any file stored for rollback" in node.compiled(SourceFiles(node.use("good").texts.files[:1])).error

@@ -1,0 +1,233 @@
+"""Forked workers: isolation from the parent's event loop, message handling, and failed starts."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relevo.daemon import child_process, worker_component
+from relevo.daemon.child_process import Process, wait_for_exit
+from relevo.daemon.ipc_channel import pack
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.daemon.vrrp.ipc_messages import FromWorker
+from relevo.daemon.worker_component import WorkerGivenUp
+from relevo.host.processes import fork as forks
+from relevo.host.processes.fork import fork
+from relevo.host.processes.run_command import Outcome, run_command, use_pidfd_watcher
+from relevo.model import Configuration, VrrpInstance
+from relevo.node.vrrp.effects import GroupChanged
+from relevo.node.vrrp.inputs import Synced
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess, until
+
+ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
+
+
+def test_fork_does_not_disturb_running_commands(tmp_path: Path) -> None:
+    """The command runs before, during and after the fork, and its end is noticed."""
+    begun, go = tmp_path / "begun", tmp_path / "go"
+
+    async def work() -> Outcome:
+        use_pidfd_watcher()
+        script = f"touch {begun}; while ! test -e {go}; do sleep 0.02; done"
+        command = asyncio.create_task(run_command(["/bin/sh", "-c", script], timeout_s=30.0))
+        async with asyncio.timeout(20):
+            while not begun.exists():
+                await asyncio.sleep(0.01)
+            pid = fork(lambda: None, "forked", [])
+            assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
+            go.touch()
+            return (await command).outcome
+
+    assert asyncio.run(work()) is Outcome.EXITED
+
+
+def test_a_worker_has_a_loop_of_its_own() -> None:
+    async def work() -> int:
+        use_pidfd_watcher()
+        pid = fork(lambda: asyncio.run(asyncio.sleep(0)), "forked", [])
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+    assert asyncio.run(work()) == 0
+
+
+def test_early_signal_to_a_child_does_not_reach_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, terminating a worker that has just started would stop the daemon."""
+    leave = forks._leave_event_loop
+
+    def leave_late() -> None:
+        os.kill(os.getpid(), signal.SIGUSR1)
+        leave()
+
+    monkeypatch.setattr(forks, "_leave_event_loop", leave_late)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        theirs.setblocking(False)
+        handler, descriptor = signal.signal(signal.SIGUSR1, lambda *_: None), signal.set_wakeup_fd(theirs.fileno())
+        try:
+            assert os.waitstatus_to_exitcode(os.waitpid(fork(lambda: None, "forked", []), 0)[1]) == 0
+        finally:
+            signal.set_wakeup_fd(descriptor)
+            signal.signal(signal.SIGUSR1, handler)
+        with pytest.raises(BlockingIOError):
+            ours.recv(1)
+
+
+def send_and_wait(data: bytes, sock: socket.socket) -> None:
+    """Send data, and wait for the channel to close."""
+    sock.sendall(data)
+    sock.recv(1)
+
+
+@pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1", pack(Synced(True))])
+def test_worker_that_sends_an_invalid_message_is_killed(data: bytes) -> None:
+    """This includes another worker's message type, which means that the worker is compromised."""
+    errors: list[str] = []
+
+    async def work() -> int:
+        process = Process(partial(send_and_wait, data), "lies", FromWorker)
+        async with asyncio.timeout(10):
+            await process.listen(errors.append, errors.append)
+            return await wait_for_exit(process.pid)
+
+    assert asyncio.run(work()) == -9
+    assert "killed after sending an invalid message" in errors[0]
+    assert data != pack(Synced(True)) or "Synced" in errors[0]
+
+
+def test_message_handler_error_is_logged_and_the_next_message_is_processed(tmp_path: Path) -> None:
+    received: list[Any] = []
+
+    def take(message: Any) -> None:
+        received.append(message)
+        if len(received) == 1:
+            raise OSError("no process")
+
+    component = VrrpComponent(daemon := FakeDaemon(tmp_path))
+    component.handle_message = take  # type: ignore[method-assign]
+    for _ in range(2):
+        component._handle(GroupChanged("VG", "MASTER"))
+    assert daemon.lines == ["VRRP process: failed to process its GroupChanged message: OSError: no process"]
+    assert len(received) == 2
+
+
+def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its VIPs are not left in place without adverts, and the daemon still retries the start."""
+    real, refused = child_process.fork_connected, []
+
+    def refuse_once(*how: Any) -> Any:
+        if not refused:
+            refused.append(how)
+            raise BlockingIOError(11, "Resource temporarily unavailable")
+        return real(*how)
+
+    async def work() -> None:
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
+        monkeypatch.setattr(child_process, "fork_connected", refuse_once)
+        monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.01)
+        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: signal.pause())
+        component.start()
+        assert daemon.news[0] == WorkerGivenUp("director")
+        async with asyncio.timeout(10):
+            while component.process is None:
+                await asyncio.sleep(0.01)
+            daemon.stopping = True
+            component.process.kill()
+            await component.process.ended.wait()
+
+    asyncio.run(work())
+
+
+def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: Any) -> Any:
+        raise BlockingIOError(11, "Resource temporarily unavailable")
+
+    async def work() -> list[str]:
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
+        component.process = FakeProcess().as_process()
+        component._ready = True
+        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: None)
+        monkeypatch.setattr(child_process, "fork_connected", refuse)
+        component._replace(component.process, "was killed by signal 9")
+        assert daemon.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
+        return [event.state for event in daemon.history_store.history.latest(10)]
+
+    assert asyncio.run(work()) == []
+
+
+def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work() -> None:
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
+        monkeypatch.setattr(component, "entry_point", lambda: lambda sock: sock.recv(1))
+        component.start()
+        monkeypatch.setattr(component, "fixed_settings", lambda: "another configuration")
+        component.reloaded()
+        daemon.configuration = Configuration()  # another reload before the worker has exited
+        try:
+            await until(lambda: component.process is None)
+        finally:
+            component.force_stop()
+
+    asyncio.run(work())
+
+
+@pytest.mark.parametrize("needed", [True, False])
+def test_reload_supersedes_the_pending_retry_of_a_failed_worker(
+    needed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def work() -> None:
+        daemon, started, tried = FakeDaemon(tmp_path), [], asyncio.Event()
+        component = VrrpComponent(daemon)
+
+        def spawn() -> None:
+            component.process = FakeProcess().as_process()
+            started.append(component.process)
+
+        monkeypatch.setattr(worker_component, "SLOW_RESTART_S", 0.0)
+        monkeypatch.setattr(component, "_spawn", spawn)
+        component.process = FakeProcess().as_process()
+        component._give_up("it died")
+        if needed:
+            daemon.configuration = ONE_INSTANCE
+            component.start()
+            assert started == [component.process]
+        asyncio.get_running_loop().call_later(0.001, tried.set)
+        await tried.wait()
+        assert [component.process] == (started if needed else [None])
+
+    asyncio.run(work())
+
+
+def test_worker_exit_is_handled_after_its_last_messages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    count, received = 20_000, []
+
+    def send_many(sock: socket.socket) -> None:
+        sock.sendall(pack(GroupChanged("VG", "MASTER")) * count)
+
+    async def work() -> int:
+        daemon = FakeDaemon(tmp_path)
+        daemon.configuration = ONE_INSTANCE
+        component = VrrpComponent(daemon)
+        lost = asyncio.get_running_loop().create_future()
+        monkeypatch.setattr(component, "entry_point", lambda: send_many)
+        monkeypatch.setattr(component, "handle_message", received.append)
+        monkeypatch.setattr(component, "on_death", lambda: lost.set_result(len(received)))
+        monkeypatch.setattr(component, "_replace", lambda *_: None)
+        component.start()
+        async with asyncio.timeout(10):
+            return int(await lost)
+
+    assert asyncio.run(work()) == count

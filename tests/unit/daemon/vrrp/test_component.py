@@ -1,0 +1,63 @@
+"""The supervisor's messages to the VRRP process."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.host.files.key_files import Key
+from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
+from relevo.model.reason import text_reason
+from relevo.node.vrrp.effects import InstanceChanged
+from tests.unit.daemon.fake_daemon import FakeDaemon, FakeProcess
+
+
+def test_reload_and_dry_run_carry_the_keys_of_the_new_configuration(tmp_path: Path) -> None:
+    file = tmp_path / "key"
+    file.write_bytes(b"5a" * 32)
+    file.chmod(0o600)
+    signatures = AuthHmac((HmacKey(1, file=str(file)),), active_key=1)
+    new = Configuration(vrrp_instances=(VrrpInstance(name="V", interface="lo", virtual_router_id=1, auth_hmac=signatures),))
+
+    async def send_both() -> list[Any]:
+        component, process = VrrpComponent(FakeDaemon(tmp_path)), FakeProcess()
+        component.process = process.as_process()
+        component.dry_run(new)
+        component.configure(new)
+        return process.sent
+
+    assert [(each.configuration, each.keys) for each in asyncio.run(send_both())] == [(new, {str(file): Key(b"5a" * 32)})] * 2
+
+
+class FakeTrackers:
+    """A fake tracker component without trackers."""
+
+    def observed(self) -> tuple[()]:
+        return ()
+
+
+def start_of(component: VrrpComponent) -> Any:
+    return cast(Any, component.entry_point()).args[0]
+
+
+@pytest.mark.parametrize("how", ["undone", "master again"])
+def test_planned_failover_persists_until_undone_or_master_again(how: str, tmp_path: Path) -> None:
+    async def work() -> None:
+        component = VrrpComponent(FakeDaemon(tmp_path, FakeTrackers()))
+        component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
+        failover = asyncio.create_task(component.fail_over("V", "anna"))
+        await asyncio.sleep(0)
+        component.handle_message(InstanceChanged("V", "BACKUP", 150, text_reason("")))
+        await failover
+        assert start_of(component).handed_over == {"V"}
+        if how == "undone":
+            component.undo_failover("V")
+        else:
+            component.handle_message(InstanceChanged("V", "MASTER", 150, text_reason("")))
+        assert start_of(component).handed_over == set()
+
+    asyncio.run(work())

@@ -1,0 +1,199 @@
+"""Edge cases of the election: which adverts are accepted, a stalled node, split brain, and a BFD shutdown."""
+
+import pytest
+
+from relevo.fsm.vrrp import State
+from relevo.model import Authentication, AuthenticationType, VirtualAddress
+from relevo.model.problem_kinds import Kind
+from relevo.model.vrrp import PeerLimits
+from relevo.node.vrrp.inputs import Stalled
+from relevo.wire import vrrp as wire
+from relevo.wire.bfd import SessionState
+from relevo.wire.vrrp import Advert
+from tests.unit.node.vrrp.test_address_conflicts import pair
+from tests.unit.node.vrrp.test_engine import (
+    PEER,
+    bfd_packet,
+    configuration_of,
+    instance,
+    machine,
+    receive_advert,
+    started,
+    texts,
+    wait,
+    with_session,
+)
+
+GROUP = "224.0.0.18"
+
+
+def deliver_advert(host, *addresses, source=PEER, destination=GROUP, version=2, **options):
+    advert = Advert(version, 51, 200, 1.0, addresses or ("10.0.0.9",))
+    host.deliver("eth0", source, destination, wire.encode(advert, source, destination, **options))
+    return machine(host).state
+
+
+def kinds(host):
+    return [condition.kind for condition in host.conditions()]
+
+
+# -- accepted adverts -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("settings", "heard", "listens"),
+    [({}, None, True), ({}, 255, True), ({}, 200, False), ({"starts_as_master": True}, None, False)],
+    ids=["alone", "after-the-owner", "after-another", "state-master"],
+)
+def test_only_an_interim_master_watches_for_the_address_owner(settings, heard, listens):
+    host = started(instance(**settings), settle=0.1)
+    if heard:
+        receive_advert(host, heard)
+    assert not host.engine.receiver._watched.borrowed
+    wait(host, 10)
+    assert machine(host).state is State.MASTER
+    assert host.engine.receiver._watched.borrowed == ({"10.0.0.9"} if listens else set())
+
+
+@pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
+def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
+    host = started(instance(**changes))
+    assert deliver_advert(host, "10.0.0.8") is State.MASTER
+    (condition,) = host.conditions()
+    assert (condition.kind, PEER in str(condition)) == (Kind.ROUTER_ID_SHARED, True)
+    assert host.engine.routers["V"].dropped is None, "this would be reported as split brain"
+
+
+def test_advert_with_a_shared_vip_and_later_ones_from_that_master_are_accepted():
+    host = started()
+    assert deliver_advert(host, "10.0.0.8", "10.0.0.9") is State.BACKUP
+    for _ in range(5):
+        wait(host, 1.0)
+        assert deliver_advert(host, "10.0.0.8") is State.BACKUP
+
+
+@pytest.mark.parametrize("ours", [False, True])
+def test_both_checksum_variants_are_accepted(ours):
+    host = started(instance(version=3, checksum_with_pseudo_header=ours))
+    assert deliver_advert(host, version=3, pseudo_header=not ours) is State.BACKUP
+
+
+@pytest.mark.parametrize(
+    ("changes", "address", "state"),
+    [
+        ({}, "10.0.0.9", State.BACKUP),
+        ({}, "10.0.0.8", State.MASTER),
+        ({"check_unicast_src": True}, "10.0.0.9", State.MASTER),
+        ({"peer_limits": (PeerLimits("10.0.0.21", min_ttl=255),)}, "10.0.0.9", State.MASTER),
+    ],
+)
+def test_a_peer_may_send_from_another_address_unless_sources_are_checked(changes, address, state):
+    host = started(instance(unicast_peers=("10.0.0.21",), **changes))
+    assert [deliver_advert(host, address, destination="10.0.0.1") for _ in range(2)] == [state] * 2
+    assert sum("not a unicast_peer" in text for text in texts(host)) == (state is State.BACKUP)
+
+
+def test_listed_peer_is_accepted_with_any_addresses():
+    assert deliver_advert(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is State.BACKUP
+
+
+def test_a_node_with_the_source_address_of_the_master_follows_it_and_takes_over():
+    host = started(instance(source_address=PEER), settle=0.1)
+    for _ in range(5):
+        receive_advert(host, 100)
+        wait(host, 1.0)
+    assert machine(host).state is State.BACKUP
+    wait(host, 3.0)
+    receive_advert(host, 100)
+    assert (machine(host).state, machine(host).counters.refused) == (State.MASTER, {"own": 1})
+    assert deliver_advert(host) is State.BACKUP
+
+
+@pytest.mark.parametrize("changes", [{"track_src_ip": True}, {"unicast_peers": ("10.0.0.3",)}])
+def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive(changes):
+    assert machine(started(instance(source_address=PEER, **changes))).state is State.FAULT
+
+
+def test_promote_secondaries_follows_the_configuration():
+    other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
+    host = started(instance(promote_secondaries=True), other)
+    assert host.engine.promoting_links == {host.kernel.links["eth0"].index}
+    host.reload(configuration_of(instance(), other))
+    assert host.engine.promoting_links == set()
+
+
+# -- a stalled node ---------------------------------------------------------------------------------------------------
+
+
+def following():
+    host = started(settle=0.1)
+    receive_advert(host, 200)
+    return host
+
+
+def stall(host, seconds):
+    """Let time pass without running the engine's timers; return the new time."""
+    now = host.simulation.now + seconds
+    host.engine.receive(Stalled(seconds), now)
+    return now
+
+
+@pytest.mark.parametrize(("seconds", "listens_s"), [(5.0, 1.25), (3.5, 1.25), (0.2, 3.41)])
+def test_stalled_backup_waits_for_an_advert_before_it_takes_over(seconds, listens_s):
+    host = following()
+    now = stall(host, seconds)
+    host.engine.expire(now + listens_s - 0.01)
+    assert machine(host).state is State.BACKUP
+    host.engine.expire(now + listens_s + 0.01)
+    assert machine(host).state is State.MASTER
+
+
+def test_stall_does_not_delay_the_takeover_after_a_step_down():
+    host = following()
+    receive_advert(host, 0)
+    host.engine.expire(stall(host, 0.7))
+    assert machine(host).state is State.MASTER
+
+
+def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
+    host = following()
+    for second in range(1, 9):
+        host.engine.expire(stall(host, second))
+    assert machine(host).state is State.MASTER
+
+
+# -- split brain ------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("interval_s", [0.1, 1.0, 3.0])
+def test_split_brain_leaves_clients_with_the_first_master_until_it_dies(interval_s, monkeypatch):
+    cluster = pair(version=3, advert_interval_s=interval_s).run(30.0)
+    announced, announce = [], cluster.simulation.announce
+
+    def record(host, *rest):
+        announced.extend([] if announced[-1:] == [host.name] else [host.name])
+        announce(host, *rest)
+
+    monkeypatch.setattr(cluster.simulation, "announce", record)
+    cluster.lan.vrrp_blocked.update(("n0", "n1"))
+    cluster.run(300.0)
+    assert announced == ["n1", "n0"]
+    cluster.at(301.0, 0, "crash")
+    cluster.run(306.0)
+    assert announced[-1] == "n1"
+
+
+# -- BFD --------------------------------------------------------------------------------------------------------------
+
+
+def test_bfd_admin_down_keeps_the_status_and_raises_a_problem():
+    host = with_session()
+    for state in (SessionState.DOWN, SessionState.INIT, SessionState.ADMIN_DOWN):
+        bfd_packet(host, state)
+    wait(host, 10.0)
+    assert (machine(host).state, kinds(host)) == (State.MASTER, [Kind.BFD_SHUT_DOWN])
+    for state in (SessionState.DOWN, SessionState.INIT):
+        bfd_packet(host, state)
+    assert kinds(host) == []
+    wait(host, 10.0)
+    assert machine(host).state is State.FAULT, "a timeout is a failure again"

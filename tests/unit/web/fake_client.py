@@ -1,0 +1,181 @@
+"""An in-process client for the web application, and a fake daemon behind it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from relevo.api import schema
+from relevo.errors import ControlError
+from relevo.model.service_table import Trace, TraceDecision
+from relevo.observe.event_history import Event, EventKind
+from relevo.observe.snapshot import (
+    BalancerSnapshot,
+    CheckSnapshot,
+    InstanceSnapshot,
+    ServerSnapshot,
+    ServiceSnapshot,
+    Snapshot,
+    VrrpSnapshot,
+)
+from relevo.web.access_control import AccessPolicy
+from relevo.web.app import Application
+
+EVIL = "<script>alert(1)</script>\x1b[31m&\"'"
+"""Text that a malicious configuration or server could inject."""
+NOW = 1_800_000_000.0
+OPEN = AccessPolicy()
+"""No tokens: every client may read, and none may write."""
+
+
+def snapshot(servers: int = 2, services: int = 1) -> Snapshot:
+    """Return a node that is master of one instance, with malicious names and check results."""
+    check = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", failures=3, last_result=EVIL, last_at=NOW)
+    real = [
+        ServerSnapshot(
+            address=f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}",
+            port=80,
+            up=number > 0,
+            in_plane=number > 0,
+            weight=int(number > 0),
+            declared_weight=1,
+            forwarding="NAT",
+            since_at=NOW,
+            checks=(check,) if number == 0 else (),
+        )
+        for number in range(servers)
+    ]
+    virtual = [
+        ServiceSnapshot(
+            name=f"[192.0.2.{number}]:tcp:80",
+            protocol="TCP",
+            address=f"192.0.2.{number}",
+            port=80,
+            scheduler="wlc",
+            persistence_timeout_s=0,
+            persistence_granularity=32,
+            up=True,
+            since_at=NOW,
+            quorum=1,
+            live_weight=servers - 1,
+            uses_sorry_server=False,
+            servers=tuple(real),
+        )
+        for number in range(services)
+    ]
+    router = InstanceSnapshot(
+        name=EVIL,
+        state="MASTER",
+        reason=EVIL,
+        since_at=NOW,
+        interface="eth0",
+        virtual_router_id=51,
+        version=2,
+        priority=100,
+        base_priority=100,
+        advert_interval_s=1.0,
+        master_down_s=3.6,
+        addresses=("192.0.2.0/32",),
+        advertised=1,
+        own_address="192.0.2.9",
+        master_address="192.0.2.9",
+        master_priority=100,
+        refused={"ttl": 7},
+    )
+    return Snapshot(
+        version="1",
+        router_id=EVIL,
+        pid=1,
+        file="/etc/keepalived/keepalived.conf",
+        started_at=NOW,
+        taken_at=NOW,
+        reloaded_at=NOW,
+        director=VrrpSnapshot(instances=(router,)),
+        balancer=BalancerSnapshot(plane="memory", services=tuple(virtual)),
+    )
+
+
+class FakeDaemon:
+    """Responds like a daemon, and records the requests."""
+
+    def __init__(self, shown: Snapshot | None = None) -> None:
+        self.requests: list[schema.Request] = []
+        self.snapshot = shown or snapshot()
+        self.error: ControlError | None = None
+
+    async def request(self, request: schema.Request) -> bytes:
+        """Respond to a request."""
+        self.requests.append(request)
+        if self.error is not None:
+            raise self.error
+        match request:
+            case schema.Status():
+                return msgspec.json.encode(self.snapshot)
+            case schema.Events(wait_s=wait_s) if wait_s:
+                await asyncio.sleep(3600)
+        event = Event(number=1, at=NOW, kind=EventKind.INSTANCE, name=EVIL, state="MASTER", reason=EVIL)
+        responses: dict[Any, Any] = {
+            schema.Events: schema.EventList(NOW, [event]),
+            schema.Sync: schema.SyncReport("memory", NOW),
+            schema.Failover: schema.FailoverResult(True),
+            schema.Trace: schema.TraceReport(Trace(by=TraceDecision.NO_SERVICE)),
+            schema.Server: schema.ServersSet([]),
+        }
+        kind = type(request)
+        return msgspec.json.encode(responses[kind] if kind in responses else schema.RESPONSE_TYPES[kind]())
+
+
+class HttpResponse(NamedTuple):
+    """An HTTP response."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: str
+
+
+class FakeClient:
+    """Sends requests to an application. ``headers`` are added to each request."""
+
+    def __init__(self, daemon: FakeDaemon, access: AccessPolicy = OPEN, **headers: str) -> None:
+        self._daemon = daemon
+        self._access = access
+        self._headers = {"host": "127.0.0.1:9165"} | {name.replace("_", "-"): value for name, value in headers.items()}
+
+    def __call__(self, path: str, method: str = "GET", body: bytes = b"", **headers: str) -> HttpResponse:
+        """Return the response to a request."""
+        sent = self._headers | {name.replace("_", "-"): value for name, value in headers.items()}
+        return asyncio.run(self._request(path, method, body, sent))
+
+    async def _request(self, path: str, method: str, body: bytes, headers: Mapping[str, str]) -> HttpResponse:
+        application = Application(self._daemon, keepalived_metrics=True).with_access(self._access)
+        path, _, query = path.partition("?")
+        scope = {
+            "type": "http",
+            "asgi": {"version": "3.0"},
+            "http_version": "1.1",
+            "method": method,
+            "scheme": "http",
+            "path": path,
+            "raw_path": path.encode(),
+            "query_string": query.encode(),
+            "root_path": "",
+            "headers": [(name.lower().encode(), value.encode()) for name, value in headers.items()],
+            "client": ("10.1.1.1", 4000),
+            "server": ("127.0.0.1", 9165),
+        }
+        sent: list[Any] = []
+
+        async def receive() -> Any:
+            return {"type": "http.request", "body": body, "more_body": False}
+
+        async def send(message: Any) -> None:
+            sent.append(message)
+
+        await application(scope, receive, send)
+        response_headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        return HttpResponse(
+            sent[0]["status"], response_headers, b"".join(part.get("body", b"") for part in sent[1:]).decode(errors="replace")
+        )

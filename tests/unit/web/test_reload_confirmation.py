@@ -1,0 +1,58 @@
+"""The reload confirmation page shows the plan."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from relevo.api import schema
+from relevo.daemon.web.component import rejection_reason
+from relevo.model.reason import Reason, Why
+from relevo.model.reload_plan import Certainty, Consequence
+from relevo.model.web import Web
+from relevo.web.access_control import AccessPolicy
+from tests.unit.web.fake_client import EVIL, FakeClient, FakeDaemon
+
+TOKEN = "t" * 32
+
+
+class DaemonWithPlan(FakeDaemon):
+    plan = schema.ReloadPlan(
+        findings=[f"f:3: error: {EVIL}"],
+        consequences=[Consequence(Certainty.NOT_KNOWN, ("V",), Reason(Why.MUST_AGREE, ("advert_int",)))],
+    )
+
+    async def request(self, request):
+        response = await super().request(request)
+        return msgspec.json.encode(self.plan) if isinstance(request, schema.Plan) else response
+
+
+def writer(daemon):
+    return FakeClient(daemon, AccessPolicy(write_token=TOKEN), authorization=f"Bearer {TOKEN}")
+
+
+def test_diagnostics_and_impact_are_escaped_and_precede_the_button():
+    page = FakeClient(DaemonWithPlan())("/change?do=reload", accept_language="es").body
+    assert (
+        page.index("f:3: error: &lt;script") < page.index("V: advert_int debe coincidir en todos los nodos") < page.index("/do")
+    )
+
+
+def test_trial_checks_run_only_with_write_permission():
+    daemon = DaemonWithPlan()
+    FakeClient(daemon)("/change?do=reload")
+    writer(daemon)("/change?do=reload")
+    assert [request.ask_checks for request in daemon.requests if isinstance(request, schema.Plan)] == [False, True]
+    assert rejection_reason(schema.Plan(ask_checks=True), Web())
+    assert rejection_reason(schema.Plan(former=True), Web(write_token="/t"))
+
+
+def test_file_edited_after_the_prompt_requires_a_new_confirmation():
+    daemon = DaemonWithPlan()
+    (known,) = re.findall(r'name="known" value="(\w+)"', writer(daemon)("/change?do=reload").body)
+    reloads = []
+    for daemon.plan in (schema.ReloadPlan(findings=["another"]), DaemonWithPlan.plan):
+        writer(daemon)("/do", "POST", f"do=reload&sure=yes&known={known}".encode())
+        reloads.append(sum(isinstance(request, schema.Reload) for request in daemon.requests))
+    assert reloads == [0, 1]
