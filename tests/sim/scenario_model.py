@@ -24,6 +24,7 @@ from relevo.model.routes import Route, Rule
 from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, RemoveAddress
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import Configure, InterfaceAddress, Observation, PlaneReady
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 from tests.sim.random_configurations import LINKS, LOCAL_ADDRESSES, PEER_ADDRESSES, SCRIPT, edited, peer_configuration
@@ -232,7 +233,9 @@ class Run:
         self.host.events.clear()
         self.host.log.clear()
         self.host.crash()
-        self.host.start(self.configuration, resume=masters, placed=self.host.local.placed, plane_ready=self.plane_ready)
+        self.host.start(
+            self.configuration, ResumeState(masters=masters, placed=self.host.local.placed, plane_ready=self.plane_ready)
+        )
 
     def crash_daemon(self) -> None:
         """Kill the whole daemon, and start it again without any state."""
@@ -240,7 +243,7 @@ class Run:
         self.host.events.clear()
         self.host.log.clear()
         self.host.crash()
-        self.host.start(self.configuration, plane_ready=self.plane_ready)
+        self.host.start(self.configuration, ResumeState(plane_ready=self.plane_ready))
         self._follow_script(Configuration())
 
     def toggle_peer(self) -> None:
@@ -303,7 +306,7 @@ class Run:
         if not self.peer_running:
             fresh.toggle_peer()
         fresh.wait(SETTLED_S)  # the peer settles first
-        fresh.host.start(self.configuration, plane_ready=self.plane_ready)
+        fresh.host.start(self.configuration, ResumeState(plane_ready=self.plane_ready))
         return fresh
 
     def check_operations(self) -> None:

@@ -23,6 +23,7 @@ from relevo.model import Configuration
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed, Observation, Synced
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.sim.cluster_description import Cluster, VirtualRouter
 from relevo.sim.fault_events import DAEMON_FAULTS, PACKET_FAULTS, Event, Fault
 from relevo.sim.host import Host
@@ -60,7 +61,7 @@ class SimulatedCluster:
         """Start a daemon. It is synchronised at once, as connections are not simulated."""
         configuration = self.cluster.nodes[host.name].configuration
         uptime_s = 0.0 if booted else math.inf  # `vrrp_delay_after_boot` applies only after a boot
-        host.start(configuration, hold_s=startup_hold_s(configuration, uptime_s))
+        host.start(configuration, ResumeState(hold_s=startup_hold_s(configuration, uptime_s)))
         host.observe_source(Synced(synced=True))
 
     def apply(self, event: Event, *, begins: bool) -> None:

@@ -15,7 +15,7 @@ Effects without a case, such as those of BFD, are silently ignored.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,13 +29,14 @@ from relevo.model.active_problem import Condition
 from relevo.model.reload_plan import Step
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.problem_registry import ProblemRegistry
-from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
+from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.engine import VrrpEngine
-from relevo.node.vrrp.inputs import AddressKey, Input, NetworkState, Observation
+from relevo.node.vrrp.inputs import Input, NetworkState, Observation
 from relevo.node.vrrp.reconcile_virtual_links import links_to_observe
+from relevo.node.vrrp.resume_state import FIRST_START, ResumeState
 from relevo.node.vrrp.tracker_values import SourceKey
 from relevo.sim.heartbeats import HeartbeatChannel
 from relevo.sim.host_network import HostNetwork
@@ -88,35 +89,15 @@ class Host(HostNetwork):
 
     # -- control ------------------------------------------------------------------------------------------------
 
-    def start(
-        self,
-        configuration: Configuration,
-        *,
-        resume: frozenset[str] = frozenset(),
-        handed_over: frozenset[str] = frozenset(),
-        placed: Iterable[AddressKey] = (),
-        plane_ready: bool = True,
-        hold_s: float = 0.0,
-    ) -> None:
-        """Start the VRRP engine: with only the configuration after a boot, or with the supervisor's saved state after a crash.
-
-        ``resume`` names the instances that were master, ``handed_over`` those in a planned failover, and ``placed`` the addresses
-        that the crashed engine left on the links. No instance becomes master in the first ``hold_s`` seconds or, if
-        ``plane_ready`` is false, before a ``PlaneReady``.
-        """
+    def start(self, configuration: Configuration, state: ResumeState = FIRST_START) -> None:
+        """Start the VRRP engine: after a boot, or with the supervisor's saved ``state`` after a crash."""
         self.crash()
         self._watched = frozenset()
-        start = VrrpStart(
-            configuration=configuration,
-            world=self.network_state(configuration),
-            masters=resume,
-            handed_over=handed_over,
-            placed=frozenset(placed),
-            plane_ready=plane_ready,
-            observed=tuple(Observation(kind, value, name) for (kind, name), value in self.sources.items()),
-            hold_s=hold_s,
+        state = replace(state, observed=tuple(Observation(kind, value, name) for (kind, name), value in self.sources.items()))
+        network = self.network_state(configuration)
+        self.recorder = VrrpRecorder(
+            configuration, network, self.recording, state, utc=lambda: self.simulation.now + self.clock_s
         )
-        self.recorder = VrrpRecorder(start, self.recording, utc=lambda: self.simulation.now + self.clock_s)
         self.engine = self.recorder.engine
         self._configure_heartbeats(configuration)
         self._execute(self.recorder.start(self.simulation.now))

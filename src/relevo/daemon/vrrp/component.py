@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from mmap import mmap
@@ -22,7 +23,7 @@ from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
-from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, PeerHelloReceived, Start, ToWorker
+from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, PeerHelloReceived, ToWorker
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import ControlError, HostError
 from relevo.fsm.reporting import ProblemLog
@@ -37,7 +38,9 @@ from relevo.model.problem_kinds import Kind
 from relevo.node.balancer.hello_exchange import HelloTaken
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
+from relevo.node.vrrp.engine import startup_hold_s
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.observe.event_history import EventKind
 from relevo.severity import Severity
 
@@ -71,17 +74,17 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         return self.daemon.configuration.global_defs.processes.director.name or super().process_name()
 
     def entry_point(self) -> Callable[[socket.socket], None]:
-        start = Start(
-            self.daemon.configuration,
+        configuration = self.daemon.configuration
+        state = ResumeState(
             masters=frozenset(self.masters),
             placed=self._placed,
             plane_ready=self._plane_ready,
             synced=self._synced,
             observed=self.daemon.find(TrackersComponent).observed(),
-            first=self.daemon.starting,
+            hold_s=startup_hold_s(configuration, time.monotonic()) if self.daemon.starting else 0.0,
             handed_over=frozenset(self.handed_over),
         )
-        return partial(worker.serve, start, self.recording)
+        return partial(worker.serve, configuration, state, self.recording)
 
     def configure(self, configuration: Configuration) -> StepsFuture:
         """Send a configuration to the worker, with the keys that it references."""

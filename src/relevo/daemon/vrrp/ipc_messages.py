@@ -6,7 +6,6 @@ import msgspec
 
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.reporting import Reportable
-from relevo.model import Configuration
 from relevo.node.vrrp.effects import (
     Fence,
     GroupChanged,
@@ -19,24 +18,6 @@ from relevo.node.vrrp.effects import (
 )
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
 from relevo.observe.snapshot import VrrpSnapshot
-
-
-class Start(msgspec.Struct, frozen=True):
-    """The initial state of a VRRP process, taken over from the previous one.
-
-    ``masters`` holds the instances that were master, ``placed`` the addresses that were set on interfaces, ``observed`` the
-    current tracker values, and ``handed_over`` the instances after a planned failover. ``first`` is true for the daemon's first
-    worker.
-    """
-
-    configuration: Configuration
-    masters: frozenset[str] = frozenset()
-    placed: frozenset[tuple[int, str, int]] = frozenset()
-    plane_ready: bool = True
-    synced: bool = False
-    observed: tuple[Observation, ...] = ()
-    first: bool = False
-    handed_over: frozenset[str] = frozenset()
 
 
 class SnapshotResponse(Response, frozen=True, tag=True):

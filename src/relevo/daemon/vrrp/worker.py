@@ -28,7 +28,7 @@ from relevo.daemon.vrrp.advert_sockets import AdvertSockets
 from relevo.daemon.vrrp.arp_and_icmp_listeners import Listeners
 from relevo.daemon.vrrp.auth_hmac_keys import advert_keys, key_files
 from relevo.daemon.vrrp.heartbeat_io import HeartbeatIo
-from relevo.daemon.vrrp.ipc_messages import PeerHelloReceived, SnapshotResponse, Start, ToWorker
+from relevo.daemon.vrrp.ipc_messages import PeerHelloReceived, SnapshotResponse, ToWorker
 from relevo.daemon.vrrp.netlink_io import NetlinkIo
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
@@ -46,12 +46,13 @@ from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
-from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
+from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
-from relevo.node.vrrp.engine import VrrpEngine, startup_hold_s
+from relevo.node.vrrp.engine import VrrpEngine
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 
 STALL_S: Final = 0.1
@@ -59,16 +60,16 @@ STALL_S: Final = 0.1
 _RANDOM: Final = random.SystemRandom()
 
 
-def serve(start: Start, recording: Memory, sock: socket.socket) -> None:
+def serve(configuration: Configuration, state: ResumeState, recording: Memory, sock: socket.socket) -> None:
     """Run the VRRP process. The supervisor reads its ``recording``."""
     channel: VrrpChannel[ToWorker] = VrrpChannel(sock, ToWorker)
-    settings = start.configuration.global_defs.processes.director
+    settings = configuration.global_defs.processes.director
     priority = settings.realtime_priority
     limitations = privileges.apply_settings(settings)
-    keys = read_keys(key_files(start.configuration))
+    keys = read_keys(key_files(configuration))
     refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if priority is None else priority)
     limitations += sandbox.confine(ROLE)
-    worker = VrrpWorker(start, channel, keys, recording)
+    worker = VrrpWorker(configuration, state, channel, keys, recording)
     worker.scheduling = refused or "real-time scheduling"
     libc.freeze_and_trim_memory()
     channel.send(process_limits_report("director", limitations))
@@ -91,10 +92,17 @@ def _random() -> float:
 class VrrpWorker:
     """Executes the effects of a ``VrrpEngine`` in order, and passes it packets, messages and observations."""
 
-    def __init__(self, start: Start, channel: VrrpChannel[ToWorker], keys: Mapping[str, Key], recording: Memory) -> None:
+    def __init__(
+        self,
+        configuration: Configuration,
+        state: ResumeState,
+        channel: VrrpChannel[ToWorker],
+        keys: Mapping[str, Key],
+        recording: Memory,
+    ) -> None:
         self.channel = channel
         self.scheduling = ""  # for the snapshot: "real-time scheduling", or why it could not be enabled
-        self._keys = advert_keys(start.configuration, keys, previous={}, report=channel.send)
+        self._keys = advert_keys(configuration, keys, previous={}, report=channel.send)
         self._clock = Clock()
 
         self._network = NetlinkIo(channel.send)
@@ -110,26 +118,16 @@ class VrrpWorker:
         self._listeners = Listeners(self._epoll, self._feed, self._feed_owner_advert, channel.send)
         self._bfd: BfdSockets | None = None  # opened by the first BFD effect
         self._heartbeat_io = HeartbeatIo(self._epoll, self._feed, channel.send)
-        self._heartbeat_io.configure(start.configuration, keys, time.monotonic())
+        self._heartbeat_io.configure(configuration, keys, time.monotonic())
 
         self._executor_of = self._executors()
         self._effects_of_reload: list[do.Effect] | None = None  # collected during a reload, for its report
         self._deadline: float | None = None  # the engine's deadline, cached by ``_due``
         self._deadline_is_stale = True
 
-        configuration = start.configuration.with_advert_keys(self._keys)
-        state = VrrpStart(
-            configuration=configuration,
-            world=self._network.observe(configuration, NetworkState()),
-            masters=start.masters,
-            handed_over=start.handed_over,
-            placed=start.placed,
-            plane_ready=start.plane_ready,
-            synced=start.synced,
-            observed=start.observed,
-            hold_s=startup_hold_s(configuration, time.monotonic()) if start.first else 0.0,
-        )
-        self._recorder = VrrpRecorder(state, recording, draw=_random, utc=time.time)
+        configuration = configuration.with_advert_keys(self._keys)
+        network = self._network.observe(configuration, NetworkState())
+        self._recorder = VrrpRecorder(configuration, network, recording, state, draw=_random, utc=time.time)
         self.engine = self._recorder.engine  # read-only: all changes go through the recorder
 
     # -- life cycle --------------------------------------------------------------------------------------------

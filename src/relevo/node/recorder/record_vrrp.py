@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import get_args
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from relevo.fsm.heartbeat import PeerLiveness
 from relevo.model import Configuration, Tracked
@@ -18,7 +18,8 @@ from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import inputs as see
 from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged, PeerChanged, SessionChanged
 from relevo.node.vrrp.engine import VrrpEngine
-from relevo.node.vrrp.inputs import AddressKey, Input, NetworkState, Observation
+from relevo.node.vrrp.inputs import Input, NetworkState, Observation
+from relevo.node.vrrp.resume_state import FIRST_START, ResumeState
 from relevo.node.vrrp.tracker_values import declared_trackers
 from relevo.wire.bfd import SessionState
 
@@ -34,7 +35,7 @@ class BfdSnapshot(msgspec.Struct, frozen=True):
     up: bool
 
 
-class VrrpStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
+class VrrpStart(ResumeState, frozen=True, kw_only=True, tag="DirectorStart"):
     """The snapshot at the start of a segment: the arguments of a ``VrrpEngine``.
 
     For a running engine (``resumed``) they are those with which a worker would replace it after a crash. BFD also needs its
@@ -44,32 +45,10 @@ class VrrpStart(msgspec.Struct, frozen=True, kw_only=True, tag="DirectorStart"):
 
     configuration: Configuration
     world: NetworkState
-    masters: frozenset[str] = frozenset()
-    handed_over: frozenset[str] = frozenset()
-    placed: frozenset[AddressKey] = frozenset()
-    plane_ready: bool = True
-    synced: bool = False
-    observed: tuple[Observation, ...] = ()
-    hold_s: float = 0.0
     resumed: bool = False
     sessions: tuple[BfdSnapshot, ...] = ()
     fails: bool = False
     directors: tuple[PeerLiveness, ...] = ()
-
-    def create_engine(self, draw: Callable[[], float], utc: Callable[[], float]) -> VrrpEngine:
-        return VrrpEngine(
-            self.configuration,
-            self.world,
-            resume=self.masters,
-            handed_over=self.handed_over,
-            placed=self.placed,
-            plane_ready=self.plane_ready,
-            synced=self.synced,
-            sources={(source.kind, source.name): source.value for source in self.observed},
-            hold_s=self.hold_s,
-            draw=draw,
-            utc=utc,
-        )
 
 
 class VrrpRecorder(Recorder):
@@ -79,16 +58,18 @@ class VrrpRecorder(Recorder):
 
     def __init__(
         self,
-        start: VrrpStart,
+        configuration: Configuration,
+        network: NetworkState,
         memory: Memory,
+        state: ResumeState = FIRST_START,
         *,
         draw: Callable[[], float] = lambda: 0.5,
         utc: Callable[[], float] = lambda: 0.0,
     ) -> None:
         super().__init__(memory, utc)
-        self._start: VrrpStart | None = start
-        self._links = start.world.links  # as last observed: the engine may apply a link change after a delay
-        self.engine = start.create_engine(self.recorded_source(draw), self.recorded_source(utc))
+        self._start: VrrpStart | None = VrrpStart(configuration=configuration, world=network, **asdict(state))
+        self._links = network.links  # as last observed: the engine may apply a link change after a delay
+        self.engine = VrrpEngine(configuration, network, state, draw=self.recorded_source(draw), utc=self.recorded_source(utc))
 
     def start(self, now: float) -> list[Effect]:
         self.begin(now)
@@ -143,7 +124,7 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         observed=tuple(Observation(kind, value(Tracked(kind, name)), name) for kind, name in sources),
         hold_s=max(0.0, engine.virtual_routers.hold_until - now),
         resumed=True,
-        directors=tuple(engine.heartbeat_failover.peers.by_address.values()),
+        directors=tuple(context.peers.heartbeats()),
         fails=any(
             router.socket_backoff.fault or router.send_backoff.fault or router.address_failures.rejected for router in routers
         ),

@@ -17,7 +17,7 @@ from relevo.model.bfd import BfdSession
 from relevo.node.recorder.record_vrrp import VrrpStart
 from relevo.node.vrrp.bfd_sessions import MAX_DISCRIMINATOR, MAX_TTL
 from relevo.node.vrrp.effects import Effect
-from relevo.node.vrrp.engine import assume_success
+from relevo.node.vrrp.engine import VrrpEngine, assume_success
 from relevo.node.vrrp.inputs import AddressOperationFailed, BfdReceived, Input, SendFailed, SocketFailed
 from relevo.wire.bfd import ControlPacket, SessionState, encode
 
@@ -34,7 +34,9 @@ class ReplayedEngine:
         self._start = start
         # An engine's first random numbers become its BFD discriminators. These values reproduce those in the recorded packets.
         numbers = iter([(session.discriminator - 0.5) / MAX_DISCRIMINATOR for session in start.sessions])
-        self._engine = start.create_engine(lambda: next(numbers, None) or next_value(), next_value)
+        self._engine = VrrpEngine(
+            start.configuration, start.world, start, draw=lambda: next(numbers, None) or next_value(), utc=next_value
+        )
 
     def begin(self, now: float) -> Sequence[Effect]:
         """Start the engine. A resumed one gets its sockets, the peers' heartbeats and its BFD sessions immediately."""

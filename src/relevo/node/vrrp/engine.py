@@ -12,7 +12,7 @@ affect more than one router, it reconciles: it compares what the routers need wi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from relevo.fsm.base import earliest
@@ -26,13 +26,14 @@ from relevo.node.vrrp.effect_ordering import EffectBuffer
 from relevo.node.vrrp.effects import Confirm, Effect, OpenSocket
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
-from relevo.node.vrrp.inputs import AddressKey, Input, InterfaceAddress, NetworkState, ObservedAddress
+from relevo.node.vrrp.inputs import Input, InterfaceAddress, NetworkState, ObservedAddress
 from relevo.node.vrrp.reconcile_addresses import desired_addresses, removal
 from relevo.node.vrrp.reconcile_host_network import NetworkReconciler
 from relevo.node.vrrp.reevaluate_instances import InstanceEvaluator
+from relevo.node.vrrp.resume_state import FIRST_START, ResumeState
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
-from relevo.node.vrrp.tracker_values import SourceKey, TrackerValues
+from relevo.node.vrrp.tracker_values import TrackerValues
 from relevo.node.vrrp.unicast_peers import UnicastPeerMonitor
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire import rtnetlink
@@ -48,44 +49,22 @@ _FREQUENT_INPUTS = (
 
 
 class VrrpEngine:
-    """All virtual routers. These arguments describe the state from before this engine started:
-
-    resume, placed        the instances that were master, and the addresses that were set
-    handed_over           the instances that ``relevo failover`` has moved to another node: they do not preempt
-    plane_ready, synced   no router preempts until the data plane has its services and (``preempt_when_synced``) connections
-    sources               the tracker values that are already known
-
-    No router takes over in the first ``hold_s`` seconds. ``draw`` returns random numbers in [0, 1), ``utc`` Unix seconds.
-    """
+    """All virtual routers. ``draw`` returns random numbers in [0, 1), and ``utc`` returns Unix seconds."""
 
     def __init__(
         self,
         configuration: Configuration,
         network: NetworkState,
+        state: ResumeState = FIRST_START,
         *,
-        resume: frozenset[str] = frozenset(),
-        handed_over: frozenset[str] = frozenset(),
-        placed: Iterable[AddressKey] = (),
-        plane_ready: bool = True,
-        synced: bool = False,
-        sources: Mapping[SourceKey, int | None] | None = None,
-        hold_s: float = 0.0,
         draw: Callable[[], float] = lambda: 0.5,
         utc: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._initial_configuration = configuration  # ``start`` applies it like a reload of an empty configuration
-        self._hold_s = hold_s
-        self.context = VrrpContext(network, TrackerValues(sources or {}), placed)
+        self._hold_s = state.hold_s
+        self.context = VrrpContext(network, TrackerValues(state.observed), state.placed)
         self._announcements = GarpScheduler(self.context)
-        self.virtual_routers = VirtualRouters(
-            self.context,
-            self._announcements,
-            resume=resume,
-            handed_over=handed_over,
-            plane_ready=plane_ready,
-            synced=synced,
-            utc=utc,
-        )
+        self.virtual_routers = VirtualRouters(self.context, self._announcements, state, utc)
         self._evaluator = InstanceEvaluator(self.context, self.virtual_routers)
         self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
         self.sessions = BfdSessions(self.context, draw)
@@ -100,6 +79,7 @@ class VrrpEngine:
             self.sessions,
             self.receiver,
             self.peers,
+            self.context.peers,
             self.heartbeat_failover,
             self.heartbeat_failover.fast_adverts,
             self.heartbeat_failover.prober,

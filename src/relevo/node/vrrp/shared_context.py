@@ -12,6 +12,7 @@ from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.vrrp.effects import AddAddress, Effect
 from relevo.node.vrrp.inputs import AddressKey, AddressOperationFailed, InterfaceAddress, NetworkState
 from relevo.node.vrrp.netlink_retry import FailedOperations
+from relevo.node.vrrp.peer_table import PeerTable
 from relevo.node.vrrp.reconcile_addresses import Operation, added_for_owners, desired_addresses, possible_leftovers, reconcile
 from relevo.node.vrrp.reconcile_virtual_links import VirtualLinks
 from relevo.node.vrrp.router import Router
@@ -34,6 +35,7 @@ class VrrpContext:
         self.network = network
         self.routers: dict[str, Router] = {}
         self.tracker_values = tracker_values
+        self.peers = PeerTable()
         self.addresses = OwnedAddresses(placed)
         self.links = VirtualLinks()
         self.faults: tuple[Fault, ...] = ()

@@ -7,7 +7,7 @@ as an ``Observation``: 0 or 1 for down and up, or the number in a file. Interfac
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from relevo.model import Configuration, Tracked, TrackerKind, VrrpInstance
@@ -28,8 +28,8 @@ _NAMES: Final = {
 class TrackerValues:
     """Values by kind and name. A missing source has no value yet; ``None`` means that it will never have one."""
 
-    def __init__(self, values: Mapping[SourceKey, int | None]) -> None:
-        self._values: dict[SourceKey, int | None] = dict(values)
+    def __init__(self, observed: Iterable[Observation]) -> None:
+        self._values: dict[SourceKey, int | None] = {(source.kind, source.name): source.value for source in observed}
         self._declared: frozenset[SourceKey] = frozenset()
 
     def configure(self, configuration: Configuration) -> None:

@@ -41,6 +41,7 @@ from relevo.node.vrrp.effects import (
 )
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.node.vrrp.router import Router, identity_change
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.sync_groups import SyncGroups
@@ -48,10 +49,7 @@ from relevo.wire.vrrp import PRIORITY_STOP
 
 
 class VirtualRouters:
-    """The component that owns the VRRP state machines.
-
-    After a crash of the worker, ``resume`` names the instances that were master, and ``handed_over`` those that must not preempt.
-    """
+    """The component that owns the VRRP state machines."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (
         inputs.Observation,
@@ -64,17 +62,7 @@ class VirtualRouters:
         inputs.FailoverRequested,
     )
 
-    def __init__(
-        self,
-        context: VrrpContext,
-        announcements: GarpScheduler,
-        *,
-        resume: frozenset[str],
-        handed_over: frozenset[str],
-        plane_ready: bool,
-        synced: bool,
-        utc: Callable[[], float],
-    ) -> None:
+    def __init__(self, context: VrrpContext, announcements: GarpScheduler, state: ResumeState, utc: Callable[[], float]) -> None:
         self.groups = SyncGroups()
         self.by_vrid: dict[int, tuple[str, ...]] = {}
         """The names of the routers for each virtual router ID, used to dispatch adverts."""
@@ -82,11 +70,11 @@ class VirtualRouters:
         """No router becomes master before this time."""
         self._context = context
         self._announcements = announcements
-        self.resume = resume
+        self.resume = state.masters
         """The instances that were master before a crash, and have not started again yet."""
-        self._handed_over = handed_over
-        self._plane_ready = plane_ready
-        self._synced = synced
+        self._handed_over = state.handed_over
+        self._plane_ready = state.plane_ready
+        self._synced = state.synced
         self._utc = utc
         self._timers = TimerQueue()
         self._on_trial: set[str] = set()  # the routers that have retried a failed operation, and wait for ``confirm``

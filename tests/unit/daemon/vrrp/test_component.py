@@ -41,7 +41,7 @@ class FakeTrackers:
 
 
 def start_of(component: VrrpComponent) -> Any:
-    return cast(Any, component.entry_point()).args[0]
+    return cast(Any, component.entry_point()).args[1]
 
 
 @pytest.mark.parametrize("how", ["undone", "master again"])

@@ -12,7 +12,7 @@ import pytest
 from relevo.daemon.ipc_channel import VrrpChannel
 from relevo.daemon.ipc_messages import DryRun, Reload
 from relevo.daemon.vrrp import worker as module
-from relevo.daemon.vrrp.ipc_messages import Start, ToWorker
+from relevo.daemon.vrrp.ipc_messages import ToWorker
 from relevo.daemon.vrrp.netlink_io import NetlinkIo
 from relevo.daemon.vrrp.worker import VrrpWorker
 from relevo.errors import HostError
@@ -22,6 +22,7 @@ from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import SetLinkDown, SetLinkUp
 from relevo.node.vrrp.inputs import LinkFailed
+from relevo.node.vrrp.resume_state import FIRST_START
 
 FILE, NEW = "/etc/relevo/key", "/etc/relevo/new"
 PREVIOUS, OTHER = (Key(b"hex:" + digits * 32) for digits in (b"5a", b"a5"))
@@ -42,7 +43,7 @@ def keys_after(*messages: Any) -> tuple[dict[str, bytes], list[str]]:
     """Return the keys and the problem reasons of a worker that started with ``PREVIOUS`` and then received these messages."""
     with socket.socket() as sock:
         channel = FakeChannel(sock)
-        worker = VrrpWorker(Start(Configuration()), cast(Any, channel), {FILE: PREVIOUS}, bytearray(SIZE))
+        worker = VrrpWorker(Configuration(), FIRST_START, cast(Any, channel), {FILE: PREVIOUS}, bytearray(SIZE))
         for message in messages:
             worker._handle_message(message)
     return worker._keys, [message.why for message in channel.sent if isinstance(message, RaiseProblem)]
@@ -85,7 +86,7 @@ def test_dry_run_uses_the_keys_that_a_reload_would_use(monkeypatch: pytest.Monke
 def worker() -> Iterator[VrrpWorker]:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        yield VrrpWorker(Start(Configuration()), VrrpChannel(ours, ToWorker), {}, bytearray(SIZE))
+        yield VrrpWorker(Configuration(), FIRST_START, VrrpChannel(ours, ToWorker), {}, bytearray(SIZE))
 
 
 def test_dry_run_succeeds(worker: VrrpWorker) -> None:

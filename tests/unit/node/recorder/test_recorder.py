@@ -27,7 +27,7 @@ from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
 from relevo.node.plan.vrrp import dry_run_vrrp
 from relevo.node.recorder.decode_calls import Segment
 from relevo.node.recorder.record_balancer import BalancerRecorder, BalancerStart
-from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
+from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.recorder import PAUSE_S
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, replay
@@ -61,9 +61,8 @@ class Recorded:
 
     def __init__(self, configuration: Configuration) -> None:
         self.memory = bytearray(SIZE)
-        start = VrrpStart(configuration=configuration, world=NETWORK)
         numbers = count(1)
-        self.node = VrrpRecorder(start, self.memory, draw=lambda: next(numbers) % 97 / 97, utc=lambda: 1000.0)
+        self.node = VrrpRecorder(configuration, NETWORK, self.memory, draw=lambda: next(numbers) % 97 / 97, utc=lambda: 1000.0)
         effects = self.node.start(0.0)
         self.node.receive_all([SocketOpened(each.router) for each in effects if isinstance(each, OpenSocket)], 0.0)
 
@@ -211,11 +210,9 @@ def test_frequent_reconfigurations_do_not_evict_the_start_of_a_segment() -> None
 
 def test_decisions_in_a_gap_keep_their_own_times() -> None:
     noise = random.Random(1).randbytes(SIZE).hex()
-    start = VrrpStart(
-        configuration=Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)), world=NETWORK
-    )
+    configuration = Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise))
     memory, now = bytearray(SIZE), 0.0
-    node = VrrpRecorder(start, memory, utc=lambda: 1000.0 + now)
+    node = VrrpRecorder(configuration, NETWORK, memory, utc=lambda: 1000.0 + now)
     node.start(now)
     for now, observed in ((1.0, SocketOpened("V")), (10.0, None), (10.0, Confirmed()), (50.0, packet(150))):
         node.expire(now) if observed is None else node.receive(observed, now)

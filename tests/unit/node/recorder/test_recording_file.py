@@ -10,7 +10,7 @@ import pytest
 
 from relevo.errors import RecordingError
 from relevo.model import Configuration
-from relevo.node.recorder.record_vrrp import VrrpRecorder, VrrpStart
+from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.recording_file import encode_recording, read
 from relevo.node.recorder.replay import replay
 from relevo.node.recorder.ring_buffer import SIZE
@@ -19,7 +19,7 @@ from relevo.node.vrrp.inputs import NetworkState
 
 def recording() -> bytes:
     memory = bytearray(SIZE)
-    node = VrrpRecorder(VrrpStart(configuration=Configuration(), world=NetworkState()), memory, utc=lambda: 1_760_000_000.0)
+    node = VrrpRecorder(Configuration(), NetworkState(), memory, utc=lambda: 1_760_000_000.0)
     node.start(0.0)
     node.expire(5.0)
     return encode_recording({"director": memory}, "1.0", "lb1", 1_760_000_005.0)

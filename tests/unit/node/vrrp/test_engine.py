@@ -59,6 +59,7 @@ from relevo.node.vrrp.inputs import (
     Synced,
 )
 from relevo.node.vrrp.reconcile_host_network import LinkDelays
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
 from relevo.wire import ah, auth_hmac, bfd, rtnetlink
@@ -92,7 +93,7 @@ def make_host(*links):
 
 def started(*instances, groups=(), settle=5.0, **options):
     host = make_host()
-    host.start(configuration_of(*(instances or (instance(),)), groups=groups), **options)
+    host.start(configuration_of(*(instances or (instance(),)), groups=groups), ResumeState(**options))
     host.simulation.run(settle)
     return host
 
@@ -790,7 +791,7 @@ def test_group_members_fail_over_together():
 
 def test_restarted_engine_does_not_preempt_after_a_planned_failover():
     host = make_host()
-    host.start(configuration_of(instance(priority=150)), handed_over=frozenset({"V"}))
+    host.start(configuration_of(instance(priority=150)), ResumeState(handed_over=frozenset({"V"})))
     for _ in range(6):
         receive_advert(host, 100)
         wait(host, 1.0)
@@ -1270,11 +1271,11 @@ def test_restarted_worker_resumes_as_master():
     assert placed == {(1, "10.0.0.9", 24)}
     host.crash()
     host.operations.clear()
-    host.start(configuration_of(instance()), resume=frozenset({"V"}), placed=placed)
+    host.start(configuration_of(instance()), ResumeState(masters=frozenset({"V"}), placed=placed))
     assert machine(host).state is State.MASTER
     assert host.operations == [], "the address is never removed"
     host.crash()
-    host.start(configuration_of(), placed=placed)
+    host.start(configuration_of(), ResumeState(placed=placed))
     assert addresses(host) == OWN, "the addresses of the dead worker are cleaned up"
 
 
@@ -1285,7 +1286,9 @@ def test_master_that_does_not_resume_leaves_no_address(meanwhile):
     host.crash()
     if meanwhile == "fault":
         host.kernel.set_up("eth0", False)
-    director = VrrpEngine(configuration_of(instance()), host.kernel.network_state(), resume=frozenset({"V"}), placed=placed)
+    director = VrrpEngine(
+        configuration_of(instance()), host.kernel.network_state(), ResumeState(masters=frozenset({"V"}), placed=placed)
+    )
     effects = director.start(host.simulation.now)  # its socket is not open yet
     if meanwhile != "fault":
         assert removed(effects) == []
@@ -1299,7 +1302,9 @@ def test_instance_removed_before_resuming_does_not_resume_when_added_again():
     host = started()
     placed = host.local.placed
     host.crash()
-    director = VrrpEngine(configuration_of(instance()), host.kernel.network_state(), resume=frozenset({"V"}), placed=placed)
+    director = VrrpEngine(
+        configuration_of(instance()), host.kernel.network_state(), ResumeState(masters=frozenset({"V"}), placed=placed)
+    )
     director.start(host.simulation.now)
     director.receive(Configure(configuration_of(), host.kernel.network_state()), host.simulation.now)
     effects = director.receive(Configure(configuration_of(instance()), host.kernel.network_state()), host.simulation.now)
@@ -1432,7 +1437,7 @@ def test_restarted_worker_keeps_the_tracker_values():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40))
     host = start_with_trackers(configuration, chk=0)
     host.crash()
-    host.start(configuration, resume=frozenset({"V"}), placed=host.local.placed)
+    host.start(configuration, ResumeState(masters=frozenset({"V"}), placed=host.local.placed))
     host.simulation.run(host.simulation.now + 0.1)
     assert (machine(host).state, machine(host).priority) == (State.MASTER, 110)
 
@@ -1442,7 +1447,7 @@ def test_restarted_worker_keeps_the_tracker_values():
 
 def test_nothing_is_taken_over_during_the_startup_delay():
     host = make_host()
-    host.start(configuration_of(instance(priority=150)), hold_s=10.0)
+    host.start(configuration_of(instance(priority=150)), ResumeState(hold_s=10.0))
     host.simulation.run(13.3)
     assert machine(host).state is State.BACKUP
     host.simulation.run(13.7)

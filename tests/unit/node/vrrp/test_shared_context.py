@@ -13,7 +13,7 @@ from relevo.node.vrrp.tracker_values import TrackerValues
 
 def test_warning_keys_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_context, "MAX_WARNED", 2)
-    node, lines = VrrpContext(NetworkState(), TrackerValues({}), ()), []
+    node, lines = VrrpContext(NetworkState(), TrackerValues(()), ()), []
     for source in ("a", "b", "c", "a"):
         lines += node.warn_once((source, "V"), f"odd packet of {source}", IncidentKind.IGNORED)
     lines += node.warn_once(("a", "V"), "another one", IncidentKind.IGNORED)
