@@ -3,6 +3,9 @@
 ``Dispatcher.receive`` dispatches on the event type, so a new kind of event only needs a new registered method.
 Each state is compared with the last one *seen*, whether or not that was emailed. So every transition causes an alert, including
 those that keepalived omits, and a restarted worker that resumes its state causes none.
+
+At a stop or a planned failover, FIFOs and scripts are notified when priority 0 is sent, as in keepalived. The history, emails and
+webhooks report the new state when the VIPs have been released.
 """
 
 from __future__ import annotations
@@ -24,10 +27,18 @@ from relevo.alerts.alert_texts import (
 from relevo.alerts.fifo import Fifos
 from relevo.alerts.notify_scripts import Notifier
 from relevo.fsm.events import QuorumChanged, ServerChanged
-from relevo.model import Configuration, Mail, VrrpNotify
+from relevo.model import Configuration, Mail, VrrpInstance, VrrpNotify
 from relevo.model.reason import Reason, Why, text_reason
 from relevo.node.balancer.effects import ServerFound
-from relevo.node.vrrp.effects import GroupChanged, InstanceChanged, InstanceContested, InstanceNoticed, PeerChanged
+from relevo.node.vrrp.effects import (
+    GroupChanged,
+    GroupHandover,
+    InstanceChanged,
+    InstanceContested,
+    InstanceHandover,
+    InstanceNoticed,
+    PeerChanged,
+)
 from relevo.observe.event_history import EventKind
 from relevo.observe.service_names import display_name
 
@@ -59,6 +70,7 @@ class Dispatcher:
         self._fifos = fifos
         self._notifier = notifier
         self._states: dict[tuple[str, str], str] = {}  # (INSTANCE or GROUP, name) → the last state seen
+        self._notified: dict[tuple[str, str], str] = {}  # the same keys → the last state passed to FIFOs and scripts
         self._priorities: dict[str, int] = {}  # by instance name, for ``repeat_states``
         self._quorums: dict[str, bool] = {}  # whether each service was up at its last alert
         self._configuration = Configuration()
@@ -95,7 +107,7 @@ class Dispatcher:
         """After a reload, write the states of all instances and groups to the FIFOs again, if configured."""
         if not self._fifos.repeats_states:
             return
-        for (kind, name), state in self._states.items():
+        for (kind, name), state in self._notified.items():
             if kind == INSTANCE and name in self._instances:
                 self._fifos.write_vrrp(kind, name, state, self._priorities.get(name, 0))
             elif kind == GROUP and name in self._groups:
@@ -110,17 +122,23 @@ class Dispatcher:
     @receive.register
     def _on_instance_changed(self, event: InstanceChanged) -> None:
         name, state, priority, reason = event.name, event.state, event.priority, event.reason
+        self._notify_instance(name, state, priority)  # even if the state is not new: a restarted worker may undo a handover
         if not self._record_state(INSTANCE, name, state):
             return
         self._record(EventKind.INSTANCE, name, state, reason, "")
+        if (instance := self._instances.get(name)) is not None:
+            state = _reported_state(instance, state)
+            mail = instance.smtp_alert and self._is_mailed(state)
+            self._outbox.send(vrrp_alert("Instance", name, state, str(reason)), mail=mail)
+
+    @receive.register
+    def _on_instance_handover(self, event: InstanceHandover) -> None:
+        self._notify_instance(event.name, event.target, event.priority)
+
+    def _notify_instance(self, name: str, state: str, priority: int) -> None:
         self._priorities[name] = priority
-        instance = self._instances.get(name)
-        if instance is None:
-            return
-        if state == "DELETED" and not instance.notify_deleted:
-            state = "FAULT"  # as in keepalived
-        self._notify(instance.notify, INSTANCE, name, state, priority)
-        self._outbox.send(vrrp_alert("Instance", name, state, str(reason)), mail=instance.smtp_alert and self._is_mailed(state))
+        if self._record_notified(INSTANCE, name, state) and (instance := self._instances.get(name)) is not None:
+            self._notify(instance.notify, INSTANCE, name, _reported_state(instance, state), priority)
 
     @receive.register
     def _on_instance_notice(self, event: InstanceNoticed) -> None:
@@ -141,11 +159,25 @@ class Dispatcher:
     @receive.register
     def _on_group_changed(self, event: GroupChanged) -> None:
         name, state = event.name, event.state
+        self._notify_group(name, state)
         group = self._groups.get(name)
         if group is not None and self._record_state(GROUP, name, state):
             self._record(EventKind.GROUP, name, state, "", "")
-            self._notify(group.notify, GROUP, name, state, GROUP_PRIORITY)
             self._outbox.send(vrrp_alert("Group", name, state), mail=group.smtp_alert and self._is_mailed(state))
+
+    @receive.register
+    def _on_group_handover(self, event: GroupHandover) -> None:
+        self._notify_group(event.name, event.target)
+
+    def _notify_group(self, name: str, state: str) -> None:
+        if (group := self._groups.get(name)) is not None and self._record_notified(GROUP, name, state):
+            self._notify(group.notify, GROUP, name, state, GROUP_PRIORITY)
+
+    def _record_notified(self, kind: str, name: str, state: str) -> bool:
+        """Record a state for FIFOs and scripts; return whether it differs from the last one that they received."""
+        previous = self._notified.get((kind, name))
+        self._notified[kind, name] = state
+        return previous != state
 
     def _record_state(self, kind: str, name: str, state: str) -> bool:
         """Record a state; return whether it differs from the previous one."""
@@ -238,6 +270,11 @@ class Dispatcher:
         self._notifier.begin_state(prefix)
         self._notifier.run(prefix, declared.notify if declared is not None else None, "ROUTE", prefix, state, reason)
         self._outbox.send(route_alert(prefix, announced, reason))
+
+
+def _reported_state(instance: VrrpInstance, state: str) -> str:
+    """Return the state for scripts and alerts. Without ``notify_deleted``, a deletion is a FAULT, as in keepalived."""
+    return "FAULT" if state == "DELETED" and not instance.notify_deleted else state
 
 
 def _subjects_of(configuration: Configuration) -> Iterator[str]:

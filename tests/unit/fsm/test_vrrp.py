@@ -16,6 +16,7 @@ from relevo.fsm.vrrp import (
     EarlyTakeover,
     GroupCommand,
     GroupRequest,
+    Handover,
     HeartbeatStatusChanged,
     LowerPriority,
     PreferredMaster,
@@ -953,7 +954,7 @@ def test_router_without_vips_stops_immediately(make):
 
 def test_stopping_master_sends_priority_0_and_keeps_vips():
     machine = master()
-    assert machine.receive(Stop(), 0.5) == [SendAdvert(0), Log("(VI_1) sent 0 priority")]
+    assert machine.receive(Stop(), 0.5) == [SendAdvert(0), Log("(VI_1) sent 0 priority"), Handover(INIT)]
     assert machine.state is LEAVING
 
 
@@ -995,7 +996,7 @@ def test_a_stopped_router_may_start_again():
 
 def test_planned_failover_keeps_vips_until_new_master_advertises():
     machine = master()
-    assert actions(machine.receive(BeginFailover(), 0.5)) == [SendAdvert(0)]
+    assert actions(machine.receive(BeginFailover(), 0.5)) == [SendAdvert(0), Handover(BACKUP)]
     assert machine.state is HANDING_OVER
     assert actions(machine.receive(advert_from(50), 0.6)) == [
         Transition(MASTER, BACKUP, because("planned failover to 192.168.6.9"))
@@ -1037,7 +1038,7 @@ def test_restore_allows_preemption_again():
 def test_planned_failover_without_takeover_is_aborted_with_warning(end):
     machine = handing_over()
     effects = machine.expire(1.2) if end == "timer" else machine.receive(AllowPreemption(), 0.5)
-    assert actions(effects) == [SendAdvert(100), HeartbeatStatusChanged()]
+    assert actions(effects) == [SendAdvert(100), Handover(MASTER), HeartbeatStatusChanged()]
     assert "no other router took over" in str(logs(effects))
     assert machine.state is MASTER
     assert machine.deadline() is not None

@@ -9,8 +9,10 @@ from relevo.fsm.reporting import Reportable
 from relevo.node.vrrp.effects import (
     Fence,
     GroupChanged,
+    GroupHandover,
     InstanceChanged,
     InstanceContested,
+    InstanceHandover,
     InstanceNoticed,
     LocalAddresses,
     PeerChanged,
@@ -42,11 +44,13 @@ FromWorker = (
     | Fence
     | Reportable
     | InstanceChanged
+    | InstanceHandover
     | InstanceNoticed
     | InstanceContested
     | PeerChanged
     | SessionChanged
     | GroupChanged
+    | GroupHandover
     | LocalAddresses
     | SnapshotResponse
     | ReloadSteps

@@ -30,11 +30,13 @@ from relevo.fsm.vrrp.address_defence import AddressDefence
 from relevo.fsm.vrrp.states_and_inputs import (
     AdvertReceived,
     Announce,
+    BeginFailover,
     ConfirmedMaster,
     Counters,
     EarlyTakeover,
     Effect,
     GroupRequest,
+    Handover,
     HeartbeatStatusChanged,
     LowerPriority,
     PreferredMaster,
@@ -201,8 +203,18 @@ class Actions:
 
     def leave(self, _: object, now: float) -> list[Effect]:
         """Begin to stop as master: send priority 0, but keep the VIPs until the new master advertises."""
-        self._wait_for_new_master(State.LEAVING, now)
-        return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority")]
+        self._wait_for_new_master(State.LEAVING, self._leaving_wait_s(), now)
+        return [*self._resign(), Log(f"({self.instance.name}) sent 0 priority"), Handover(State.INIT)]
+
+    def leave_during_failover(self, _: object, now: float) -> list[Effect]:
+        """Turn a planned failover into a stop. A second priority 0 would restart the skew time of the backups."""
+        self.state = State.LEAVING
+        self.counters.released_master += 1
+        self._timers.set(Symbol.LEAVE_TIMER, now + self._leaving_wait_s())
+        return [Handover(State.INIT)]
+
+    def _leaving_wait_s(self) -> float:
+        return min(self.instance.advert_interval_s, MAX_LEAVING_S)
 
     def release_to_new_master(self, received: AdvertReceived, now: float) -> list[Effect]:
         return self.release(received, now) if now >= self._earliest_takeover_at else []
@@ -615,9 +627,14 @@ class Actions:
 
     # -- planned failover ---------------------------------------------------------------------------------------
 
-    def begin_failover(self, _: object, now: float) -> list[Effect]:
-        self._wait_for_new_master(State.HANDING_OVER, now)
-        return [*self._send_advert(PRIORITY_STOP), Log(f"({self.instance.name}) sent 0 priority for a planned failover")]
+    def failover_wait_s(self) -> float:
+        """Return how long a planned failover waits for a new master: long enough for the backup of the lowest priority."""
+        return timers.skew_s(self.instance.version, PRIORITY_STOP, self.instance.advert_interval_s) + ROUND_TRIP_S
+
+    def begin_failover(self, event: BeginFailover, now: float) -> list[Effect]:
+        self._wait_for_new_master(State.HANDING_OVER, max(self.failover_wait_s(), event.group_wait_s), now)
+        sent = Log(f"({self.instance.name}) sent 0 priority for a planned failover")
+        return [*self._send_advert(PRIORITY_STOP), sent, Handover(State.BACKUP)]
 
     def finish_failover(self, received: AdvertReceived, now: float) -> list[Effect]:
         if now < self._earliest_takeover_at:
@@ -626,14 +643,15 @@ class Actions:
         return self._become_backup(now, Reason(Why.HANDED_OVER, (received.source,)), received)
 
     def abort_failover(self, _: object, now: float) -> list[Effect]:
-        """Stay master. No transition is reported, because none was reported when the planned failover began."""
+        """Stay master. This is no transition, because the router has kept its VIPs; only the notify scripts must run again."""
         self.state = State.MASTER
         self._timers.clear()
         self._start_master_timers(now)
         if self._suspended_garp_at is not None:
             self._timers.set(Symbol.GARP_TIMER, max(self._suspended_garp_at, now + self.instance.advert_interval_s))
         text = f"({self.instance.name}) WARNING - planned failover aborted, no other router took over: staying master"
-        return [*self._send_advert(self.priority), Incident(text, kind=IncidentKind.CONTINUED), HeartbeatStatusChanged()]
+        aborted = Incident(text, kind=IncidentKind.CONTINUED)
+        return [*self._send_advert(self.priority), aborted, Handover(State.MASTER), HeartbeatStatusChanged()]
 
     def suppress_preemption(self, _: object, now: float) -> list[Effect]:
         self.preemption.suppressed = True
@@ -647,16 +665,13 @@ class Actions:
 
     # -- shared ------------------------------------------------------------------------------------------------
 
-    def _wait_for_new_master(self, state: State, now: float) -> None:
+    def _wait_for_new_master(self, state: State, wait_s: float, now: float) -> None:
         """Enter LEAVING or HANDING_OVER, which keep the VIPs until the new master advertises or the leave timer fires."""
         version, interval_s = self.instance.version, self.instance.advert_interval_s
         # An advert that arrives within the shortest skew time was sent before our priority 0 was received.
         self._earliest_takeover_at = now + timers.skew_s(version, PRIORITY_OWNER - 1, interval_s)
         self._suspended_garp_at = self._timers.get(Symbol.GARP_TIMER)
         self._timers.clear()
-        # A stop must finish quickly. A planned failover waits for the slowest backup, or it would fail needlessly.
-        slowest_s = timers.skew_s(version, PRIORITY_STOP, interval_s) + ROUND_TRIP_S
-        wait_s = min(interval_s, MAX_LEAVING_S) if state is State.LEAVING else slowest_s
         self._timers.set(Symbol.LEAVE_TIMER, now + wait_s)
         self.state = state
 

@@ -17,6 +17,8 @@ Two states are not in the RFC:
   one advert interval. The RFC and keepalived remove the VIPs first, so no router serves them during the skew time.
 * **HANDING_OVER.** The same for a planned failover. It ends in BACKUP, or in MASTER if no other router takes over.
 
+Both begin with the effect ``Handover``, which starts the notify scripts. The ``Transition`` follows when the VIPs are released.
+
 The inputs are adverts that passed ``wire.vrrp.check_advert``, faults, the effective priority, sync group commands, and time. Each
 is classified into one symbol. An advert with priority 0 and one with a lower priority are different symbols, so no action
 compares priorities. ``has_addresses`` is true while the node must hold the VIPs; the node configures them on interfaces, runs
@@ -172,7 +174,7 @@ class VrrpMachine(Actions):
         ),
         **ignored(LEAVING, Symbol.PLANNED_FAILOVER, Symbol.ALLOW_PREEMPTION, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.STALL),
         # HANDING_OVER: the same for a planned failover. If no router takes over before the timer fires, this one stays master.
-        (HANDING_OVER, Symbol.STOP): Rule(Actions.release, (INIT,)),
+        (HANDING_OVER, Symbol.STOP): Rule(Actions.leave_during_failover, (LEAVING,)),
         (HANDING_OVER, Symbol.FAIL): Rule(Actions.fail, (FAULT,)),
         (HANDING_OVER, Symbol.ADVERT_HIGHER): Rule(Actions.finish_failover, (HANDING_OVER, BACKUP)),
         (HANDING_OVER, Symbol.ADVERT_LOWER): Rule(Actions.finish_failover, (HANDING_OVER, BACKUP)),

@@ -140,7 +140,12 @@ class GroupCommand(msgspec.Struct, frozen=True):
 
 
 class BeginFailover(msgspec.Struct, frozen=True):
-    """Fail over to a router of any priority. Preemption is suppressed until its adverts stop, or until ``AllowPreemption``."""
+    """Fail over to a router of any priority. Preemption is suppressed until its adverts stop, or until ``AllowPreemption``.
+
+    ``group_wait_s`` is the longest ``failover_wait_s`` in the router's sync group: a backup takes over all members at once.
+    """
+
+    group_wait_s: float = 0.0
 
 
 class AllowPreemption(msgspec.Struct, frozen=True):
@@ -217,6 +222,12 @@ class Transition(msgspec.Struct, frozen=True):
     reason: Reason
 
 
+class Handover(msgspec.Struct, frozen=True):
+    """A master that keeps its VIPs is now heading for ``target``: INIT or BACKUP, or MASTER after an aborted planned failover."""
+
+    target: State
+
+
 class GroupRequest(msgspec.Struct, frozen=True):
     """A group member's master-down timer fired: request MASTER from the group. A false ``requested`` withdraws the request."""
 
@@ -239,7 +250,7 @@ class HeartbeatStatusChanged(msgspec.Struct, frozen=True):
     """The status sent in heartbeats changed without a transition: ``defers`` changed, or a planned failover failed."""
 
 
-Effect = HeartbeatStatusChanged | SendAdvert | Announce | Transition | GroupRequest | LowerPriority | VipConflict | Log
+Effect = HeartbeatStatusChanged | SendAdvert | Announce | Transition | Handover | GroupRequest | LowerPriority | VipConflict | Log
 
 
 # -- counters ---------------------------------------------------------------------------------------------------------

@@ -24,8 +24,10 @@ from relevo.node.vrrp.effects import (
     Confirm,
     Effect,
     GroupChanged,
+    GroupHandover,
     InstanceChanged,
     InstanceContested,
+    InstanceHandover,
     InstanceNoticed,
     LocalAddresses,
     PeerChanged,
@@ -54,8 +56,8 @@ _ORDER: Final[tuple[tuple[type[Effect], ...], ...]] = (
     (AddRoute,),  # after its source address
     (LocalAddresses,),
     (RemoveLink,),  # after its addresses are gone
-    (*get_args(Reportable), InstanceChanged, InstanceNoticed, InstanceContested, SessionChanged, PeerChanged),
-    (GroupChanged,),  # FIFOs and scripts are notified of a group after its members, as in keepalived
+    (*get_args(Reportable), InstanceChanged, InstanceHandover, InstanceNoticed, InstanceContested, SessionChanged, PeerChanged),
+    (GroupChanged, GroupHandover),  # FIFOs and scripts are notified of a group after its members, as in keepalived
 )
 _PACKETS: Final = _ORDER.index(())
 _RANKS: Final = {kind: rank for rank, kinds in enumerate(_ORDER) for kind in kinds}

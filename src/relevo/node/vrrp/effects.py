@@ -176,6 +176,18 @@ class InstanceChanged(msgspec.Struct, frozen=True, tag="InstanceChanged"):
     reason: Reason
 
 
+class InstanceHandover(msgspec.Struct, frozen=True, tag=True):
+    """A master has sent priority 0 for a stop or a planned failover, and still serves its VIPs; or it has aborted the failover.
+
+    ``target`` is STOP, BACKUP, or MASTER after an abort. The notify scripts of that state start now, so that they have the
+    backup's skew time to release shared resources. ``InstanceChanged`` follows when the VIPs are released.
+    """
+
+    name: str
+    target: str
+    priority: int
+
+
 class InstanceNoticed(msgspec.Struct, frozen=True, tag=True):
     """An event that is not a state transition; ``what`` is MASTER_RX_LOWER_PRI, MASTER_PRIORITY or BACKUP_PRIORITY."""
 
@@ -242,6 +254,13 @@ class GroupChanged(msgspec.Struct, frozen=True, tag="GroupChanged"):
     state: str
 
 
+class GroupHandover(msgspec.Struct, frozen=True, tag=True):
+    """Every member of a sync group has reported an ``InstanceHandover`` with this ``target``."""
+
+    name: str
+    target: str
+
+
 class LocalAddresses(msgspec.Struct, frozen=True, tag="LocalAddresses"):
     """The VIPs on this node changed to ``addresses``.
 
@@ -275,6 +294,7 @@ Effect = (
     | Fence
     | Confirm
     | InstanceChanged
+    | InstanceHandover
     | InstanceNoticed
     | InstanceContested
     | ProbePeer
@@ -283,6 +303,7 @@ Effect = (
     | SendBfd
     | SessionChanged
     | GroupChanged
+    | GroupHandover
     | LocalAddresses
 )
 

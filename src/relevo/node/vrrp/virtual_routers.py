@@ -33,8 +33,10 @@ from relevo.node.vrrp.effects import (
     Confirm,
     Effect,
     GroupChanged,
+    GroupHandover,
     InstanceChanged,
     InstanceContested,
+    InstanceHandover,
     InstanceNoticed,
     TryAddress,
     state_name,
@@ -149,8 +151,9 @@ class VirtualRouters:
     def _start_failover(self, request: inputs.FailoverRequested, now: float) -> list[Effect]:
         """Start a planned failover of an instance, or allow preemption again. The members of a sync group stay together."""
         members = self.groups.members_with(request.instance)
-        command = vrrp.AllowPreemption() if request.back else vrrp.BeginFailover()
         routers = [self._context.routers[name] for name in members if name in self._context.routers]
+        wait_s = max((router.machine.failover_wait_s() for router in routers), default=0.0)
+        command = vrrp.AllowPreemption() if request.back else vrrp.BeginFailover(wait_s)
         return [effect for router in routers for effect in self.feed(router, command, now)]
 
     def confirm(self) -> bool:
@@ -247,7 +250,8 @@ class VirtualRouters:
         self.resume -= {name}
         self._timers.set(name, None)
         del self._context.routers[name]
-        return [*(_as_deletion(effect, name) for effect in effects), CloseSocket(name)]
+        deletion = (_as_deletion(effect, name) for effect in effects if not isinstance(effect, InstanceHandover))
+        return [*deletion, CloseSocket(name)]
 
     def _change(self, router: Router, instance: VrrpInstance, grouped: bool, now: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -263,7 +267,7 @@ class VirtualRouters:
 
     def synchronise_group(self, group: SyncGroupMachine, now: float) -> list[Effect]:
         """Bring a group and its members into one state."""
-        masters = [name for name in group.members if self._context.routers[name].machine.state is State.MASTER]
+        masters = [name for name in group.members if self._context.routers[name].machine.has_addresses]
         return self.execute_commands(group, group.align_members(masters), now)
 
     # -- state machine effects ---------------------------------------------------------------------------------
@@ -295,6 +299,8 @@ class VirtualRouters:
                     effects.append(effect)
                 case vrrp.Transition():
                     effects += self._report_transition(router, effect, now)
+                case vrrp.Handover(target=target):
+                    effects += self._report_handover(router, state_name(target))
                 case vrrp.GroupRequest(requested=wants_master):
                     symbol = sync_group.Symbol.REQUEST if wants_master else sync_group.Symbol.WITHDRAW
                     effects += self.report(self.groups.by_member.get(name), symbol, name, now)
@@ -313,6 +319,16 @@ class VirtualRouters:
         if after is State.BACKUP and group is not None:
             return [change, *self.synchronise_group(group, now)]  # it may have joined a group that is master
         return [change]
+
+    def _report_handover(self, router: Router, target: str) -> list[Effect]:
+        """Report the start or abort of a handover; for a sync group too, once its last member has followed."""
+        name, routers = router.instance.name, self._context.routers
+        effects: list[Effect] = [InstanceHandover(name, target, router.machine.priority)]
+        if (group := self.groups.by_member.get(name)) is not None:
+            states = {routers[member].machine.state for member in group.members if routers[member].machine.has_addresses}
+            if states == {router.machine.state}:
+                effects.append(GroupHandover(group.name, target))
+        return effects
 
     def report(self, group: SyncGroupMachine | None, symbol: sync_group.Symbol, member: str, now: float) -> list[Effect]:
         """Report a member's event to its group, and execute the group's commands."""
