@@ -20,6 +20,7 @@ from relevo.fsm.vrrp import State
 from relevo.model import Configuration
 from relevo.node.component import Component
 from relevo.node.vrrp import inputs as observation
+from relevo.node.vrrp.arp_prober import ArpProber
 from relevo.node.vrrp.bfd_sessions import BfdSessions
 from relevo.node.vrrp.dispatch_packets import PacketReceiver
 from relevo.node.vrrp.effect_ordering import EffectBuffer
@@ -64,6 +65,7 @@ class VrrpEngine:
         self._hold_s = state.hold_s
         self.context = VrrpContext(network, TrackerValues(state.observed), state.placed)
         self._announcements = GarpScheduler(self.context)
+        self._prober = ArpProber(self.context)
         self.virtual_routers = VirtualRouters(self.context, self._announcements, state, utc)
         self._evaluator = InstanceEvaluator(self.context, self.virtual_routers)
         self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
@@ -84,6 +86,7 @@ class VrrpEngine:
             self.heartbeat_failover.fast_adverts,
             self.heartbeat_failover.prober,
             self.heartbeat_failover.quorum,
+            self._prober,  # last, so that it sends the first request for a host in the step in which the host was added
         )
         self._effects = EffectBuffer()
 
@@ -191,7 +194,9 @@ class VrrpEngine:
             self._effects.add(self.heartbeat_failover.quorum.evaluate())  # may give all routers a fault
             self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
             self._effects.add(self.heartbeat_failover.evaluate(now))  # may demote a master; selects the hosts to probe by ARP
-            self._effects.add(self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses))
+            self._effects.add(
+                self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses | self._prober.addresses)
+            )
             self._effects.add(self.receiver.conflicts.drop_non_masters())
             self._effects.add(self._interfaces.reconcile_links())  # addresses are set on them
             self._effects.add(self._interfaces.reconcile_network(now, finished=self.finished))

@@ -1,0 +1,146 @@
+"""Probes hosts on this node's links by ARP or neighbour discovery.
+
+IP firewalls do not filter ARP, and a kernel replies regardless of its processes. A reply does not prove that the host itself has
+received the request, because a switch or a router may reply on its behalf.
+
+Each user has its own ``Probes``, with a schedule that suits it::
+
+    witnesses = prober.add(Schedule(interval_s=2.0, retry_s=0.5, tries=4))
+    witnesses.set_hosts([("eth0", "192.0.2.254")], now)
+    witnesses.any_replies(witnesses.hosts)    # True, False, or None while the result is pending
+
+A changed result makes the engine reconcile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from ipaddress import ip_address, ip_network
+from typing import ClassVar, NamedTuple
+
+import msgspec
+
+from relevo.node.vrrp.effects import Effect, ProbeAddress
+from relevo.node.vrrp.inputs import AddressClaimed
+from relevo.node.vrrp.shared_context import VrrpContext
+
+Host = tuple[str, str]
+"""An interface, and an address on its link."""
+
+
+class Schedule(NamedTuple):
+    """A host is probed every ``interval_s``. An unanswered request is repeated every ``retry_s``, up to ``tries`` requests."""
+
+    interval_s: float
+    retry_s: float
+    tries: int
+    for_vips: bool = False
+    """The addresses are this node's own, so the requests have no source address (``wire.arp.probe``)."""
+
+
+class _Probe(msgspec.Struct):
+    send_at: float
+    unanswered: int = 0
+    replies: bool | None = None
+
+
+class Probes:
+    """The hosts that one user probes, and their results."""
+
+    def __init__(self, schedule: Schedule) -> None:
+        self.schedule = schedule
+        self.hosts: dict[Host, _Probe] = {}
+
+    def set_hosts(self, hosts: Iterable[Host], first_at: float) -> None:
+        """Probe exactly these hosts. A host that is passed again keeps its result, and a new one is probed at ``first_at``."""
+        self.hosts = {host: self.hosts.get(host) or _Probe(first_at) for host in hosts}
+
+    def restart(self, now: float) -> None:
+        """Discard all results, because they may predate an event."""
+        self.hosts = {host: _Probe(now) for host in self.hosts}
+
+    def any_replies(self, hosts: Iterable[Host]) -> bool | None:
+        """Return whether any of these hosts replies; ``None`` while that is unknown. One reply is enough; "no" needs all."""
+        results = {self.hosts[host].replies if host in self.hosts else None for host in hosts}
+        if True in results:
+            return True
+        return None if None in results else False
+
+
+class ArpProber:
+    """The component that sends the requests of all ``Probes``, and records the replies."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed,)
+
+    def __init__(self, context: VrrpContext) -> None:
+        self._context = context
+        self._users: list[Probes] = []
+
+    def add(self, schedule: Schedule) -> Probes:
+        self._users.append(Probes(schedule))
+        return self._users[-1]
+
+    @property
+    def addresses(self) -> frozenset[str]:
+        """The addresses whose replies the driver must report. The engine reads this when it reconciles."""
+        return frozenset(address for user in self._users for _, address in user.hosts)
+
+    def can_probe(self, interface: str, address: str, *, is_neighbour: bool = False) -> bool:
+        """Whether a missing reply would be meaningful: the host is on the link, and this node can send a request there.
+
+        The host must be in one of the interface's subnets, unless the kernel has listed it (``is_neighbour``).
+        """
+        link = self._context.network.links.get(interface)
+        if link is None or not link.neighbours or (":" not in address and not self._source(link.index)):
+            return False
+        return is_neighbour or address.startswith("fe80:") or self.is_in_subnet(interface, address)
+
+    def is_in_subnet(self, interface: str, address: str) -> bool:
+        """Whether another host's address is in a subnet of an interface. A VIP does not count, as only the master has it."""
+        network, vips = self._context.network, self._context.vips()
+        own = network.addresses_on(network.links[interface].index) if interface in network.links else ()
+        return any(_shares_subnet(address, each.address, each.prefix_length) for each in own if each.address not in vips)
+
+    def _source(self, index: int) -> str:
+        """Return the IPv4 source of requests on a link. A request from a VIP would announce that this node has the VIP."""
+        vips = self._context.vips()
+        return next((own for own in self._context.network.source_addresses(index) if ":" not in own and own not in vips), "")
+
+    def receive(self, claim: AddressClaimed, now: float) -> list[Effect]:
+        if claim.announced or claim.asks:  # only a reply shows that the link works in both directions
+            return []
+        for user in self._users:
+            for (_, address), probe in user.hosts.items():
+                if address == claim.address:  # on any interface: a macvlan may receive the reply
+                    self._context.needs_reconcile |= not probe.replies
+                    probe.send_at, probe.unanswered, probe.replies = now + user.schedule.interval_s, 0, True
+        return []
+
+    def deadline(self) -> float | None:
+        return min((probe.send_at for user in self._users for probe in user.hosts.values()), default=None)
+
+    def expire(self, now: float) -> list[Effect]:
+        requests: dict[ProbeAddress, None] = {}  # one request serves all users
+        for user in self._users:
+            for (interface, address), probe in user.hosts.items():
+                if probe.send_at > now:
+                    continue
+                self._count_request(probe, user.schedule, now)
+                if (link := self._context.network.links.get(interface)) is not None:
+                    source = "" if user.schedule.for_vips or ":" in address else self._source(link.index)
+                    requests[ProbeAddress(link, address, source)] = None
+        return [*requests]
+
+    def _count_request(self, probe: _Probe, schedule: Schedule, now: float) -> None:
+        # A host that has replied gets twice the tries, because it is probed repeatedly and packet loss must not add up.
+        if probe.replies is not False and probe.unanswered >= schedule.tries * (2 if probe.replies else 1):
+            probe.replies = False
+            self._context.needs_reconcile = True
+        probe.unanswered += 1
+        probe.send_at = now + (schedule.interval_s if probe.replies is False else schedule.retry_s)
+
+
+@lru_cache(maxsize=1024)
+def _shares_subnet(address: str, own: str, prefix_length: int) -> bool:
+    return address != own and ip_address(address) in ip_network((own, prefix_length), strict=False)
