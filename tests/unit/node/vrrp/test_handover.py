@@ -9,6 +9,7 @@ from relevo.alerts.dispatch import Dispatcher
 from relevo.model import Configuration, SyncGroup, VirtualAddress
 from relevo.node.vrrp.engine import VrrpEngine, assume_success
 from relevo.node.vrrp.inputs import Configure, FailoverRequested, PacketReceived, StopRequested
+from relevo.node.vrrp.resume_state import ResumeState
 from relevo.wire import vrrp as wire
 from tests.unit.alerts.test_dispatch import FakeFifos, FakeNotifier, FakeOutbox, scripts
 from tests.unit.node.vrrp.test_engine import PEER, instance, make_host
@@ -35,7 +36,7 @@ class Master:
 
     def restart_worker(self, configuration):
         self.now = 0.0
-        self.engine = VrrpEngine(configuration, self.network, resume=frozenset(("V", "W")))
+        self.engine = VrrpEngine(configuration, self.network, ResumeState(masters=frozenset(("V", "W"))))
         self._dispatch(self.engine.start(self.now))
 
     def _dispatch(self, effects):
