@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.conftest import program
-from tests.interop.pair import AH, HMAC, PASS, Pair
+from tests.interop.pair import AH, HMAC, PASS, VIP, Pair
 from tests.scale import cell
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -37,6 +37,7 @@ KINDS = {
     "v2-hmac": {"version": 2, "interval": 1, "more": HMAC},
     "v3-hmac-unicast": {"version": 3, "interval": 0.1, "more": HMAC, "unicast": True},
     "v3-ipv6-hmac": {"version": 3, "interval": 0.1, "ipv6": True, "more": HMAC},
+    "v3-vmac-vip-as-source": {"version": 3, "interval": 0.1, "more": f"use_vmac\n    mcast_src_ip {VIP.partition('/')[0]}"},
 }
 
 

@@ -68,7 +68,8 @@ OPTIONS: Final = DEPRECATED | HOME | MANAGE_TEMPORARY | NO_PREFIX_ROUTE | AUTO_J
 
 _ADDRESS = struct.Struct("=BBBBI")
 """``ifaddrmsg``: family, prefix length, flags, scope, link."""
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL, _IFA_BROADCAST, _IFA_CACHEINFO, _IFA_FLAGS, _IFA_PROTO = 1, 2, 3, 4, 6, 8, 11
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_LABEL, _IFA_BROADCAST, _IFA_CACHEINFO, _IFA_FLAGS = 1, 2, 3, 4, 6, 8
+_IFA_RT_PRIORITY, _IFA_PROTO = 9, 11
 _FOREVER: Final = 0xFFFFFFFF
 
 _LINK = struct.Struct("=BxHiII")
@@ -101,7 +102,6 @@ class Ipv4Setting(enum.IntEnum):
     """``IPV4_DEVCONF_…`` of linux/ip.h; the kernel's array begins at 1."""
 
     RP_FILTER = 8
-    ARP_FILTER = 13
     ARP_ANNOUNCE = 18
     ARP_IGNORE = 19
     PROMOTE_SECONDARIES = 20
@@ -122,6 +122,8 @@ class Address(msgspec.Struct, frozen=True):
     """The other end of a point-to-point link."""
     protocol: int = 0
     """The originator of the address (IFA_PROTO). Linux stores it since 5.18; older kernels ignore it."""
+    metric: int = 0
+    """The metric of the route to its subnet."""
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -174,6 +176,8 @@ def _address(address: Address, lifetime_s: int) -> bytes:
         body += attribute(_IFA_BROADCAST, ip_address(address.broadcast).packed)
     if address.protocol:
         body += attribute(_IFA_PROTO, bytes((address.protocol,)))
+    if address.metric:
+        body += u32(_IFA_RT_PRIORITY, address.metric)
     preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel derives this flag only from the lifetimes
     if preferred_s != _FOREVER:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_s, lifetime_s, 0, 0))
@@ -227,6 +231,7 @@ def _decode_address(payload: memoryview) -> Address | None:
         flags=read_u32(attrs.get(_IFA_FLAGS), "flags", default=flags),
         peer=_address_text(family, other) if other != local else "",
         protocol=int.from_bytes(attrs.get(_IFA_PROTO, b"")),
+        metric=read_u32(attrs.get(_IFA_RT_PRIORITY), "metric", default=0),
     )
 
 

@@ -100,5 +100,5 @@ class AdvertSockets:
         for shared in list(self._by_descriptor.values()):  # a copy, because the caller may close a socket between two adverts
             spec = shared.spec
             is_addressed = advert.envelope.destination == (spec.group or spec.source)
-            if is_addressed and spec.link and spec.link.name == interface and not spec.ah:
+            if is_addressed and spec.link and spec.link.name == interface and spec.ah is bool(advert.envelope.headers):
                 yield PacketReceived(frozenset(shared.routers), advert.payload, advert.envelope)

@@ -58,17 +58,17 @@ class Listeners:
                 if ipv6 in self._claims:
                     self._claims[ipv6].listen_for(addresses)
                 if not ipv6:
-                    self._listen_for_owners(effect.borrowed)
+                    self._listen_for_owners(effect.borrowed, effect.shared)
             except HostError as error:
                 problem = str(error)
         self._report(raise_or_clear(Kind.PROCESS_LIMITED, "the watch for rivals", problem))
 
-    def _listen_for_owners(self, addresses: frozenset[str]) -> None:
-        if self._owners is None and addresses:
+    def _listen_for_owners(self, addresses: frozenset[str], shared: frozenset[str]) -> None:
+        if self._owners is None and (addresses or shared):
             self._owners = OwnerListener()
             self._epoll.register(self._owners.fileno(), _ONCE)
         if self._owners is not None:
-            self._owners.listen_for(addresses)
+            self._owners.listen_for(addresses, shared)
 
     def listen_for_undelivered(self, *, ipv6: bool, with_ah: bool) -> None:
         """Listen for errors about unicast adverts of this kind."""

@@ -70,7 +70,7 @@ class NetlinkIo:
         try:
             match effect:
                 case do.AddAddress():
-                    self.addresses.add(effect.address)
+                    self.addresses.add(effect.address, metric=effect.metric)
                 case do.TryAddress():
                     self.addresses.add(effect.address)
                     self.addresses.remove(effect.address, ())

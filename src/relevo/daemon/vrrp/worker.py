@@ -341,11 +341,12 @@ class AddressLifetimes:
         lifetimes = engine.lifetimes
         if lifetimes == self._applied and (self.deadline is None or now < self.deadline):
             return
+        metrics = {observed.set: observed.metric for observed in engine.network.addresses}
         # Only addresses that still exist: renewing a missing address would add it.
-        permanent = (self._applied.keys() - lifetimes.keys()) & {observed.set for observed in engine.network.addresses}
+        permanent = (self._applied.keys() - lifetimes.keys()) & metrics.keys()
         for address in (*lifetimes, *permanent):
             try:
-                self._table.renew(address, lifetimes.get(address))
+                self._table.renew(address, lifetimes.get(address), metrics[address])
             except HostError as error:
                 subject = f"lifetime of {address.address}"
                 lifetime_s = lifetimes.get(address) or self._applied[address]

@@ -48,16 +48,16 @@ class AddressTable:
         except (OSError, Malformed) as error:
             raise HostError(f"cannot list addresses: {error}") from error
 
-    def add(self, address: InterfaceAddress, protocol: int = PROTOCOL) -> None:
+    def add(self, address: InterfaceAddress, protocol: int = PROTOCOL, metric: int = 0) -> None:
         """Add an address, tagged with our protocol number like a route. An existing address is not an error."""
         action = f"add {address.address}/{address.prefix_length}"
-        self._change(action, rtnetlink.add_address, _to_netlink(address, _flags(address), protocol), (errno.EEXIST,))
+        self._change(action, rtnetlink.add_address, _to_netlink(address, _flags(address), protocol, metric), (errno.EEXIST,))
 
-    def renew(self, address: InterfaceAddress, lifetime_s: int | None) -> None:
-        """Set the remaining lifetime of an address in seconds; ``None`` makes it permanent."""
+    def renew(self, address: InterfaceAddress, lifetime_s: int | None, metric: int = 0) -> None:
+        """Set the remaining lifetime of an address in seconds; ``None`` makes it permanent. ``metric`` is set too."""
         encode = partial(rtnetlink.renew_address, lifetime_s=lifetime_s)
         action = f"renew {address.address}/{address.prefix_length}"
-        self._change(action, encode, _to_netlink(address, _flags(address)), _NOT_FOUND_ERRORS)
+        self._change(action, encode, _to_netlink(address, _flags(address), metric=metric), _NOT_FOUND_ERRORS)
 
     def remove(self, address: InterfaceAddress, survivors: tuple[InterfaceAddress, ...] = ()) -> None:
         """Remove an address. A missing address is not an error.
@@ -143,7 +143,7 @@ def _flags(address: InterfaceAddress) -> int:
     return address.flags | (rtnetlink.NODAD if ":" in address.address else 0)
 
 
-def _to_netlink(address: InterfaceAddress, flags: int, protocol: int = PROTOCOL) -> rtnetlink.Address:
+def _to_netlink(address: InterfaceAddress, flags: int, protocol: int = PROTOCOL, metric: int = 0) -> rtnetlink.Address:
     return rtnetlink.Address(
         address.index,
         address.address,
@@ -154,6 +154,7 @@ def _to_netlink(address: InterfaceAddress, flags: int, protocol: int = PROTOCOL)
         flags,
         address.peer,
         protocol,
+        metric,
     )
 
 
@@ -173,4 +174,5 @@ def _from_netlink(address: rtnetlink.Address, link: str) -> ObservedAddress:
         secondary=not ipv6 and bool(address.flags & rtnetlink.SECONDARY),  # for IPv6 this bit is IFA_F_TEMPORARY
         tentative=ipv6 and bool(address.flags & rtnetlink.TENTATIVE) and not address.flags & rtnetlink.OPTIMISTIC,
         marked=address.protocol == PROTOCOL,
+        metric=address.metric,
     )

@@ -20,8 +20,11 @@ from relevo.wire import rtnetlink
 from relevo.wire.netlink import Malformed, Message
 from relevo.wire.rtnetlink import Ipv4Setting
 
-_BASE_SETTINGS: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_FILTER: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
-"""The base must not use ARP for its macvlans' addresses: neighbours would learn the wrong MAC address (RFC 9568 §8.1.2)."""
+_BASE_SETTINGS: Final = {Ipv4Setting.ARP_IGNORE: 1, Ipv4Setting.ARP_ANNOUNCE: 2}
+"""The base must not use ARP for its macvlans' addresses: neighbours would learn the wrong MAC address (RFC 9568 §8.1.2).
+
+keepalived also sets ``arp_filter``, which stops ARP replies for the base's own address if another link has the better route.
+"""
 _MACVLAN_SETTINGS: Final = {
     Ipv4Setting.ARP_IGNORE: 1,
     Ipv4Setting.ACCEPT_LOCAL: 1,

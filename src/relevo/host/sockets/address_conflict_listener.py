@@ -10,7 +10,7 @@ from typing import Final
 from relevo.errors import HostError
 from relevo.host.sockets.socket_filter import Instruction, accept_advertisements, accept_claims, accept_owners, attach_filter
 from relevo.host.sockets.vrrp_socket import ReceivedPacket
-from relevo.wire import arp, ndp
+from relevo.wire import ah, arp, ndp
 from relevo.wire.ip import decode_ipv4
 from relevo.wire.vrrp import PROTOCOL, Envelope
 
@@ -81,7 +81,7 @@ class ClaimListener(_Listener):
 
 
 class OwnerListener(_Listener):
-    """Receives the adverts of routers whose own IPv4 address is a VIP on this node.
+    """Receives the adverts of routers whose IPv4 source address is a VIP on this node.
 
     While this host has that address, its kernel drops them as martians before any raw socket (``__fib_validate_source`` in
     net/ipv4/fib_frontend.c). ``accept_local`` would admit them, but every other packet with a forged local source too.
@@ -90,9 +90,9 @@ class OwnerListener(_Listener):
     def __init__(self) -> None:
         super().__init__(_ETH_P_ALL)
 
-    def listen_for(self, addresses: Collection[str]) -> None:
-        """Set the source addresses whose adverts are received. Raises ``HostError`` on failure."""
-        self._filter(accept_owners(sorted(addresses)))
+    def listen_for(self, addresses: Collection[str], shared: Collection[str] = ()) -> None:
+        """Receive an owner's adverts from ``addresses``, and all adverts from ``shared``. Raises ``HostError`` on failure."""
+        self._filter(accept_owners(sorted(addresses), sorted(shared)))
 
     def receive(self) -> list[tuple[str, ReceivedPacket]]:
         """Return the pending adverts, each with the name of its interface."""
@@ -102,4 +102,6 @@ class OwnerListener(_Listener):
             if packet is not None and message[_PROTOCOL_OFFSET] == PROTOCOL:  # other packets may predate the filter
                 envelope = Envelope(packet.source, packet.destination, packet.ttl)
                 adverts.append((interface, ReceivedPacket(packet.payload, envelope)))
+            elif packet is not None and message[_PROTOCOL_OFFSET] == ah.PROTOCOL and (unwrapped := ah.unwrap(message)):
+                adverts.append((interface, ReceivedPacket(*unwrapped)))
         return adverts

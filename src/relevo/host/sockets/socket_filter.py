@@ -24,7 +24,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.wire import ndp, vrrp
+from relevo.wire import ah, ndp, vrrp
 
 SO_ATTACH_FILTER: Final = 26
 SO_DETACH_FILTER: Final = 27
@@ -112,16 +112,23 @@ def accept_advertisements(addresses: Sequence[str]) -> list[Instruction]:
     ]
 
 
-def accept_owners(addresses: Sequence[str]) -> list[Instruction]:
+def accept_owners(addresses: Sequence[str], shared: Sequence[str]) -> list[Instruction]:
     """Return a filter that passes IPv4 adverts with the priority of an owner whose source is one of ``addresses``.
 
-    They must originate on the link (TTL 255), even if unicast: a packet socket receives them before the host's firewall.
+    From the addresses in ``shared`` it passes adverts of any priority, also with AH. All must originate on the link (TTL 255),
+    even if unicast: a packet socket receives them before the host's firewall.
     """
+    too_many = len(addresses) + len(shared) > MAX_ADDRESSES
     return [
-        *_require(_LOAD_BYTE, _PROTOCOL_IN_IPV4, vrrp.PROTOCOL),  # first, and by the fast plain load: this sees every packet
+        Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
+        Instruction(_JUMP_EQUAL, 2, 0, vrrp.PROTOCOL),
+        Instruction(_JUMP_EQUAL, 1, 0, ah.PROTOCOL),
+        _REJECT,
         *_require(_LOAD_WORD, _ETHERTYPE, _IPV4),
         *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
         *_require(_LOAD_BYTE, _TTL_IN_IPV4, vrrp.TTL),
+        *([_ACCEPT] if shared and too_many else _accept_addresses(shared, _SOURCE_IN_IPV4)),
+        *_require(_LOAD_BYTE, _PROTOCOL_IN_IPV4, vrrp.PROTOCOL),
         *_require(_LOAD_BYTE, _PRIORITY_IN_ADVERT, PRIORITY_OWNER),
         *_accept_only(addresses, _SOURCE_IN_IPV4),
     ]

@@ -27,7 +27,7 @@ class AdvertCodec:
     def __init__(self, machine: VrrpMachine, utc: Callable[[], float]) -> None:
         self.signatures = HmacAuthenticator(utc)
         self.has_nonlocal_source = False
-        """Whether the source address of adverts is not on this host, so that another node may send from it too."""
+        """Whether the source address of adverts is a VIP or is not on this host, so that another node may send from it too."""
         self._machine = machine
         self._encoded: dict[tuple[int, str], bytes] = {}  # by priority and destination: a master repeats the same advert
         self._last: tuple[bytes, Envelope, Advert, State] | None = None  # the last accepted advert, and the state at that time
@@ -136,7 +136,9 @@ class AdvertCodec:
     def _own_source(self, advert: Advert) -> str:
         """Return the source that identifies ``advert`` as this router's own, looped back by the network; empty for none."""
         machine = self._machine
-        could_be_ours = machine.has_addresses and advert.priority in (machine.priority, wire.PRIORITY_STOP)
+        # A master that is handing over has sent only priority 0, and the new master may have the same priority as this one.
+        sent = (machine.priority, wire.PRIORITY_STOP) if machine.state is State.MASTER else (wire.PRIORITY_STOP,)
+        could_be_ours = machine.has_addresses and advert.priority in sent
         return machine.own_address if could_be_ours or not self.has_nonlocal_source else ""
 
     # -- checksum coverage -------------------------------------------------------------------------------------

@@ -171,7 +171,9 @@ class PacketReceiver:
             addresses |= {router.local_source for router in routers if router.local_source}
         interim_masters = [router.instance for router in routers if router.may_be_interim_master]
         borrowed = frozenset(virtual.address for instance in interim_masters for virtual in instance.addresses)
-        previous, self._watched = self._watched, WatchAddresses(addresses | probed, borrowed & addresses)
+        masters = (router for router in routers if router.machine.has_addresses)
+        shared = frozenset(router.instance.source_address for router in masters if router.shares_source)
+        previous, self._watched = self._watched, WatchAddresses(addresses | probed, borrowed & addresses, shared & addresses)
         return [] if self._watched == previous else [self._watched]
 
     # -- time --------------------------------------------------------------------------------------------------

@@ -59,6 +59,8 @@ class WatchAddresses(msgspec.Struct, frozen=True):
     addresses: frozenset[str]
     borrowed: frozenset[str] = frozenset()
     """Local addresses that another router may own. The kernel drops its adverts before the usual socket; report them too."""
+    shared: frozenset[str] = frozenset()
+    """Local addresses from which other routers send adverts of any priority. Report those too."""
 
 
 class SendPacket(msgspec.Struct, frozen=True):
@@ -101,6 +103,8 @@ class AddAddress(msgspec.Struct, frozen=True):
     """Add an address. IPv6 skips duplicate address detection, because the previous master had the address until now."""
 
     address: InterfaceAddress
+    metric: int = 0
+    """The metric of the route to its subnet."""
 
 
 class TryAddress(msgspec.Struct, frozen=True):

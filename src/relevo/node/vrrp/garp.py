@@ -12,6 +12,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind
 from relevo.node.vrrp.effects import Effect, SendGarp
 from relevo.node.vrrp.inputs import AnnouncementFailed, InterfaceAddress, NetworkState
@@ -30,6 +31,8 @@ class QueuedGarp(msgspec.Struct, frozen=True, order=True):
     number: int
     router: str
     address: str
+    is_source: bool = False
+    """Whether ``address`` is the source of the router's adverts, instead of a VIP."""
 
 
 class GarpScheduler:
@@ -42,6 +45,7 @@ class GarpScheduler:
         self._queued: list[QueuedGarp] = []
         self._number = 0
         self._announced: set[str] = set()  # the routers that announce all their addresses in this step, and need no more
+        self._announced_sources: set[tuple[int, str, float]] = set()  # in this step: many routers may have the same source
 
     def receive(self, failed: AnnouncementFailed, now: float) -> list[Effect]:
         interface, address = failed.interface, failed.address
@@ -55,6 +59,23 @@ class GarpScheduler:
         """Announce every address of a router ``count`` times."""
         self._announced.add(router.instance.name)
         self._queue(router, [address.address for address in virtual_addresses(router.instance)], count, now)
+
+    def announce_source(self, router: Router, now: float) -> None:
+        """Announce the source address of a unicast router that begins to wait for a master, once per advert interval.
+
+        While this node was unreachable, the master's neighbour entry for it may have expired. The master's kernel retries only
+        once per second and queues the adverts meanwhile, so a shorter master-down timer would fire although the master is alive.
+        """
+        instance, spec = router.instance, router.spec
+        if not instance.unicast_peers or spec is None or spec.link is None or router.shares_source:
+            return
+        if (key := (spec.link.index, spec.source, instance.advert_interval_s)) in self._announced_sources:
+            return
+        self._announced_sources.add(key)
+        for index in range(instance.down_timer_adverts):
+            self._number += 1
+            at = max(now, router.machine.hold_until) + index * instance.advert_interval_s
+            heappush(self._queued, QueuedGarp(at, self._number, instance.name, spec.source, is_source=True))
 
     def announce_on_other_links(self, router: Router, now: float) -> None:
         """Announce the addresses that are on interfaces other than the one on which the router sends adverts."""
@@ -94,13 +115,15 @@ class GarpScheduler:
     def begin_step(self) -> None:
         """Begin a step of the engine: one call of ``receive`` or ``expire``."""
         self._announced.clear()
+        self._announced_sources.clear()
 
     def drop_stale(self) -> None:
-        """Drop the announcements of routers that no longer have their addresses."""
+        """Drop the announcements of routers that have left the state that caused them."""
         if not self._queued:
             return
         active = {name for name, router in self._context.routers.items() if router.machine.has_addresses}
-        kept = [queued for queued in self._queued if queued.router in active]
+        waiting = {name for name, router in self._context.routers.items() if router.machine.state is State.BACKUP}
+        kept = [queued for queued in self._queued if queued.router in (waiting if queued.is_source else active)]
         if len(kept) < len(self._queued):
             heapify(kept)  # removing entries breaks the heap invariant
             self._queued = kept
@@ -111,10 +134,11 @@ class GarpScheduler:
         while self._queued and self._queued[0].at <= now:
             queued = heappop(self._queued)
             router = routers[queued.router]
-            for address in virtual_addresses(router.instance):
-                link = network.links.get(address.device or router.instance.interface)
-                if address.address == queued.address and link is not None and link.up and link.neighbours:
-                    effects.append(SendGarp(link, address.address))
+            devices = [vip.device for vip in virtual_addresses(router.instance) if vip.address == queued.address]
+            for device in [""] if queued.is_source else devices:
+                link = network.links.get(device or router.instance.interface)
+                if link is not None and link.up and link.neighbours:
+                    effects.append(SendGarp(link, queued.address))
         return effects
 
     def _queue(self, router: Router, addresses: list[str], count: int, at: float) -> None:

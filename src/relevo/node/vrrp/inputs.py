@@ -57,6 +57,8 @@ class ObservedAddress(msgspec.Struct, frozen=True):
     """Whether IPv6 duplicate address detection is still running or has failed. Such an address cannot be used."""
     marked: bool = False
     """Whether the kernel has it marked as set by Relevo."""
+    metric: int = 0
+    """The metric of the route that the kernel has added for its subnet."""
 
 
 class NetworkState(msgspec.Struct, frozen=True):

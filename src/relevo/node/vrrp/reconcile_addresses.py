@@ -11,8 +11,8 @@ subnet, it removes the secondary addresses too, so a removal lists them as ``sur
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from ipaddress import ip_address, ip_interface
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Network, ip_address, ip_interface
 from typing import Final
 
 from msgspec.structs import replace
@@ -33,6 +33,9 @@ _OPTIONS: Final = {
     "noprefixroute": rtnetlink.NO_PREFIX_ROUTE,
     "autojoin": rtnetlink.AUTO_JOIN,
 }
+
+VIRTUAL_LINK_METRIC: Final = 65535
+"""The metric for the subnet route of a macvlan or ipvlan whose base has one: higher than those that network managers use."""
 
 Operation = AddAddress | RemoveAddress
 
@@ -98,11 +101,45 @@ def reconcile(
     operations: list[Operation] = []
     for key, address in desired.items():
         if key not in present:
-            operations.append(AddAddress(address))
+            operations.append(addition(address, network))
         elif present[key].set != address and is_removable(address):
             # An attribute has changed, and the kernel refuses a second address with this key.
-            operations += [removal(present[key], kept), AddAddress(address)]
+            operations += [removal(present[key], kept), addition(address, network)]
     return operations + [removal(observed, kept) for observed in surplus]
+
+
+def addition(address: InterfaceAddress, network: NetworkState) -> AddAddress:
+    """Return the operation that adds an address, without taking the route to its subnet away from a macvlan's base.
+
+    Network managers give the base's route a metric, through the address or as a route of their own (``noprefixroute``). A route
+    without one would be preferred: the host would connect from the VIP, and a strict ``rp_filter`` would drop the base's input.
+    """
+    base = next((link.base for link in network.links.values() if link.index == address.index), 0)
+    has_metric = base and any(
+        (own.metric or own.set.flags & rtnetlink.NO_PREFIX_ROUTE) and _ipv4_subnet(own.set) == _ipv4_subnet(address)
+        for own in network.addresses
+        if own.set.index == base and ":" not in own.set.address
+    )
+    return AddAddress(address, VIRTUAL_LINK_METRIC if has_metric else 0)
+
+
+def _ipv4_subnet(address: InterfaceAddress) -> IPv4Network | None:
+    return None if ":" in address.address else IPv4Network((address.address, address.prefix_length), strict=False)
+
+
+def demotion(vip: ObservedAddress, network: NetworkState, vips: Collection[AddressKey]) -> list[Operation]:
+    """Return the operations that make the host's own address the primary one of a subnet again, in place of ``vip``.
+
+    The kernel cannot reorder addresses, so the VIPs of the subnet are removed and added again. The list is empty if the subnet
+    has no other address.
+    """
+    on_link = (observed for observed in network.addresses if observed.secondary and observed.set.index == vip.set.index)
+    secondaries = [observed for observed in on_link if _ipv4_subnet(observed.set) == _ipv4_subnet(vip.set)]
+    others = [observed for observed in secondaries if observed.set.key not in vips]
+    if all(observed.marked for observed in others):
+        return []
+    moved = [*(observed for observed in secondaries if observed.set.key in vips), vip]  # the primary last, or one is promoted
+    return [*(removal(observed, others) for observed in moved), *(addition(observed.set, network) for observed in moved)]
 
 
 def removal(removed: ObservedAddress, kept: Iterable[ObservedAddress]) -> RemoveAddress:
@@ -128,7 +165,7 @@ def expected_after(network: NetworkState, operation: Operation) -> NetworkState:
     key = operation.address.key
     others = tuple(observed for observed in network.addresses if observed.set.key != key)
     if isinstance(operation, AddAddress):
-        others += (ObservedAddress(operation.address),)
+        others += (ObservedAddress(operation.address, metric=operation.metric),)
     return replace(network, addresses=others)
 
 

@@ -18,16 +18,17 @@ from msgspec.structs import replace
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.fsm.vrrp import State
-from relevo.model import LinkDelay
+from relevo.model import LinkDelay, VrrpInstance
 from relevo.model.link import Link
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.routes import Route, Rule
 from relevo.node.vrrp import inputs, reconcile_routes
 from relevo.node.vrrp import reconcile_virtual_links as links
 from relevo.node.vrrp.effects import AddAddress, AddRoute, Effect, LocalAddresses, RemoveAddress, RemoveRoute, SetLinkDown
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState, own_addresses
 from relevo.node.vrrp.netlink_retry import FAILURE_LIFETIME_S
-from relevo.node.vrrp.reconcile_addresses import expected_after, resolve, static_network, virtual_addresses
+from relevo.node.vrrp.reconcile_addresses import desired_addresses, expected_after, resolve, static_network, virtual_addresses
 from relevo.node.vrrp.reconcile_routes import RouteReconciler
 from relevo.node.vrrp.reconcile_virtual_links import wanted_links
 from relevo.node.vrrp.router import Router
@@ -72,7 +73,7 @@ class NetworkReconciler:
         """Apply a new network state, and retry the failed operations, which may succeed now."""
         context = self._context
         previous, context.network = context.network, network
-        context.addresses.observe(network)
+        context.addresses.observe(previous, network, now)
         context.links.observe()
         self._routes.failures.retry()
         virtual = context.vips()
@@ -127,12 +128,16 @@ class NetworkReconciler:
 
     def deadline(self) -> float | None:
         retries = (self._context.addresses.failures, self._context.links.failures, self._routes.failures)
-        return earliest((*(refused.retry_at for refused in retries), self.link_delays.deadline))
+        return earliest(
+            (*(refused.retry_at for refused in retries), self.link_delays.deadline, self._context.addresses.restore_at)
+        )
 
     def expire(self, now: float) -> list[Effect]:
         """Retry the refused operations that are due, and apply the changes of links whose delay is over."""
         for refused in (self._context.addresses.failures, self._context.links.failures, self._routes.failures):
             self._context.needs_reconcile |= refused.expire(now)
+        restore_at = self._context.addresses.restore_at
+        self._context.needs_reconcile |= restore_at is not None and restore_at <= now
         if self.link_delays.deadline is not None and self.link_delays.deadline <= now:
             self._apply_network_state(self.link_delays.expire(self._context.network, now), now)
             self._context.needs_reconcile = True
@@ -167,7 +172,7 @@ class NetworkReconciler:
         if not finished:  # static addresses and routes are removed last, when every router has stopped
             holders.insert(0, static)
         effects: list[Effect] = []
-        for operation in context.addresses.operations(context.network, holders, instances):
+        for operation in context.addresses.operations(context.network, holders, instances, now):
             context.network = expected_after(context.network, operation)
             effects.append(operation)
             if isinstance(operation, AddAddress):
@@ -176,11 +181,19 @@ class NetworkReconciler:
                 text = f"Removing address {operation.address.address}: this node did not add it, and it belongs to the master"
                 effects.append(Incident(text, kind=IncidentKind.RESTORED))
             context.addresses.assume_done(operation)
+        postponed = self._postponed_routes(holders)
         for change in self._routes.operations(context.network, holders, instances):
+            if isinstance(change, AddRoute) and change.entry in postponed:
+                continue
             context.network = reconcile_routes.expected_after(context.network, change)
             effects.append(change)
-        context.addresses.lost.clear()
         return [*effects, *self._local_addresses(active)]
+
+    def _postponed_routes(self, holders: list[VrrpInstance]) -> list[Route | Rule]:
+        """Return the routes of the instances that wait to restore an address, through which they may reach their gateways."""
+        lost, network = self._context.addresses.lost, self._context.network
+        waiting = (holder for holder in holders if lost and lost.keys() & desired_addresses((holder,), network).keys())
+        return reconcile_routes.entries_of(waiting)
 
     def _announce_added(self, address: InterfaceAddress, active: list[Router], now: float) -> list[Effect]:
         """Queue the announcements of an added address, and report an incident if the address had gone missing."""

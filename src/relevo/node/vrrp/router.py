@@ -118,6 +118,12 @@ class Router:
         return instance.priority != PRIORITY_OWNER and self.highest_received_priority in (0, PRIORITY_OWNER)
 
     @property
+    def shares_source(self) -> bool:
+        """Whether the configured source of adverts is one of its VIPs, so that the other routers send from it too."""
+        instance = self.instance
+        return not instance.is_ipv6 and any(vip.address == instance.source_address for vip in virtual_addresses(instance))
+
+    @property
     def local_source(self) -> str:
         """The source address of adverts if it is on this host; otherwise empty."""
         return "" if self.adverts.has_nonlocal_source else self.machine.own_address
@@ -215,7 +221,7 @@ class Router:
             return None  # the macvlan is still being created
         # The macvlan goes up and down with each takeover. Exclude that from the spec, or the socket would be reopened.
         sender = None if sender is link else replace(sender, up=True, raised=True)
-        borrowed = self._source_is_missing(network)
+        borrowed = self.shares_source or self._source_is_missing(network)  # a VIP comes and goes, and the socket must stay
         return SocketSpec(source, link, instance.multicast_group, ah=instance.has_ah, sender=sender, borrowed=borrowed)
 
     def reconcile_socket(self, spec: SocketSpec | None) -> list[Effect]:
@@ -229,7 +235,7 @@ class Router:
             if self.machine.own_address != spec.source:
                 self.machine.own_address = spec.source
                 self.adverts.clear_cache()
-            if spec.borrowed and not self.adverts.has_nonlocal_source:
+            if spec.borrowed and not (self.adverts.has_nonlocal_source or self.shares_source):
                 text = f"Sending adverts from {spec.source}, which is not on this host: the host that has it cannot receive them"
                 effects.append(Incident(f"({name}) {text}", kind=IncidentKind.ADVICE))
             self.adverts.has_nonlocal_source = spec.borrowed

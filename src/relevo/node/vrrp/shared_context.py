@@ -2,24 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Set
 from typing import Final
 
 from relevo.fsm.faults import Fault
 from relevo.fsm.reporting import Incident, RaiseProblem
 from relevo.model import Configuration, VrrpInstance
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.vrrp import is_link_local
 from relevo.node.vrrp.effects import AddAddress, Effect
 from relevo.node.vrrp.inputs import AddressKey, AddressOperationFailed, InterfaceAddress, NetworkState
 from relevo.node.vrrp.netlink_retry import FailedOperations
 from relevo.node.vrrp.peer_table import PeerTable
-from relevo.node.vrrp.reconcile_addresses import Operation, added_for_owners, desired_addresses, possible_leftovers, reconcile
+from relevo.node.vrrp.reconcile_addresses import (
+    Operation,
+    added_for_owners,
+    demotion,
+    desired_addresses,
+    possible_leftovers,
+    reconcile,
+)
 from relevo.node.vrrp.reconcile_virtual_links import VirtualLinks
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.tracker_values import TrackerValues
 
 MAX_WARNED: Final = 4096
 """Maximum number of warning keys. Beyond it, new warnings are dropped, because packets can create unlimited keys."""
+RESTORE_PAUSE_S: Final = 0.5
+"""Seconds for which a removed address stays absent while another program seems to be reconfiguring its interface.
+
+``ip address flush`` repeats until the interface has no address, and fails after ten rounds within milliseconds.
+"""
 
 
 class VrrpContext:
@@ -79,21 +93,37 @@ def addresses_of(routers: Iterable[Router]) -> frozenset[str]:
 
 
 class OwnedAddresses:
-    """``placed`` are the keys of addresses that this node or its predecessor has set and not removed."""
+    """``placed`` are the keys of addresses that this node or its predecessor has set and not removed.
+
+    An address that another program has removed is ``lost``, and is normally restored at once. The exceptions keep a VIP from
+    becoming the primary address of its subnet, which the host would use as the source of its own connections:
+
+        the interface has lost its own addresses too   restored when one returns, or after ``RESTORE_PAUSE_S``
+        the address has only just been restored        restored ``RESTORE_PAUSE_S`` after the previous time
+        an own address returns as a secondary one      the VIPs are removed and added again, after it
+    """
 
     def __init__(self, placed: Iterable[AddressKey] = ()) -> None:
         self.placed: set[AddressKey] = set(placed)
-        self.lost: set[AddressKey] = set()
+        self.lost: dict[AddressKey, float] = {}  # with the time until which it waits for an own address
+        self.restore_at: float | None = None  # when the next postponed address is due
+        self._restored_at: dict[AddressKey, float] = {}
+        self._demoted_at: dict[AddressKey, float] = {}
+        self._were_secondary: set[AddressKey] = set()
         self.failures: FailedOperations[InterfaceAddress] = FailedOperations()
 
-    def observe(self, network: NetworkState) -> None:
+    def observe(self, previous: NetworkState, network: NetworkState, now: float) -> None:
         """Compare with the addresses that exist now. A missing one was removed by another program."""
         present = {observed.set.key for observed in network.addresses}
-        self.lost = self.placed - present
+        self.lost = {key: at for key, at in self.lost.items() if key not in present}
+        for key in self.placed - present:
+            self.lost[key] = now + RESTORE_PAUSE_S if self._has_own_address(key, previous) else now
         self.placed &= present
         self.failures.retry()
 
-    def operations(self, network: NetworkState, active: list[VrrpInstance], instances: list[VrrpInstance]) -> list[Operation]:
+    def operations(
+        self, network: NetworkState, active: list[VrrpInstance], instances: list[VrrpInstance], now: float
+    ) -> list[Operation]:
         """Return the operations that add the addresses of ``active`` instances and remove those of the other ``instances``.
 
         They are computed from the observed network, not from earlier requests, because another program may have changed it.
@@ -103,13 +133,47 @@ class OwnedAddresses:
         # A desired address that already exists is owned by this node from now on, also after a reload.
         existing = {observed.set.key for observed in network.addresses}
         self.placed |= {key for key in existing & wanted.keys() if key[:2] in declared} | added_for_owners(instances, network)
-        operations = reconcile(wanted, network, self.placed, declared)
-        return [operation for operation in operations if operation.address not in self.failures]
+        self.lost = {key: at for key, at in self.lost.items() if key in wanted}
+        self._restored_at = {key: at for key, at in self._restored_at.items() if now < at + RESTORE_PAUSE_S}
+        postponed = {key: at for key in self.lost if (at := self._restore_time(key, network)) > now}
+        self.restore_at = min(postponed.values(), default=None)
+        self._restored_at |= dict.fromkeys(self.lost.keys() - postponed.keys(), now)
+        operations = reconcile({key: wanted[key] for key in wanted if key not in postponed}, network, self.placed, declared)
+        operations = [operation for operation in operations if operation.address not in self.failures]
+        return operations or self._restore_order(network, wanted.keys(), now)
+
+    def _restore_time(self, key: AddressKey, network: NetworkState) -> float:
+        """Return the earliest time at which a lost address is added again."""
+        after_previous = self._restored_at.get(key, -math.inf) + RESTORE_PAUSE_S
+        return after_previous if self._has_own_address(key, network) else max(after_previous, self.lost[key])
+
+    def _has_own_address(self, key: AddressKey, network: NetworkState) -> bool:
+        """Whether the interface of an address has another one of that IP version, which this node has not set."""
+        index, address, _ = key
+        others = (other.address for other in network.addresses_on(index) if other.key not in self.placed)
+        return any((":" in other) is (":" in address) and not is_link_local(other) for other in others)
+
+    def _restore_order(self, network: NetworkState, wanted: Set[AddressKey], now: float) -> list[Operation]:
+        """Return the operations that make each VIP secondary again that has become primary before an own address."""
+        vips = self.placed & wanted
+        self._were_secondary &= wanted
+        operations: list[Operation] = []
+        for observed in network.addresses:
+            key = observed.set.key
+            if key in vips and observed.secondary:
+                self._were_secondary.add(key)
+            elif key in vips and key in self._were_secondary and (moves := demotion(observed, network, vips)):
+                self._were_secondary -= {move.address.key for move in moves}
+                if now >= self._demoted_at.get(key, -math.inf) + RESTORE_PAUSE_S:  # two daemons must not displace each other
+                    self._demoted_at[key] = now
+                    operations += moves
+        return operations
 
     def assume_done(self, operation: Operation) -> None:
         """Assume that an operation succeeds; ``record_failure`` corrects that."""
         if isinstance(operation, AddAddress):
             self.placed.add(operation.address.key)
+            self.lost.pop(operation.address.key, None)
         else:
             self.placed.discard(operation.address.key)
 

@@ -316,6 +316,8 @@ class VirtualRouters:
             return [change, *self.report(group, sync_group.Symbol.MASTER, name, now)]
         if after is State.BACKUP and transition.before is State.MASTER:
             return [change, *self.report(group, sync_group.Symbol.BACKUP, name, now)]
+        if after is State.BACKUP:
+            self._announcements.announce_source(router, now)
         if after is State.BACKUP and group is not None:
             return [change, *self.synchronise_group(group, now)]  # it may have joined a group that is master
         return [change]

@@ -105,5 +105,5 @@ def test_base_settings_are_restored_with_the_last_macvlan(interfaces: Interfaces
         assert made is not None
         links.execute(RemoveLink(made.name, made.index))
         after = setting("eth0", "arp_ignore"), setting("eth0", "arp_filter")
-        assert after == (("1", "1") if number == 0 else before)
+        assert after == (("1", before[1]) if number == 0 else before)
     links.close()

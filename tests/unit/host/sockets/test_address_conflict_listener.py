@@ -33,11 +33,12 @@ def test_only_claims_to_own_addresses_are_received_in_batches(cable: Cable, ours
         assert sender.send(replace(link, name="gone"), ours) == "No such device"
 
 
-def test_only_on_link_owner_adverts_are_received(cable: Cable) -> None:
+@pytest.mark.parametrize("shared", [False, True])
+def test_only_on_link_adverts_of_an_owner_or_a_shared_source_are_received(cable: Cable, shared: bool) -> None:
     made, _ = cable
     with made.inside("here"):
         listener = OwnerListener()
-        listener.listen_for({"10.3.0.100"})
+        listener.listen_for({"10.3.0.100"}, {"10.3.0.100"} if shared else ())
     with made.inside("there"), socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as sender, closing(listener):
         owner = {"ttl": 255, "protocol": PROTOCOL, "source": "10.3.0.100", "priority": 255, "type": 0x0800}
         for change in ({"ttl": 254}, {"protocol": 17}, {"source": "10.3.0.101"}, {"priority": 254}, {"type": 0x88B5}, {}):
@@ -45,4 +46,5 @@ def test_only_on_link_owner_adverts_are_received(cable: Cable) -> None:
             header = bytes((0x45, 0, 0, 24, 0, 0, 0, 0, ttl, protocol, 0, 0)) + socket.inet_aton(source) + bytes((224, 0, 0, 18))
             sender.sendto(header + bytes((0x21, 51, priority, not change)), ("eth0", ethertype, 0, 0, b"\xff" * 6))
         await_input(listener)
-        assert [arrived.payload for _, arrived in listener.receive()] == [bytes((0x21, 51, 255, 1))]
+        expected = [bytes((0x21, 51, 254, 0))] * shared + [bytes((0x21, 51, 255, 1))]
+        assert [arrived.payload for _, arrived in listener.receive()] == expected
