@@ -46,6 +46,7 @@ class HeartbeatChannel:
         self._on_input = on_input
         self._settings: _Settings | None = None
         self._statuses: tuple[InstanceStatus, ...] = ()
+        self._due: float | None = None  # cached, as it is read far more often than it changes
         self._own = ""  # kept after a crash: the host still has the address and sends "port unreachable"
 
     def configure(self, directors: Directors, own: str) -> None:
@@ -73,9 +74,10 @@ class HeartbeatChannel:
         self._statuses = statuses
         if self.heartbeat is not None:
             self.heartbeat.set_statuses(statuses, self._simulation.now)
+            self._due = self.heartbeat.deadline()
 
     def deadline(self) -> float | None:
-        return None if self.heartbeat is None else self.heartbeat.deadline()
+        return None if self.heartbeat is None else self._due
 
     def expire(self) -> None:
         """Send the heartbeats that are due."""
@@ -83,13 +85,14 @@ class HeartbeatChannel:
             self._execute(self.heartbeat.expire(self._simulation.now))
 
     def _execute(self, effects: Iterable[SendHeartbeat | PeerLiveness]) -> None:
+        self._due = self.heartbeat.deadline() if self.heartbeat else None
         for effect in effects:
             if isinstance(effect, PeerLiveness):
                 self._on_input(effect)
                 continue
             for host in self._simulation.hosts.values():
                 other = getattr(host, "heartbeats", None)  # not every ``Member`` has heartbeats
-                if isinstance(other, HeartbeatChannel) and other._own == effect.address:
+                if other is not None and other._own == effect.address:
                     self._send(other, partial(other._receive, self, effect.payload))
 
     def _send(self, other: HeartbeatChannel, arrive: Callable[[], None]) -> None:

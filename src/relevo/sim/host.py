@@ -16,6 +16,7 @@ Effects without a case, such as those of BFD, are silently ignored.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -59,7 +60,7 @@ class Host(HostNetwork):
 
     def __init__(self, name: str, simulation: Simulation) -> None:
         super().__init__(name, simulation)
-        self.heartbeats = HeartbeatChannel(name, simulation, self._segment_with, self._send_input)
+        self.heartbeats = HeartbeatChannel(name, simulation, self._heartbeat_segment, self._send_input)
         self.engine: VrrpEngine | None = None  # ``None`` before the start and after a crash
         self.recorder: VrrpRecorder  # every call to the engine goes through it
 
@@ -76,6 +77,7 @@ class Host(HostNetwork):
         self.sources: dict[SourceKey, int | None] = {}  # current tracker values; `observe_source` changes them
         self.neighbours: dict[str, inputs.NeighboursListed] = {}  # the kernel's neighbour table, by link
         self.fence: Callable[[str], str] = lambda address: ""  # its `fence_script`; returns the error
+        self.fence_s = 0.0  # how long the script runs before it takes effect
         self.clock_s = 0.0  # offset of its wall clock from the simulation time
         self.listener: Callable[[do.Effect], None] = lambda effect: None  # called after each effect is executed
 
@@ -125,6 +127,9 @@ class Host(HostNetwork):
         directors = configuration.directors
         own = next((address for address in directors.addresses if self._link_with(address) is not None), "")
         self.heartbeats.configure(directors, own)
+
+    def _heartbeat_segment(self, address: str) -> str | None:
+        return self._segment_with(address) if self.paused_at is None else None
 
     def network_state(self, configuration: Configuration) -> NetworkState:
         """Return the network state as the worker reads it: only the links that are configured or that the engine has created."""
@@ -245,7 +250,7 @@ class Host(HostNetwork):
             case do.ListNeighbours(link=link):
                 return self.neighbours.get(link.name) or inputs.NeighboursListed(link.name, (), ())
             case do.Fence(address=address):
-                return inputs.Fenced(address, self.fence(address))
+                self.simulation.at(self.simulation.now + self.fence_s, partial(self._finish_fencing, self.engine, address))
             case do.SendGarp() | do.ProbeAddress() | do.WatchAddresses():
                 self._handle_arp(effect)
             case do.PublishInstanceStatus(statuses=statuses):
@@ -253,6 +258,10 @@ class Host(HostNetwork):
             case _:
                 self._record(effect)
         return None
+
+    def _finish_fencing(self, started_by: VrrpEngine | None, address: str) -> None:
+        if self.engine is started_by:  # the script ends with its daemon
+            self._send_input(inputs.Fenced(address, self.fence(address)))
 
     def _use_socket(self, effect: do.OpenSocket | do.CloseSocket | do.LimitSenders | do.SendPacket) -> Input | None:
         match effect:

@@ -28,6 +28,7 @@ class HostNetwork(Member):
         self.kernel = Kernel()
         self.firewall = False  # whether its firewall rejects outgoing adverts
         self.paused_at: float | None = None  # start of a pause of the whole host, during which even its kernel does not respond
+        self.kernel_runs_in_pause = False  # whether the pause affects only the daemon
         self._cables: dict[str, str] = {}  # link → LAN segment
         self._sockets: dict[str, SocketSpec] = {}  # router → its open socket
         self._senders: dict[str, tuple[str, ...] | None] = {}  # router → senders that its filter accepts during a flood
@@ -42,7 +43,11 @@ class HostNetwork(Member):
 
     def has(self, address: str) -> bool:
         """Whether an address is local to this host, with or without a carrier."""
-        return self.paused_at is None and (self._link_with(address) is not None or is_loopback_address(address))
+        return self._kernel_runs and (self._link_with(address) is not None or is_loopback_address(address))
+
+    @property
+    def _kernel_runs(self) -> bool:
+        return self.paused_at is None or self.kernel_runs_in_pause
 
     def answers_arp(self, address: str) -> bool:
         """Whether the host answers ARP for an address, which requires a carrier."""
@@ -57,7 +62,7 @@ class HostNetwork(Member):
     def _segment_with(self, address: str) -> str | None:
         """Return the segment on which an address can currently send and receive, or ``None``."""
         link = self._link_with(address)
-        return self._segment(link) if link is not None and link.up and self.paused_at is None else None
+        return self._segment(link) if link is not None and link.up and self._kernel_runs else None
 
     def _segment_at(self, name: str) -> str | None:
         """Return the segment of the named link; ``None`` if the link does not exist or has no carrier."""
@@ -66,8 +71,8 @@ class HostNetwork(Member):
 
     def _segment(self, link: Link) -> str:
         """Return the segment of a link; for a macvlan, that of its base."""
-        base = next((lower.name for lower in self.kernel.links.values() if lower.index == link.base), link.name)
-        return self._cables.get(base, "")
+        base = self.kernel.link_at(link.base) if link.base else None
+        return self._cables.get((base or link).name, "")
 
     # -- sockets ------------------------------------------------------------------------------------------------
 

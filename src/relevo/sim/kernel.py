@@ -117,7 +117,10 @@ class Kernel:
             self.links[name] = replace(self.links[name], hardware_address=address)
 
     def link_at(self, index: int) -> Link | None:
-        return next((link for link in self.links.values() if link.index == index), None)
+        for link in self.links.values():
+            if link.index == index:
+                return link
+        return None
 
     def _links_on(self, base: int) -> list[Link]:
         return [link for link in self.links.values() if link.base == base]

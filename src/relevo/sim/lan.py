@@ -6,6 +6,7 @@ The clock jumps from one event to the next: the arrival of a packet, a call sche
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections.abc import Callable
 from functools import partial
@@ -35,10 +36,16 @@ class Segment(msgspec.Struct):
     cut_in: set[str] = set()
     cut_out: set[str] = set()
     """Names of hosts that are disconnected in one direction."""
+    island: set[str] = set()
+    """Names of hosts behind a switch that has lost its uplink. They reach each other, but no other host."""
+    isolated: set[str] = set()
+    """Names of hosts on isolated ports. They reach all other hosts, but not each other."""
     losses: dict[str, float] = {}
     """By host: the fraction of its outgoing packets, of any protocol, that is lost."""
     delays_s: dict[str, float] = {}
     """By host: the delay of its outgoing packets, in addition to ``LATENCY_S``."""
+    delays_in_s: dict[str, float] = {}
+    """By host: the delay of its incoming packets."""
     duplicating: set[str] = set()
     """Names of hosts whose packets arrive twice."""
     gateways: set[str] = set()
@@ -47,6 +54,8 @@ class Segment(msgspec.Struct):
     """The neighbours' ARP caches: for each address, the host that announced it last."""
 
     def connects(self, sender: str, receiver: str) -> bool:
+        if (sender in self.island) is not (receiver in self.island) or (sender in self.isolated and receiver in self.isolated):
+            return False
         return not (sender in self.cut or sender in self.cut_out or receiver in self.cut or receiver in self.cut_in)
 
     def carries_adverts(self, sender: str, receiver: str) -> bool:
@@ -84,6 +93,7 @@ class Simulation:
         self.random = random.Random(seed)  # noqa: S311 - reproducible on purpose
         self._events: list[tuple[float, int, Callable[[], None]]] = []  # a heap: time, order, call
         self._order = count()  # orders simultaneous events; without it the heap would compare the calls and fail
+        self._last_arrival: dict[tuple[str, str, str], float] = {}  # by segment, sender and receiver
 
     def segment(self, name: str) -> Segment:
         """Return the segment of a name; create it on first use."""
@@ -97,8 +107,11 @@ class Simulation:
         """Send one packet of any protocol. ``arrive`` is called for each copy that is delivered."""
         loss = lan.losses.get(sender)
         if lan.connects(sender, receiver) and not (loss and self.random.random() < loss):
+            delay_s = LATENCY_S + lan.delays_s.get(sender, 0.0) + lan.delays_in_s.get(receiver, 0.0)
+            path = lan.name, sender, receiver
+            self._last_arrival[path] = max(self.now + delay_s, self._last_arrival.get(path, 0.0))  # a queue does not reorder
             for _ in range(2 if sender in lan.duplicating else 1):
-                self.at(self.now + LATENCY_S + lan.delays_s.get(sender, 0.0), arrive)
+                self.at(self._last_arrival[path], arrive)
 
     def send_advert(self, sender: Member, segment: str, destination: str, source: str, payload: bytes) -> None:
         """Deliver an advert to the other hosts of a segment."""
@@ -146,5 +159,8 @@ class Simulation:
 
     def next_event(self) -> float:
         """Return the time of the next event; infinite if there is none."""
-        deadlines = [deadline for host in self.hosts.values() if (deadline := host.deadline()) is not None]
-        return min([*deadlines, *(event[0] for event in self._events[:1])], default=float("inf"))
+        time = self._events[0][0] if self._events else math.inf
+        for host in self.hosts.values():  # a plain loop: this is the most frequent call of a simulation
+            if (deadline := host.deadline()) is not None and deadline < time:
+                time = deadline
+        return time

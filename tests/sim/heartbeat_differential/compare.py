@@ -1,0 +1,78 @@
+"""Compares the two runs of a scenario. Only the trade-offs that the guide lists excuse a worse result with heartbeats."""
+
+from __future__ import annotations
+
+import enum
+from typing import NamedTuple
+
+from tests.sim.heartbeat_differential.generate import Scenario, generate
+from tests.sim.heartbeat_differential.measure import Result, measure
+
+TOLERANCE_S = 0.21
+"""Tolerance of an outage per fault: both runs are sampled, and their timers are not in the same phase."""
+
+
+class TradeOff(enum.StrEnum):
+    """As in docs/guides/failover-and-split-brain.md, "Trade-offs"."""
+
+    EARLY_TAKEOVER = "an outage longer than the detection time moves the VIP"
+    ISOLATED_NODE = "a node that reaches neither its gateway nor a known host does not serve"
+    SECOND_FAULT = "a second fault hits a node that VRRP would have given another role"
+    QUORUM = "no_quorum_policy yield"
+    FENCING = "fence_script"
+
+
+class Comparison(NamedTuple):
+    scenario: Scenario
+    plain: Result
+    heartbeats: Result
+    differences: list[str]
+    """The results that are worse with heartbeats, and that no trade-off explains."""
+    trade_offs: list[TradeOff]
+    """The trade-offs that were needed to explain the other worse results."""
+
+    def report(self) -> str:
+        timelines = ("plain VRRP:", *self.plain.timeline, "with heartbeats:", *self.heartbeats.timeline)
+        return "\n".join((*self.differences, repr(self.scenario).partition(", events=")[0], *timelines))
+
+
+def compare(seed: int) -> Comparison:
+    scenario = generate(seed)
+    plain, heartbeats = (measure(scenario, seed, heartbeats=enabled) for enabled in (False, True))
+    allowed = list(TradeOff)
+    differences = _differences(scenario, plain, heartbeats, allowed)
+    for trade_off in reversed(TradeOff):
+        rest = [other for other in allowed if other is not trade_off]
+        if _differences(scenario, plain, heartbeats, rest) == differences:
+            allowed = rest
+    return Comparison(scenario, plain, heartbeats, differences, allowed)
+
+
+def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed: list[TradeOff]) -> list[str]:
+    found = list(heartbeats.errors)
+    if (TradeOff.QUORUM in allowed and scenario.yields) or (TradeOff.FENCING in allowed and heartbeats.needs_fencing):
+        return found  # the operator prefers an outage to two masters
+    early = heartbeats.silent_takeovers if TradeOff.EARLY_TAKEOVER in allowed else 0
+    # After the runs have diverged, the same fault may hit a master in one run and a backup in the other.
+    diverged = len(set(heartbeats.holders) - set(plain.holders)) if TradeOff.SECOND_FAULT in allowed else 0
+    isolated_s = heartbeats.isolated_s if TradeOff.ISOLATED_NODE in allowed else {}
+    extra_moves = 2 * (early + diverged + any(isolated_s.values()))
+    faults = len({event.at for event in scenario.events})
+    extra_s = TOLERANCE_S * (faults + early) + diverged * scenario.master_down_s
+    if TradeOff.FENCING in allowed and scenario.fence != "none":
+        extra_s += faults * scenario.advert_int  # the wait begins at the last heartbeat instead of the last advert
+
+    for client, outage_s in heartbeats.outage_s.items():
+        if outage_s - isolated_s.get(client, 0.0) > plain.outage_s[client] + extra_s:
+            found.append(f"{client}: {outage_s:.2f} s without service instead of {plain.outage_s[client]:.2f} s")
+    for instance, moves in heartbeats.moves.items():
+        if moves > plain.moves[instance] + extra_moves:
+            found.append(f"{instance}: {moves} VIP moves instead of {plain.moves[instance]}")
+    for client, lost in heartbeats.lost.items():
+        # A connection is worth nothing without service: one that VRRP keeps only through a longer outage does not count.
+        if lost > plain.lost[client] + extra_moves and heartbeats.outage_s[client] >= plain.outage_s[client] - TOLERANCE_S:
+            found.append(f"{client}: {lost} lost connections instead of {plain.lost[client]}")
+    skew_s = scenario.advert_int * (256 - 150) / 256
+    if heartbeats.script_lead_s < min(plain.script_lead_s, skew_s) - 0.01 and faults == 1:
+        found.append(f"the old master's notify script has a lead of only {heartbeats.script_lead_s:.2f} s")
+    return found

@@ -1,0 +1,146 @@
+"""Builds the network of a scenario in the simulator, and injects its faults."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from relevo.config import compile_text
+from relevo.node.vrrp.inputs import InterfaceAddress, NeighboursListed
+from relevo.sim.cluster_description import Cluster, Interface, Node
+from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
+from relevo.sim.fault_injection import SimulatedCluster
+from relevo.sim.lan import Member
+from tests.sim.heartbeat_differential.generate import SCRIPT_TIMEOUT_S, MoreFaults, Scenario
+
+GATEWAY, WRONG_GATEWAY = "10.0.0.254", "10.0.0.253"
+QUEUE_GROWTH = 0.3
+"""A queue grows by at most this many seconds at once, and by as much again every 0.3 s."""
+
+
+class Neighbour(Member):
+    """A client, a router or an ARP proxy. It replies to ARP requests for ``addresses``, and caches announcements."""
+
+    def __init__(self, name: str, link: str, switch: int, addresses: tuple[str, ...]) -> None:
+        self.name, self.link, self.switch, self.addresses = name, link, switch, addresses
+        self.arp_cache: dict[str, str] = {}
+
+    def receive_arp(self, segment, sender, address, *, announced=True):
+        if segment == self.link:
+            self.arp_cache[address] = sender
+
+    def answers_arp(self, address):
+        return address in self.addresses
+
+
+class Network(SimulatedCluster):
+    """The nodes of a scenario with their neighbours. A segment has the name of its links."""
+
+    def __init__(self, scenario: Scenario, seed: int, *, heartbeats: bool) -> None:
+        links = (*scenario.links, "cable")
+        nodes = {
+            node: Node(
+                compile_text(scenario.file(node, heartbeats=heartbeats), node).configuration,
+                {link: Interface(link, ((scenario.address(node, link), 24),)) for link in links},
+            )
+            for node in scenario.nodes
+        }
+        self.scenario = scenario
+        super().__init__(Cluster(nodes, ()), seed)
+        self.routers = [Neighbour(f"router{switch}", "eth0", switch, (GATEWAY,)) for switch in scenario.gateways]
+        self.clients = [
+            Neighbour(f"{link[-1]}host{switch}", link, switch, (f"10.{link[-1]}.0.{100 + switch}",))
+            for link in scenario.links
+            for switch in (0, 1)
+        ]
+        proxied = tuple(scenario.address(node, "eth0") for node in scenario.nodes)
+        proxies = [Neighbour(f"proxy{switch}", "eth0", switch, proxied) for switch in scenario.arp_proxies]
+        self._neighbours = [*self.routers, *self.clients, *proxies]
+        self.simulation.hosts.update({neighbour.name: neighbour for neighbour in self._neighbours})
+        self.powered_off: set[str] = set()
+        for node, host in self.hosts.items():
+            host.fence, host.fence_s = self._run_fence_script, SCRIPT_TIMEOUT_S if scenario.fence == "hangs" else 1.0
+            for link in scenario.links:
+                gateways = {"gateway": (GATEWAY,), "wrong": (WRONG_GATEWAY,), "none": ()}[scenario.default_route]
+                known = tuple(client.addresses[0] for client in self.known_clients(node, link))
+                host.neighbours[link] = NeighboursListed(link, gateways if link == "eth0" else (), known)
+
+    def known_clients(self, node: str, link: str) -> list[Neighbour]:
+        return [client for client in self.clients if client.link == link and node in self.scenario.known_clients]
+
+    def connected(self, node: str, neighbour: Neighbour) -> bool:
+        """Whether packets pass in both directions between a node and a neighbour."""
+        lan, link = self.simulation.segments[neighbour.link], self.hosts[node].kernel.links[neighbour.link]
+        return link.up and lan.connects(node, neighbour.name) and lan.connects(neighbour.name, node)
+
+    def _reset_network(self, host):
+        super()._reset_network(host)
+        if self.scenario.peers == "no ARP":
+            host.kernel.links.update({link: replace(host.kernel.links[link], neighbours=False) for link in self.scenario.links})
+
+    def _run_fence_script(self, address: str) -> str:
+        if self.scenario.fence != "works":
+            return "exit status 1" if self.scenario.fence == "fails" else "timed out"
+        node = self.cluster.nodes_by_address()[address]
+        self.powered_off.add(node)
+        self._power_off(node)
+        return ""
+
+    def _power_off(self, node: str) -> None:
+        host = self.hosts[node]
+        host.crash()
+        self._reset_network(host)
+        host.paused_at, host.kernel_runs_in_pause = self.simulation.now, False
+
+    def power_on(self, node: str) -> None:
+        self.hosts[node].paused_at = None
+        self.start(self.hosts[node])
+
+    def apply(self, event: Event, *, begins: bool) -> None:
+        if event.node in self.powered_off and event.trouble in (*DAEMON_FAULTS, MoreFaults.STALL):
+            (self.active_faults.append if begins else self.active_faults.remove)(event)
+        else:
+            super().apply(event, begins=begins)
+
+    def _on_daemon(self, event, begins):
+        if event.trouble is not Fault.CRASH:
+            super()._on_daemon(event, begins)
+        elif begins:
+            self._power_off(event.node)  # unlike a rebooting host, it does not reply to ARP
+        else:
+            self.power_on(event.node)
+
+    def _on_host(self, event, begins):
+        host, lan = self.hosts[event.node], self.simulation.segments.get(event.subject)
+        match event.trouble:
+            case MoreFaults.STALL if begins:
+                host.paused_at, host.kernel_runs_in_pause = self.simulation.now, True
+            case MoreFaults.STALL:
+                host.kernel_runs_in_pause = False
+                host.unpause()
+            case MoreFaults.TRUNK:
+                lan.island = {"a", *(other.name for other in self._neighbours if other.switch == 0)} if begins else set()
+            case MoreFaults.ISOLATED_PORTS:
+                lan.isolated = set(self.hosts) if begins else set()
+            case MoreFaults.QUEUE_OUT | MoreFaults.QUEUE_IN:
+                self._fill_queue(lan.delays_s if event.trouble is MoreFaults.QUEUE_OUT else lan.delays_in_s, event)
+            case MoreFaults.HEARTBEATS_BLOCKED:
+                host.heartbeats.filtered = begins
+            case MoreFaults.GATEWAY_DOWN:
+                for router in self.routers:
+                    (lan.cut.add if begins else lan.cut.discard)(router.name)
+            case MoreFaults.OWN_ADDRESS:
+                own = InterfaceAddress(host.kernel.links[event.subject].index, self.scenario.address(event.node, lan.name), 24)
+                (host.kernel.remove if begins else host.kernel.add)(own)
+                host.observe()
+            case _:
+                super()._on_host(event, begins)
+
+    def _fill_queue(self, delays: dict[str, float], event: Event) -> None:
+        if event not in self.active_faults:
+            delays[event.node] = 0.0
+            return
+        delays[event.node] = min(event.amount, delays.get(event.node, 0.0) + QUEUE_GROWTH)
+        if delays[event.node] < event.amount:
+            self.simulation.at(self.simulation.now + QUEUE_GROWTH, partial(self._fill_queue, delays, event))
