@@ -10,6 +10,7 @@ from relevo.sim.fault_events import Event, Fault
 from tests.conftest import program
 from tests.interop.failover_differential.compare import UNCERTAINTY_S
 from tests.interop.failover_differential.run_seeds import Trial, run_trials, trial_of
+from tests.interop.failover_differential.side_by_side import Action, Scenario, compare_scenarios, scenario_of
 from tests.interop.failover_differential.switch import TUN
 from tests.scale import seeds
 
@@ -33,6 +34,26 @@ def assert_agree(trials: list[Trial]) -> None:
 def test_crash_and_recovery_match_the_simulator() -> None:
     pair_with_short_timers, crash = 11, (Event(0.0, Fault.CRASH, "lb1", 2.5),)
     assert_agree([Trial(pair_with_short_timers, crash, keepalived) for keepalived in ("", program("keepalived"))])
+
+
+def assert_no_worse(scenarios: list[Scenario]) -> None:
+    compared = compare_scenarios(scenarios, program("keepalived"))
+    assert {scenario: regressions for scenario, regressions in compared if regressions} == {}
+
+
+def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_with_keepalived() -> None:
+    assert_no_worse(
+        [
+            Scenario(Action.STOP, interval_s=0.5),
+            Scenario(Action.CARRIER_LOSS, unicast=True, preemption="nopreempt"),
+            Scenario(Action.FLUSH, vip_link="eth1"),
+        ]
+    )
+
+
+@pytest.mark.full
+def test_random_actions_are_no_worse_than_with_keepalived() -> None:
+    assert_no_worse([scenario_of(seed) for seed in seeds(0, 40)])
 
 
 @pytest.mark.full

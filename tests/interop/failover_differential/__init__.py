@@ -5,6 +5,8 @@
     compare             compares a run with the simulator
     known_differences   intended differences from keepalived, each with a row in docs/reference/keepalived-differences.md
     run_seeds           runs scenarios in parallel, repeats runs disturbed by host load, and shrinks those that differ
+    side_by_side        compares Relevo with keepalived directly, in situations that the simulator does not model
 
-``python -m tests.interop.failover_differential 0-99`` tests 100 seeds with both programs. It requires root.
+``python -m tests.interop.failover_differential 0-99`` tests 100 seeds with both programs. It requires root. With
+``--side-by-side``, the seeds are those of ``side_by_side``.
 """

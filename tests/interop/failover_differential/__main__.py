@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from tests.conftest import PATH
 from tests.interop.config_differential.__main__ import seeds
+from tests.interop.failover_differential import side_by_side
 from tests.interop.failover_differential.run_seeds import Trial, run_trials, shrink_trial, trial_of
 
 
@@ -19,10 +20,20 @@ def main() -> int:
     parser.add_argument("seeds", type=seeds, metavar="SEEDS")
     parser.add_argument("--at-once", type=int, default=8, help="number of clusters to run in parallel (default: 8)")
     parser.add_argument("--whole", action="store_true", help="do not shrink differing scenarios, which takes minutes")
+    parser.add_argument("--side-by-side", action="store_true", help="compare with keepalived directly, not with the simulator")
+    parser.add_argument("--relevo", default="", metavar="PATH", help="with --side-by-side: test this relevo command")
     options = parser.parse_args()
     keepalived = shutil.which("keepalived", path=PATH)
     if os.geteuid() != 0 or keepalived is None:
         parser.error("root and keepalived are required")
+    if options.side_by_side:
+        worse = 0
+        for scenario, regressions in side_by_side.compare_seeds(options.seeds, keepalived, options.relevo, options.at_once):
+            worse += bool(regressions)
+            if regressions:
+                print(f"{scenario}: {'; '.join(regressions)}", flush=True)  # noqa: T201
+        print(f"Relevo is worse than keepalived in {worse} of {len(options.seeds)} seeds")  # noqa: T201
+        return 1 if worse else 0
     trials = []
     for trial in run_trials((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
         trials.append(trial)

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import pairwise
 from random import Random
 
-from relevo.node.vrrp.effects import Effect, GroupChanged, InstanceChanged
+from relevo.node.vrrp.effects import Effect, GroupChanged, GroupHandover, InstanceChanged, InstanceHandover
 from relevo.sim.cluster_description import Cluster, VirtualRouter
 from relevo.sim.fault_events import Fault
 from relevo.sim.fault_injection import SimulatedCluster
@@ -62,6 +62,7 @@ class _Simulation:
     def __init__(self, cluster: Cluster, real: Record, number: int, is_keepalived: bool) -> None:
         self._number, self._is_keepalived = number, is_keepalived
         self._scenario, self._real, self._record = SimulatedCluster(cluster, number), real, Record()
+        self._handovers: dict[tuple[str, str], str] = {}  # by node and name: the state whose scripts have run early
         self._lines: list[tuple[float, str]] = []
         self._served: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
         self._reached: dict[str, list[float]] = {router.address: [] for router in cluster.routers}
@@ -91,6 +92,8 @@ class _Simulation:
         renews = self._is_keepalived and what in ((Fault.RELOAD, True), (Fault.EDIT, True), (Fault.EDIT, False))
         if renews:
             known_differences.renew_timers(host)
+        if what in ((Fault.CRASH, True), (Fault.KILL, True)):
+            self._handovers = {key: state for key, state in self._handovers.items() if key[0] != edge.event.node}
         self._scenario.apply(edge.event, begins=edge.begins)
         if renews:
             known_differences.renew_timers(host)
@@ -98,9 +101,17 @@ class _Simulation:
             self._lines.append((self._scenario.simulation.now, f"{edge.event.node} {description}"))
 
     def _record_effect(self, node: str, effect: Effect) -> None:
-        if isinstance(effect, InstanceChanged | GroupChanged):
-            self._record.scripts[node, effect.name].append((self._scenario.simulation.now, effect.state))
-            self._lines.append((self._scenario.simulation.now, f"    simulated: {node} {effect.name} is {effect.state}"))
+        """Record the scripts that an effect starts. After a handover they do not run again for the change of state."""
+        if not isinstance(effect, InstanceChanged | GroupChanged | InstanceHandover | GroupHandover):
+            return
+        key, now = (node, effect.name), self._scenario.simulation.now
+        is_handover = isinstance(effect, InstanceHandover | GroupHandover)
+        state = effect.target if is_handover else effect.state
+        if self._handovers.pop(key, None) != state:
+            self._record.scripts[key].append((now, state))
+        if is_handover:
+            self._handovers[key] = state
+        self._lines.append((now, f"    simulated: {node} {effect.name} {'hands over to' if is_handover else 'is'} {state}"))
 
     def _record_vip_state(self, router: VirtualRouter) -> None:
         stage, address, now = self._scenario, router.address, self._scenario.simulation.now

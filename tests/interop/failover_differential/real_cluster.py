@@ -13,25 +13,30 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from relevo.api import schema
 from relevo.api.client import send_request
+from relevo.config import compile_text
 from relevo.errors import ControlError
 from relevo.host.network.addresses import AddressTable
 from relevo.lab.namespaces import NetworkNamespaces
+from relevo.sim.build_cluster import build_cluster
 from relevo.sim.fault_events import DAEMON_FAULTS, Event, Fault
 from relevo.sim.invariant_checker import limits_of
 from relevo.wire import arp, ndp
 from tests.conftest import program
 from tests.interop.failover_differential.switch import VRRP, Port, Switch
-from tests.sim.random_clusters import random_cluster, random_files
+from tests.sim.random_clusters import random_files
+
+T = TypeVar("T")
 
 PING_S = 0.01
 TOLERANCE_S = 0.1
@@ -75,23 +80,36 @@ class Record:
 def run(seed: int, events: Sequence[Event], keepalived: str = "") -> Record:
     """Run the cluster of a seed with Relevo, or with the given ``keepalived``. This process acts as the switch."""
 
-    async def run_events() -> Record:
+    return run_in_real_time(lambda stack: RealCluster(partial(random_files, seed), seed, keepalived, stack).run_events(events))
+
+
+def run_in_real_time(scenario: Callable[[contextlib.ExitStack], Awaitable[T]]) -> T:
+    """Run a scenario in an event loop, and then release everything that it has put on the stack."""
+
+    async def run_scenario() -> T:
         with contextlib.ExitStack() as stack:
-            return await _RealCluster(seed, keepalived, stack).run_events(events)
+            return await scenario(stack)
 
     with contextlib.suppress(PermissionError):  # real-time priority, like the daemons
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
-    return asyncio.run(run_events())
+    return asyncio.run(run_scenario())
 
 
-class _RealCluster:
-    def __init__(self, seed: int, keepalived: str, stack: contextlib.ExitStack) -> None:
+class RealCluster:
+    """``files_in`` returns the configuration of each node, given the directory for the files that it tracks."""
+
+    relevo: Sequence[str] = (sys.executable, "-m", "relevo")
+
+    def __init__(
+        self, files_in: Callable[[str], dict[str, str]], seed: int, keepalived: str, stack: contextlib.ExitStack
+    ) -> None:
         self._keepalived, self._stack = keepalived, stack
         self._loop, self._rng, self._record = asyncio.get_running_loop(), Random(seed), Record()
         self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-cluster-")))
-        self._cluster, self._files = random_cluster(seed), random_files(seed, str(self._directory))
+        self._files = files_in(str(self._directory))
+        self._cluster = build_cluster({node: compile_text(text, node).configuration for node, text in self._files.items()})
         self._namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
-        segments = {router.segment for router in self._cluster.routers}
+        segments = {link.segment for node in self._cluster.nodes.values() for link in node.interfaces.values()}
         self._switches = {segment: stack.enter_context(contextlib.closing(Switch())) for segment in segments}
         self._ports: dict[str, dict[str, Port]] = {}
         self._tables: dict[str, AddressTable] = {}
@@ -105,9 +123,7 @@ class _RealCluster:
         return time.monotonic() - self._started
 
     async def run_events(self, events: Sequence[Event]) -> Record:
-        for node, declared in self._cluster.nodes.items():
-            await self._build(node, {link: (port.segment, port.addresses) for link, port in declared.interfaces.items()})
-            self._watch(node)
+        await self._build_nodes()
         clients = await self._client()
         self._stack.callback(asyncio.create_task(self._ping(clients)).cancel)
         await asyncio.gather(*(self._run_event(Event(0.0, Fault.CRASH, node), begins=False) for node in self._files))
@@ -125,6 +141,11 @@ class _RealCluster:
         return self._record
 
     # -- hosts -------------------------------------------------------------------------------------------------
+
+    async def _build_nodes(self) -> None:
+        for node, declared in self._cluster.nodes.items():
+            await self._build(node, {link: (port.segment, port.addresses) for link, port in declared.interfaces.items()})
+            self._watch(node)
 
     async def _build(self, node: str, links: dict[str, tuple[str, Sequence[tuple[str, int]]]]) -> None:
         self._namespaces.create(node)
@@ -200,12 +221,14 @@ class _RealCluster:
         self._loop.add_reader(descriptor, read)
         self._stack.callback(self._loop.remove_reader, descriptor)
 
-    async def _ip(self, node: str, *lines: str) -> None:
+    async def _ip(self, node: str, *lines: str) -> bool:
+        """Run commands of ip(8) on a node; return whether all have succeeded."""
         with self._namespaces.inside(node):
             ip = subprocess.Popen([program("ip"), "-force", "-batch", "-"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
         with ip.stdin:
             ip.stdin.write("\n".join((*lines, "")).encode())
         await self._wait_until(node, lambda: ip.poll() is not None)
+        return ip.returncode == 0
 
     async def _wait_until(self, node: str, is_done: Callable[[], bool]) -> None:
         deadline = self.now + TIMEOUT_S
@@ -227,7 +250,7 @@ class _RealCluster:
             await self._wait_until(node, lambda: self._daemons[node].poll() is not None)
             await asyncio.sleep(0.1)  # let its stop scripts finish
         own, spawned_at = f"{self._directory}/{node}", self.now
-        argv = [sys.executable, "-m", "relevo", "run", "--run-dir", f"{own}.run", "--state-dir", f"{own}.state"]
+        argv = [*self.relevo, "run", "--run-dir", f"{own}.run", "--state-dir", f"{own}.state"]
         if self._keepalived:  # a killed keepalived leaves its PID files behind and does not start while they exist
             argv = [self._keepalived, "-n", "-D", "-P", "-G", "-p", f"{own}.{spawned_at}.pid", "-r", f"{own}.{spawned_at}.vrrp"]
         with self._namespaces.inside(node), open(f"{own}.log", "ab") as log:
