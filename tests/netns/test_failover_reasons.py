@@ -79,6 +79,7 @@ def frozen_and_back(cluster: Cluster) -> None:
     os.killpg(group, signal.SIGSTOP)
     try:
         wait_until(lambda: bool(cluster.snapshot(backup).balancer.silent_directors), 10, "the master's hellos time out")
+        wait_for_state(cluster, backup, "MASTER")
     finally:
         os.killpg(group, signal.SIGCONT)
 

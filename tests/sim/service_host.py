@@ -47,8 +47,7 @@ class ServiceHost:
     def __init__(self, passes: CheckOutcome, draw: Callable[[], float] = lambda: 0.0, now: float = 0.0) -> None:
         self.now = now
         self.recording = bytearray(SIZE)
-        start = BalancerStart(name="", started_at=0.0)
-        self.recorder = BalancerRecorder(start, self.recording, draw=draw, utc=lambda: self.now)
+        self.recorder = BalancerRecorder(BalancerStart(), self.recording, draw=draw, utc=lambda: self.now)
         self.balancer = self.recorder.balancer
         self.effects: list[Effect] = []  # the balancer's outgoing messages, oldest first
         self.table: dict[object, ServiceState] = {}  # the data plane, by service key

@@ -96,7 +96,10 @@ class Component:
         """Stop whatever this component started. If this hook raises, the other components are still stopped."""
 
     async def snapshot(self) -> Mapping[str, Any]:
-        """Return this component's fields of ``Snapshot``. The supervisor concatenates the ``workers`` of all components."""
+        """Return this component's fields of ``Snapshot``. The supervisor concatenates the ``workers`` of all components.
+
+        A key ``section.field`` sets one field in the section of another component.
+        """
         return {}
 
 

@@ -2,7 +2,7 @@
 
     raise, clear ─────────────────────────▶ registry ─▶ immediate log line ─▶ one event per cause ─▶ alerts
     snapshot ─▶ health ─▶ lasting problems ──┘   └─▶ snapshot ─▶ status, health, metrics, dashboard
-                  └─▶ health summary ─▶ the balancer's hello
+                  └─▶ health summary ─▶ the hellos
 
 No process reports an expiring certificate or a hung worker, so this component also polls the snapshot: every ``FAST_POLL_S``
 after any event and while a problem exists, otherwise every ``SLOW_POLL_S``.
@@ -29,9 +29,9 @@ from relevo.model.active_problem import Condition
 from relevo.model.problem_kinds import MAILS, REPORTED_AS_STATE_CHANGES, WEBHOOK_ALERTS, Kind
 from relevo.model.reason import Reason, Why
 from relevo.node.alert_debounce import AlertDebouncer
-from relevo.node.balancer.hello_exchange import NodeHealth
 from relevo.node.problem_registry import Change, Key
 from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.hello_exchange import HealthSummary
 from relevo.observe.event_history import EventKind
 from relevo.observe.health import derived_problems, health_of
 from relevo.observe.problem_grouping import group_by_cause, truncate_fairly
@@ -94,7 +94,7 @@ class ProblemsComponent(Component):
 
     def receive(self, event: object) -> None:
         match event:
-            case NodeHealth():
+            case HealthSummary():
                 return  # sent by this component itself
             case RaiseProblem() | ClearProblem():
                 self._publish_at(time.monotonic() + BATCH_S)
@@ -156,7 +156,7 @@ class ProblemsComponent(Component):
         if self.daemon.configuration.directors.addresses:
             health = health_of(snapshot)
             worst = health.problems[0].sentence if health.problems else None
-            self.daemon.broadcast(NodeHealth(health.level, len(health.problems), str(worst or ""), worst))
+            self.daemon.broadcast(HealthSummary(health.level, len(health.problems), str(worst or ""), worst))
 
     # -- events and alerts -------------------------------------------------------------------------------------
 

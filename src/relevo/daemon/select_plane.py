@@ -40,8 +40,8 @@ class PlaneSelector:
         Raise ``PlaneError`` if the system rejects the data plane that the configuration specifies.
         """
         choice = registry.choose(configuration)
-        if not configuration.virtual_servers:  # the balancer may still have to exchange hellos with peers
-            return registry.Choice("memory", "no virtual server is configured") if configuration.directors.addresses else choice
+        if not configuration.virtual_servers:  # nothing is loaded
+            return choice
         refused = {}
         if registry.needs_loading(choice.name):
             plane = registry.make(choice.name, self._runtime, configuration)

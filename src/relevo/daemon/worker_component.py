@@ -123,6 +123,10 @@ class WorkerComponent(Component, Generic[To]):
         """Process a message that is specific to this worker. By default it is broadcast to all components."""
         self.daemon.broadcast(message)
 
+    def snapshot_fields(self, response: Any) -> Mapping[str, Any]:
+        """Return the fields of ``Snapshot`` in the worker's ``SnapshotResponse``."""
+        return {self.section: response.snapshot}
+
     def on_death(self) -> None:
         """Called when the worker has died, to cancel work that depends on it."""
 
@@ -321,7 +325,7 @@ class WorkerComponent(Component, Generic[To]):
             since_at=process.started + self.daemon.clock.offset,
             answered=not self.section or report is not None,
         )
-        return {"workers": (worker,)} if report is None else {"workers": (worker,), self.section: report.snapshot}
+        return {"workers": (worker,), **({} if report is None else self.snapshot_fields(report))}
 
     async def _request_snapshot(self) -> Any:
         """Return the ``SnapshotResponse``, or ``None`` if the worker is dead or late. Only one request is pending at a time."""

@@ -203,10 +203,9 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         return (server for service in self.virtual_servers for server in service.possible_servers)
 
     def key_files(self) -> tuple[str, ...]:
-        """Return the paths of the key files for connection sync and for messages between nodes."""
+        """Return the path of the key file for connection sync, if there is one."""
         daemon = self.global_defs.lvs_sync_daemon
-        files = (daemon.key_file if daemon is not None else "", self.directors.key_file)
-        return tuple(dict.fromkeys(filter(None, files)))
+        return (daemon.key_file,) if daemon is not None and daemon.key_file else ()
 
     def advert_key_files(self) -> tuple[str, ...]:
         """Return the paths of the key files for signing adverts."""

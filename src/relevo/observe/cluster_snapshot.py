@@ -1,62 +1,43 @@
-"""Builds snapshots of the cluster nodes from the last hello of each.
-
-``now`` and the balancer's timestamps are monotonic; ``offset`` converts them to Unix seconds.
-"""
+"""Builds the snapshots of the cluster's nodes from the peer table. ``offset`` converts monotonic times to Unix seconds."""
 
 from __future__ import annotations
 
 from msgspec import UNSET
 
-from relevo.node.balancer.balancer import Balancer
-from relevo.node.balancer.peer_table import SILENT_S
+from relevo.node.vrrp.hello_exchange import HelloSender
+from relevo.node.vrrp.peer_table import PeerTable
 from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
+from relevo.wire.hello import Hello
 
 
-def unreachable_peers(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
+def unreachable_peers(table: PeerTable, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
     return tuple(
-        SilentDirectorSnapshot(address=address, name=name, since_at=since + offset)
-        for address, (name, since) in sorted(balancer.cluster.peer_table.silent.items())
-        if now - since > SILENT_S
+        SilentDirectorSnapshot(address=address, name=peer.name, since_at=peer.since + offset)
+        for address, peer in sorted(table.silent().items())
     )
 
 
-def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeerSnapshot, ...]:
-    """Return this node and all reachable peers; empty if ``directors`` is not configured."""
-    if not balancer.configuration.directors.addresses:
-        return ()
-    cluster, announced = balancer.cluster, balancer.routes.announced()
-    own = DirectorPeerSnapshot(
-        name=cluster.name,
-        services=cluster.consistency.services.digest,
-        table=cluster.consistency.table.digest,
-        routes=len(announced),
-        announced=tuple(announced),
-        connections=cluster.connections,
-        rate=cluster.rate,
-        level=cluster.health.level,
-        problems=cluster.health.problems,
-        worst=cluster.health.worst,
-        why=cluster.health.why or UNSET,
-        masters=tuple(sorted(balancer.table.masters)),
-        heard_at=now + offset,
+def members(sender: HelloSender, table: PeerTable, now: float, offset: float) -> tuple[DirectorPeerSnapshot, ...]:
+    """Return this node and all reachable peers."""
+    rows, hellos = table.rows, sorted(table.hellos(now).items())
+    peers = (_node(address, hello, rows[address].rate, rows[address].since + offset) for address, hello in hellos)
+    return (_node("", sender.describe(now), sender.own.rate, now + offset), *peers)
+
+
+def _node(address: str, hello: Hello, rate: float, heard_at: float) -> DirectorPeerSnapshot:
+    return DirectorPeerSnapshot(
+        name=hello.name,
+        address=address,
+        services=hello.services,
+        table=hello.table,
+        routes=hello.routes,
+        announced=hello.announced,
+        connections=hello.connections,
+        rate=rate,
+        level=hello.level,
+        problems=hello.problems,
+        worst=hello.worst,
+        why=hello.why or UNSET,
+        masters=hello.masters,
+        heard_at=heard_at,
     )
-    others = (
-        DirectorPeerSnapshot(
-            name=peer.hello.name,
-            address=address,
-            services=peer.hello.services,
-            table=peer.hello.table,
-            routes=peer.hello.routes,
-            announced=peer.hello.announced,
-            connections=peer.hello.connections,
-            rate=peer.rate,
-            level=peer.hello.level,
-            problems=peer.hello.problems,
-            worst=peer.hello.worst,
-            why=peer.hello.why or UNSET,
-            masters=peer.hello.masters,
-            heard_at=peer.received_at + offset,
-        )
-        for address, peer in sorted(cluster.peer_table.peers.items())
-    )
-    return (own, *others)

@@ -14,12 +14,16 @@ keepalived and older releases report no cause, so the last row does not apply to
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from relevo.model.reason import Reason, Why
-from relevo.node.balancer.peer_table import LOST_S, SILENT_S
+from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
+from relevo.node.vrrp.peer_table import LOST_S, SILENT_S, PeerTable
+from relevo.node.vrrp.router import Router
 from relevo.non_utf8 import escape_line
 from relevo.wire.hello import MAX_NAME, Hello, truncate
 
@@ -29,28 +33,17 @@ NETWORK_CAUSES: Final = (Why.TIMEOUT_CAUSE_UNKNOWN, Why.STEP_DOWN_CAUSE_UNKNOWN,
 """Causes that can be determined without a hello, from least to most specific."""
 EVIDENCE_S: Final = 30.0
 """Seconds after a takeover during which network evidence is used; later, the host may have been powered off."""
+_BY_ICMP: Final[dict[str, Why]] = {Why.NO_VRRP_DAEMON: Why.DAEMON_DOWN, Why.HOST_UNREACHABLE: Why.HOST_DOWN}
 LATE_S: Final = 1.0
 """Seconds by which a step-down may be recorded after the takeover: a planned failover ends at the new master's first advert."""
 
-
-class Amended(msgspec.Struct, frozen=True):
-    """A more specific ``reason`` for the takeover of ``instance``, and the reason that it replaces."""
-
-    instance: str
-    previous: Reason
-    reason: Reason
+Event = InstanceChanged | PeerChanged | HostProbed
 
 
-class _Hello(msgspec.Struct, frozen=True):
-    hello: Hello
-    at: float
+class Amended(msgspec.Struct, frozen=True, tag=True):
+    """More specific reasons for takeovers: the instance, its previous reason and its new one."""
 
-
-class _Claim(msgspec.Struct, frozen=True):
-    """The last time that a peer's hello listed it as master of an instance."""
-
-    peer_address: str
-    at: float
+    takeovers: list[tuple[str, Reason, Reason]]
 
 
 class _Unexplained(msgspec.Struct):
@@ -63,12 +56,12 @@ class _Unexplained(msgspec.Struct):
 
 
 class Takeovers:
-    """The last takeover of each instance while its cause is unknown, and the last hello of each peer."""
+    """The last takeover of each instance while its cause is unknown."""
 
-    def __init__(self) -> None:
+    def __init__(self, table: PeerTable) -> None:
+        self._peers = table.rows
         self._unexplained: dict[str, _Unexplained] = {}  # by instance
-        self._last_hellos: dict[str, _Hello] = {}  # by peer address
-        self._claims: dict[str, _Claim] = {}  # by instance name, shortened as in hellos
+        self._last_cause: Reason | None = None  # that the last hello has supplied
 
     def begin(self, instance: str, router_id: int, reason: Reason, now: float) -> Reason:
         """Record that an instance became master; return its reason with the best cause known so far."""
@@ -76,52 +69,41 @@ class Takeovers:
         if reason.kind not in (Why.MASTER_TIMED_OUT, Why.MASTER_STEPPED_DOWN):
             return reason
         silence_s = _silence_s(reason)
-        peer_address = self._hello_source_of(instance, master_of(reason), last_advert_at=now - silence_s)
-        takeover = _Unexplained(reason, router_id, now, peer_address)
-        if (received := self._last_hellos.get(peer_address)) is not None:
-            if (cause := _reported_cause(received, takeover)) is not None:
+        takeover = _Unexplained(reason, router_id, now, self._hello_source_of(instance, master_of(reason), now - silence_s))
+        if (peer := self._peers.get(takeover.peer_address)) and peer.hello:
+            if (cause := _reported_cause(peer.hello, peer.since, takeover)) is not None:
                 return _with_cause(reason, cause)
             # A crashed master can have sent hellos for one interval after its last advert, but not in the last third of the
             # timeout. A hello in that period shows that its daemon was still running.
-            if received.at > now - silence_s / 3:
+            if peer.since > now - silence_s / 3:
                 return _with_cause(reason, Reason(Why.DAEMON_UP))
         self._unexplained[instance] = takeover
         return reason
 
     def _hello_source_of(self, instance: str, master: str, last_advert_at: float) -> str:
         """Return the source address of a master's hellos. Its adverts may use another address, such as a link-local one."""
-        if master in self._last_hellos:
+        if master in self._peers and self._peers[master].hello:
             return master
-        claim = self._claims.get(truncate(instance, MAX_NAME))
-        return claim.peer_address if claim is not None and last_advert_at - claim.at <= LOST_S else ""
+        name = truncate(instance, MAX_NAME)
+        claims = [(peer.master_at[name], address) for address, peer in self._peers.items() if name in peer.master_at]
+        return max(claims)[1] if claims and last_advert_at - max(claims)[0] <= LOST_S else ""
 
-    def receive(self, peer_address: str, hello: Hello, now: float) -> list[Amended]:
-        """Process a peer's hello; return the takeovers from that peer that it explains."""
-        before, received = self._last_hellos.get(peer_address), _Hello(hello, now)
-        self._last_hellos[peer_address] = received
-        self._update_claims(peer_address, hello, now)
-        if before is None:
-            return []
-        is_same_daemon = hello.started_at == before.hello.started_at
-        amended = []
+    def receive(self, address: str, hello: Hello, now: float) -> list[Amended]:
+        """Process a hello that the peer table has not stored yet; return the takeovers from that peer that it explains."""
+        peer, amended = self._peers[address], []
+        is_same_daemon = peer.hello is not None and hello.started_at == peer.hello.started_at
         for instance, takeover in list(self._unexplained.items()):
-            if takeover.peer_address != peer_address:
+            if takeover.peer_address != address:
                 continue
-            cause = _reported_cause(received, takeover)
+            cause = _reported_cause(hello, now, takeover)
             if cause is None and is_same_daemon and takeover.reason.kind == Why.MASTER_TIMED_OUT:
-                cause = Reason(Why.WAS_PARTITIONED if now - before.at > SILENT_S else Why.DAEMON_UP)
+                cause = Reason(Why.WAS_PARTITIONED if now - peer.since > SILENT_S else Why.DAEMON_UP)
             if cause is not None:
-                amended.append(Amended(instance, takeover.reason, _with_cause(takeover.reason, cause)))
+                amended.append((instance, takeover.reason, _with_cause(takeover.reason, cause)))
             if cause is not None or not is_same_daemon:
                 del self._unexplained[instance]
-        return amended
-
-    def _update_claims(self, peer_address: str, hello: Hello, now: float) -> None:
-        """Renew a peer's master claims, and remove those that were not repeated within ``LOST_S``."""
-        for instance, claim in list(self._claims.items()):
-            if claim.peer_address == peer_address and now - claim.at > LOST_S:
-                del self._claims[instance]
-        self._claims |= dict.fromkeys(hello.masters, _Claim(peer_address, now))
+        self._last_cause = cause_of(amended[0][2]) if amended else None
+        return [Amended(amended)] if amended else []
 
     def add_evidence(self, master: str, cause: Why, now: float) -> list[Amended]:
         """Process network evidence about a previous master's host; ``cause`` is one of ``NETWORK_CAUSES``."""
@@ -134,13 +116,23 @@ class Takeovers:
             explains = previous.kind == Why.MASTER_TIMED_OUT or cause is Why.DAEMON_DOWN
             if explains and NETWORK_CAUSES.index(cause) > NETWORK_CAUSES.index(cause_of(previous).kind):
                 takeover.reason = _with_cause(previous, Reason(cause))
-                amended.append(Amended(instance, previous, takeover.reason))
-        return amended
+                amended.append((instance, previous, takeover.reason))
+        return [Amended(amended)] if amended else []
 
-    def exit_reason_of(self, peer_address: str) -> Reason | None:
-        """Return why a peer's daemon exited, if its last hello reported that."""
-        last = self._last_hellos.get(peer_address)
-        return _sanitised(last.hello.ending) if last is not None and last.hello.ending is not None else None
+    def explain(self, event: Event, routers: Mapping[str, Router], now: float) -> Iterator[Event | Amended]:
+        """Yield the messages for an event of the engine: the event with its cause, and the takeovers that it explains."""
+        match event:
+            case InstanceChanged(name=name, state="MASTER", reason=reason):
+                yield replace(event, reason=self.begin(name, routers[name].instance.virtual_router_id, reason, now))
+            case HostProbed(address=address, replies=replies):
+                yield from self.add_evidence(address, Why.HOST_UP if replies else Why.HOST_DOWN, now)
+            case PeerChanged(address=address, reason=Reason(kind=kind)) if kind in _BY_ICMP:
+                yield from self.add_evidence(address, _BY_ICMP[kind], now)
+                yield event
+            case PeerChanged(address=address, heard=heard) if hello := self._peers[address].hello:
+                yield replace(event, reason=self._last_cause if heard else hello.ending and _sanitised(hello.ending))
+            case _:
+                yield event
 
 
 def master_of(reason: Reason) -> str:
@@ -160,14 +152,14 @@ def _silence_s(reason: Reason) -> float:
     return float(str(reason.values[1]).removesuffix(" s")) if reason.kind == Why.MASTER_TIMED_OUT else 0.0
 
 
-def _reported_cause(received: _Hello, takeover: _Unexplained) -> Reason | None:
+def _reported_cause(hello: Hello, received_at: float, takeover: _Unexplained) -> Reason | None:
     """Return the step-down reason that a peer reports for this instance. Events after the takeover are ignored."""
-    for departure in received.hello.departures:
-        if takeover.router_id in departure.routers and received.at - departure.ago_s <= takeover.at + LATE_S:
+    for departure in hello.departures:
+        if takeover.router_id in departure.routers and received_at - departure.ago_s <= takeover.at + LATE_S:
             return _sanitised(departure.why)
     # An exiting daemon sends priority 0 immediately, so its exit explains a step-down at that time, but not a timeout.
-    is_near = takeover.reason.kind == Why.MASTER_STEPPED_DOWN and abs(received.at - takeover.at) <= LOST_S
-    return _sanitised(received.hello.ending) if is_near and received.hello.ending is not None else None
+    is_near = takeover.reason.kind == Why.MASTER_STEPPED_DOWN and abs(received_at - takeover.at) <= LOST_S
+    return _sanitised(hello.ending) if is_near and hello.ending is not None else None
 
 
 def _with_cause(reason: Reason, cause: Reason) -> Reason:

@@ -155,7 +155,7 @@ def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
         name, why = f"director {peer.address}", peer.why or peer.reason
         yield Condition.of(Level.WARNING, Kind.BACKUP_UNREACHABLE, name, why, since_at=peer.since_at)
     for node in balancer.directors[1:]:  # the first is this node
-        if node.services != balancer.directors[0].services:
+        if balancer.directors[0].services not in ("", node.services):  # empty until the balancer has started
             yield Condition.of(Level.WARNING, Kind.DIRECTORS_DIFFER, f"director {node.name}", ask=command)
 
 

@@ -31,8 +31,9 @@ def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str) -> VrrpSnaps
         ),
         sessions=tuple(_session(machine, offset) for machine in engine.sessions.machines.values()),
         missing_peers=tuple(
-            MissingPeerSnapshot(address=address, reason=str(peer.reason), why=peer.reason, since_at=peer.since + offset)
-            for address, peer in engine.peers.missing.items()
+            MissingPeerSnapshot(address=address, reason=str(peer.error), why=peer.error, since_at=peer.since + offset)
+            for address, peer in engine.context.peers.rows.items()
+            if peer.down and peer.error
         ),
         refused_bfd={str(reason): count for reason, count in engine.sessions.refused.items()},
         unknown_adverts=dict(engine.receiver.unknown),

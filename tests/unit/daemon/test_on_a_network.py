@@ -92,3 +92,42 @@ def test_peers_compare_their_services(tmp_path: Path) -> None:
             own, other = first.wait_for(lambda snapshot: snapshot.balancer.directors[1]).balancer.directors
     assert [(director.name, director.address) for director in (own, other)] == [("lb1", ""), ("lb2", "10.4.0.2")]
     assert (own.services != other.services, abs(other.heard_at - time.time()) < 30) == (True, True)
+
+
+@pytest.mark.slow
+def test_peer_reports_a_node_whose_balancer_hangs_as_down(tmp_path: Path) -> None:
+    for number in (1, 2):
+        shell(f"ip addr add 10.4.0.{number}/24 dev eth0")
+    with (
+        RunningDaemon(tmp_path / "1", "global_defs {\ndirectors 10.4.0.1 10.4.0.2\n}") as first,
+        RunningDaemon(tmp_path / "2", "global_defs {\ndirectors 10.4.0.2 10.4.0.1\n}" + service(8002, FIRST, check="")) as second,
+    ):
+        first.wait_for(lambda snapshot: snapshot.balancer.directors[1] and not snapshot.balancer.silent_directors)
+        (balancer,) = (worker for worker in second.wait_for(servers).workers if worker.role == "balancer")
+        os.kill(balancer.pid, signal.SIGSTOP)
+        try:
+            first.wait_for(lambda snapshot: snapshot.balancer.silent_directors)
+        finally:
+            os.kill(balancer.pid, signal.SIGCONT)
+        first.wait_for(lambda snapshot: not snapshot.balancer.silent_directors)
+
+
+def test_reloads_that_add_or_remove_directors_end_in_the_state_of_a_fresh_start(tmp_path: Path) -> None:
+    def state(daemon: RunningDaemon) -> tuple[object, ...]:
+        snapshot = daemon.wait_for(lambda snapshot: all(worker.answered for worker in snapshot.workers))
+        balancer, has_port = snapshot.balancer, ":2291 " in Path("/proc/thread-self/net/udp").read_text()  # 8849
+        digests = [(node.services, node.table) for node in balancer.directors]
+        return [worker.role for worker in snapshot.workers], balancer.plane, balancer.plane_reason, digests, has_port
+
+    shell("ip addr add 10.4.0.1/24 dev eth0")
+    plain, directors = FILE % "", "global_defs {\ndirectors 10.4.0.1 10.4.0.2\n}\n"
+    fresh = {}
+    for text in (plain, directors):
+        with RunningDaemon(tmp_path / str(len(fresh)), text) as daemon:
+            fresh[text] = state(daemon)
+    assert [(roles, has_port) for roles, *_, has_port in fresh.values()] == [(["director"], False), (["director"], True)]
+    with RunningDaemon(tmp_path / "reloaded", directors + service(8001, FIRST, check="")) as daemon:
+        daemon.wait_for(servers)
+        for text in (directors, plain, directors):
+            daemon.reload(text)
+            until(lambda text=text: state(daemon) == fresh[text], "the state is that of a fresh start")

@@ -3,6 +3,9 @@
 import pytest
 
 from relevo.model.reason import Reason, Why, text_reason
+from relevo.node.vrrp.effects import PeerChanged
+from relevo.node.vrrp.inputs import HelloReceived
+from relevo.node.vrrp.peer_table import PeerTable
 from relevo.observe.failover_cause import Takeovers, cause_of
 from relevo.wire.hello import Hello, StepDownReport
 
@@ -16,16 +19,29 @@ def hello(why=None, ago_s=0.0, *, routers=(VRID,), started_at=1.0, **fields):
     return Hello("lb1", started_at, 1, departures=(StepDownReport(bytes(routers), why, ago_s),) if why else (), **fields)
 
 
+class Observer:
+    """A peer table and the takeovers that read it."""
+
+    def __init__(self):
+        self.table = PeerTable()
+        self.takeovers = Takeovers(self.table)
+
+    def receive(self, address, message, now):
+        amended = self.takeovers.receive(address, message, now)
+        self.table.receive(HelloReceived(address, message), now)
+        return [takeover for each in amended for takeover in each.takeovers]
+
+
 def cause(reason, before=(), after=(), director=MASTER):
     """Return the kind of the cause after the given timed hellos."""
-    takeovers = Takeovers()
+    node = Observer()
     for at, message in before:
-        takeovers.receive(director, message, at)
-    reason = takeovers.begin("VI_1", VRID, reason, NOW)
+        node.receive(director, message, at)
+    reason = node.takeovers.begin("VI_1", VRID, reason, NOW)
     for at, message in after:
-        for amended in takeovers.receive(director, message, at):
-            assert amended.previous == reason
-            reason = amended.reason
+        for _, previous, amended in node.receive(director, message, at):
+            assert previous == reason
+            reason = amended
     return cause_of(reason).kind
 
 
@@ -67,12 +83,12 @@ def test_hello_from_other_address_applies_only_if_sender_was_master():
 
 
 def test_network_evidence_applies_only_if_recent_and_more_specific():
-    takeovers = Takeovers()
+    takeovers = Observer().takeovers
     takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
     takeovers.begin("VI_2", VRID + 1, STEPPED_DOWN, NOW)
 
     def amended_by(master, kind, at):
-        return [amended.instance for amended in takeovers.add_evidence(master, kind, at)]
+        return [name for amended in takeovers.add_evidence(master, kind, at) for name, *_ in amended.takeovers]
 
     assert amended_by("192.0.2.9", Why.HOST_UP, 101) == []
     assert amended_by(MASTER, Why.HOST_UP, 101) == ["VI_1"]
@@ -82,6 +98,20 @@ def test_network_evidence_applies_only_if_recent_and_more_specific():
 
 
 def test_reason_from_peer_is_escaped():
-    takeovers = Takeovers()
-    takeovers.receive(MASTER, hello(Reason("a\nb", (text_reason("c\nSubject: \x1b"),))), 99.5)
-    assert str(takeovers.begin("VI_1", VRID, STEPPED_DOWN, NOW)).isprintable()
+    node = Observer()
+    node.receive(MASTER, hello(Reason("a\nb", (text_reason("c\nSubject: \x1b"),))), 99.5)
+    assert str(node.takeovers.begin("VI_1", VRID, STEPPED_DOWN, NOW)).isprintable()
+
+
+def test_peer_events_carry_the_reason_from_its_last_hello():
+    node = Observer()
+
+    def reason(*, heard):
+        (change,) = node.takeovers.explain(PeerChanged(MASTER, "lb1", heard), {}, NOW)
+        return change.reason
+
+    node.receive(MASTER, hello(ending=STOPPED), 90.0)
+    assert reason(heard=False) == STOPPED
+    node.takeovers.begin("VI_1", VRID, TIMED_OUT, NOW)
+    node.receive(MASTER, hello(DIED, 1e4, started_at=2.0), 160.0)
+    assert reason(heard=True) == DIED

@@ -41,3 +41,17 @@ def test_oversized_reasons_are_dropped_oldest_first() -> None:
     departures = tuple(StepDownReport(bytes([number]), text_reason("x" * 500), 1.0) for number in (1, 2, 3, 4))
     sent = encode(Hello("lb1", 1.0, 1, departures=departures, ending=text_reason("stopped")), b"", "a", "b")
     assert decode(sent, b"", "a", "b") == Hello("lb1", 1.0, 1, departures=departures[:2], ending=text_reason("stopped"))
+
+
+def test_messages_are_signed():
+    hello = Hello("d1", 1.5, 2, "a", "b", 30, tuple(f"2001:db8:ffff:ffff:ffff:ffff:ffff:{n:x}/128" for n in range(16)), 7)
+    key = b"a key that nobody knows"
+    endpoints = "10.0.0.1", "10.0.0.2"
+    sent = encode(hello, key, *endpoints)
+    assert decode(sent, key, *endpoints) == hello
+    assert len(sent) < MAX_HELLO
+    assert decode(sent, b"another one", *endpoints) == decode(encode(hello, b"", *endpoints), key, *endpoints) == "another key"
+    assert decode(sent, key, "10.0.0.3", "10.0.0.2") == "another key", "the signature covers the sender's address"
+    for garbage in (encode(hello, b"", *endpoints)[32:-1], b"\xc1", b"\x91" * 1300):
+        assert decode(bytes(32) + garbage, b"", *endpoints) == "not readable"
+    assert decode(bytes(5000), b"", *endpoints) == "too long"

@@ -58,7 +58,7 @@ ROLES: Final = {
 ENTRY: Final = ComponentSpec(
     "balancer",
     lazy_factory("relevo.daemon.balancer.component:BalancerComponent"),
-    needed=lambda configuration, _: bool(configuration.virtual_servers or configuration.directors.addresses),
+    needed=lambda configuration, _: bool(configuration.virtual_servers),
     roles=tuple(dict.fromkeys(ROLES.values())),
     always=True,
 )

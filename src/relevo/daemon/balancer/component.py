@@ -43,12 +43,11 @@ from relevo.model.access_lists import Access, AccessPart
 from relevo.model.checks import PingCheck
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.balancer.flood_protection import ShieldChanged
-from relevo.node.balancer.hello_exchange import HelloTaken, NodeHealth, StepDownReasons
-from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, PeerDigests, RestoredState, UseConfiguration, UseOverrides
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
+from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
 from relevo.observe.event_history import EventKind
 from relevo.observe.snapshot import BalancerSnapshot
@@ -101,7 +100,6 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
         self._had_worker = False  # whether a worker has supplied the next two attributes
         self._results: dict[CheckKey, Result] = {}
         self._with_quorum: set[str] = set()
-        self._step_down = StepDownReasons()
 
         # Withdrawal of BGP routes.
         self._withdrawn = False
@@ -121,7 +119,6 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
             observed=self.daemon.find(TrackersComponent).observed(),
             overrides=self.overrides.active,
             withdrawn=self._withdrawn,
-            step_down=self._step_down,
             removed=None if self._first else frozenset(self._removed),
             restored=RestoredState(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
         )
@@ -189,10 +186,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                 self.send(event)
             case InstanceChanged():
                 self.send(MasterInstances(frozenset(self.daemon.find(VrrpComponent).masters)))
-            case Observation(kind=TrackerKind.FILE) | NodeHealth():
-                self.send(event)
-            case StepDownReasons():
-                self._step_down = event
+            case Observation(kind=TrackerKind.FILE) | PeerDigests():
                 self.send(event)
             case ProcessStarted(name="proxy"):
                 self.send(ipc_messages.PlaneRestarted())
@@ -216,10 +210,6 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
                     self._results.pop(key, None)
             case QuorumChanged():
                 self._record_quorum(message)
-            case HelloTaken():
-                self.daemon.find(VrrpComponent).receive_hello(message)
-            case PeerChanged():
-                self.daemon.broadcast(self.daemon.find(VrrpComponent).failover_reasons.annotate_peer_change(message))
             case Drained():
                 self._drained.set()
             case Synced(synced=synced):

@@ -17,13 +17,21 @@ from relevo.model import Configuration, ServerOverride, ServiceKey
 from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
 from relevo.model.service_table import SyncState
+from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.effects import ServerFound, ServiceFound
 from relevo.node.balancer.flood_protection import ShieldChanged
-from relevo.node.balancer.hello_exchange import HelloTaken, NodeHealth, StepDownReasons
-from relevo.node.balancer.inputs import DrainRoutes, Input, MasterInstances, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.inputs import (
+    DrainRoutes,
+    Input,
+    MasterInstances,
+    PeerDigests,
+    RestoredState,
+    UseConfiguration,
+    UseOverrides,
+)
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
-from relevo.node.vrrp.effects import LocalAddresses, PeerChanged
+from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation, PlaneReady, Synced
 from relevo.observe.snapshot import BalancerSnapshot
 
@@ -44,8 +52,6 @@ class Start(msgspec.Struct, frozen=True):
     overrides: tuple[ServerOverride, ...] = ()
     withdrawn: bool = False
     removed: frozenset[ServiceKey] | None = None
-    step_down: StepDownReasons = StepDownReasons()
-    """Needed in the very first hello, because the new master may be waiting for it."""
     restored: RestoredState | None = None
 
     def inputs(self) -> Iterator[Input]:
@@ -53,7 +59,6 @@ class Start(msgspec.Struct, frozen=True):
         yield MasterInstances(self.masters)
         yield from self.observed
         yield UseOverrides(self.overrides)
-        yield self.step_down
         if self.restored is not None:
             yield self.restored
         if self.local is not None:
@@ -124,8 +129,7 @@ FromWorker = (
     | PlaneReady
     | RouteChanged
     | ShieldChanged
-    | PeerChanged
-    | HelloTaken
+    | ServiceStatus
     | Drained
     | Synced
     | ShutdownNotice
@@ -197,7 +201,6 @@ ToWorker = (
     | Stop
     | LocalAddresses
     | MasterInstances
-    | NodeHealth
-    | StepDownReasons
+    | PeerDigests
     | PlaneRestarted
 )

@@ -40,7 +40,7 @@ async def read_candidate(
         return LoadResult(diagnostics=loaded.diagnostics, error=str(error))
     rejection = _restart_required(current, configuration)
     # Connections live in the current data plane. A file that stops the balancer needs none, whichever `auto` would choose.
-    if chosen != plane and current.virtual_servers and (configuration.virtual_servers or configuration.directors.addresses):
+    if chosen != plane and current.virtual_servers and configuration.virtual_servers:
         rejection = f"the data plane cannot change from {plane} to {chosen} while running; restart instead"
     return msgspec.structs.replace(loaded, configuration=configuration, error=rejection)
 

@@ -1,4 +1,4 @@
-"""The VRRP process (role name "director"): VRRP, BFD, and the VIPs of this node."""
+"""The VRRP process (role name "director"): VRRP, BFD, the VIPs of this node, and the messages between directors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROLE: Final = Role(
     name="director",
     user="relevo-vrrp",
     fallback_uid=64841,
-    purpose="sends and receives adverts and gratuitous ARP on raw sockets, and configures addresses",
+    purpose="exchanges adverts and ARP on raw sockets, exchanges hellos and heartbeats, and configures addresses",
     capabilities=frozenset((privileges.CAP_NET_ADMIN, privileges.CAP_NET_RAW)),
     calls=BASE_CALLS | IO_CALLS | CONNECT_CALLS,
     families=(*INET, socket.AF_PACKET, socket.AF_NETLINK),
@@ -22,7 +22,7 @@ ROLE: Final = Role(
 ENTRY: Final = ComponentSpec(
     "director",
     lazy_factory("relevo.daemon.vrrp.component:VrrpComponent"),
-    needed=lambda configuration, _: bool(configuration.vrrp_instances or configuration.static or configuration.bfd_sessions),
+    needed=lambda file, _: bool(file.vrrp_instances or file.static or file.bfd_sessions or file.directors.addresses),
     roles=(ROLE,),
     always=True,
 )

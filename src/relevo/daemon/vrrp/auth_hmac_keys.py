@@ -17,7 +17,7 @@ from relevo.model.problem_kinds import Kind
 
 
 def key_files(configuration: Configuration) -> tuple[str, ...]:
-    """Return all key files that the VRRP process needs, for adverts and for heartbeats."""
+    """Return all key files that the VRRP process needs, for adverts, hellos and heartbeats."""
     return (*configuration.advert_key_files(), *filter(None, (configuration.directors.key_file,)))
 
 

@@ -11,7 +11,7 @@ import contextlib
 import socket
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from mmap import mmap
 from pathlib import Path
 from typing import Any, Final
@@ -23,7 +23,7 @@ from relevo.daemon.trackers.component import TrackersComponent
 from relevo.daemon.vrrp import ENTRY, worker
 from relevo.daemon.vrrp.auth_hmac_keys import key_files
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
-from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, PeerHelloReceived, ToWorker
+from relevo.daemon.vrrp.ipc_messages import FromWorker, LinkCreated, SnapshotResponse, ToWorker
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import ControlError, HostError
 from relevo.fsm.reporting import ProblemLog
@@ -33,15 +33,18 @@ from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import systemd
 from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_command
+from relevo.host.sockets.hello_socket import PortKeeper
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
-from relevo.node.balancer.hello_exchange import HelloTaken
+from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.recorder.ring_buffer import SIZE
-from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, PeerChanged, SessionChanged
+from relevo.node.vrrp.effects import Fence, InstanceChanged, LocalAddresses, SessionChanged
 from relevo.node.vrrp.engine import startup_hold_s
+from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
 from relevo.node.vrrp.resume_state import ResumeState
 from relevo.observe.event_history import EventKind
+from relevo.observe.failover_cause import Amended
 from relevo.severity import Severity
 
 FAILOVER_TIMEOUT_S: Final = 3.0
@@ -69,6 +72,11 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker last reported as set
         self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
         self._synced = False
+        self._node_status: dict[type, NodeStatus] = {}  # the last of each type, which the very first hello must contain
+
+    @cached_property
+    def _port_keeper(self) -> PortKeeper:
+        return PortKeeper()
 
     def process_name(self) -> str:
         return self.daemon.configuration.global_defs.processes.director.name or super().process_name()
@@ -84,7 +92,10 @@ class VrrpComponent(WorkerComponent[ToWorker]):
             hold_s=startup_hold_s(configuration, time.monotonic()) if self.daemon.starting else 0.0,
             handed_over=frozenset(self.handed_over),
         )
-        return partial(worker.serve, configuration, state, self.recording)
+        return partial(worker.serve, configuration, state, tuple(self._node_status.values()), self._port_keeper, self.recording)
+
+    def inherited_fds(self) -> list[int]:
+        return [sock.fileno() for sock in self._port_keeper.pair]
 
     def configure(self, configuration: Configuration) -> StepsFuture:
         """Send a configuration to the worker, with the keys that it references."""
@@ -101,6 +112,9 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         match event:
             case Observation():
                 self.send(event)
+            case ServiceStatus() | HealthSummary() | StepDownReasons():
+                self._node_status[type(event)] = event
+                self.send(event)
             case PlaneReady():
                 self._plane_ready = True  # the data plane forwards packets from now on, even if the balancer dies
                 self.send(event)
@@ -109,14 +123,6 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.send(event)
             case Recovered(transitions=transitions, crash_reason=crash_reason):
                 self.failover_reasons.recover(transitions, crash_reason)
-
-    def receive_hello(self, accepted: HelloTaken) -> None:
-        """Process a peer's hello. Only hellos let the worker distinguish a dead peer from one whose heartbeats are blocked."""
-        self.failover_reasons.receive(accepted)
-        if (
-            accepted.hello.heartbeats and accepted.hello.ending is None
-        ):  # a stopping peer sends no heartbeats, so they are not blocked
-            self.send(PeerHelloReceived(accepted.address))
 
     def handle_message(self, message: Any) -> None:
         """Record the state that a replacement worker needs, and broadcast the message."""
@@ -130,8 +136,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self._state_changed.set()
                 self._notify_systemd()
                 message = self.failover_reasons.annotate_transition(message)
-            case PeerChanged():
-                message = self.failover_reasons.annotate_peer_change(message)
+            case Amended():
+                self.failover_reasons.amend(message)
             case LocalAddresses(placed=placed):
                 self._placed = placed
             case Fence(address=address):
@@ -142,11 +148,12 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.daemon.history_store.add(EventKind.BFD, name, "UP" if up else "DOWN")
         self.daemon.broadcast(message)
 
-    async def snapshot(self) -> Mapping[str, Any]:
-        fields = await super().snapshot()
-        if "director" not in fields:
-            return fields
-        return {**fields, "director": self.failover_reasons.annotate_snapshot(fields["director"])}
+    def snapshot_fields(self, response: SnapshotResponse) -> Mapping[str, Any]:
+        return {
+            "director": self.failover_reasons.annotate_snapshot(response.snapshot),
+            "balancer.directors": response.directors,
+            "balancer.silent_directors": response.silent_directors,
+        }
 
     async def _fence(self, address: str) -> None:
         self.daemon.log(f"lost contact with peer {address}: running fence_script", Severity.NOTICE)
@@ -171,6 +178,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         """Remove the VIPs of a dead VRRP process: a peer takes over, and two nodes must not hold them."""
         super().on_give_up()
         self.masters.clear()
+        self._port_keeper.release()
         try:
             with contextlib.closing(AddressTable()) as table:
                 table.remove_all(self._placed)
@@ -186,6 +194,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         finally:
             if self._placed:  # it was killed
                 self.on_give_up()
+            self._port_keeper.close()
 
     # -- planned failover --------------------------------------------------------------------------------------
 

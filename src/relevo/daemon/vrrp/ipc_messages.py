@@ -6,6 +6,7 @@ import msgspec
 
 from relevo.daemon.ipc_messages import DryRun, Ready, Reload, ReloadSteps, Response, Stop, TakeSnapshot
 from relevo.fsm.reporting import Reportable
+from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.effects import (
     Fence,
     GroupChanged,
@@ -18,24 +19,22 @@ from relevo.node.vrrp.effects import (
     PeerChanged,
     SessionChanged,
 )
+from relevo.node.vrrp.hello_exchange import NodeStatus
 from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
-from relevo.observe.snapshot import VrrpSnapshot
+from relevo.observe.failover_cause import Amended
+from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot, VrrpSnapshot
 
 
 class SnapshotResponse(Response, frozen=True, tag=True):
     snapshot: VrrpSnapshot
+    directors: tuple[DirectorPeerSnapshot, ...] = ()
+    silent_directors: tuple[SilentDirectorSnapshot, ...] = ()
 
 
 class LinkCreated(msgspec.Struct, frozen=True, tag=True):
     """The worker has created a virtual link, and cannot write that link's settings under /proc/sys."""
 
     name: str
-
-
-class PeerHelloReceived(msgspec.Struct, frozen=True, tag=True):
-    """The balancer has received a hello from the peer at ``address``, which states that the peer sends heartbeats."""
-
-    address: str
 
 
 FromWorker = (
@@ -48,6 +47,8 @@ FromWorker = (
     | InstanceNoticed
     | InstanceContested
     | PeerChanged
+    | PeerDigests
+    | Amended
     | SessionChanged
     | GroupChanged
     | GroupHandover
@@ -55,6 +56,4 @@ FromWorker = (
     | SnapshotResponse
     | ReloadSteps
 )
-ToWorker = (
-    FailoverRequested | PeerHelloReceived | Fenced | Synced | PlaneReady | Observation | TakeSnapshot | Reload | DryRun | Stop
-)
+ToWorker = FailoverRequested | NodeStatus | Fenced | Synced | PlaneReady | Observation | TakeSnapshot | Reload | DryRun | Stop

@@ -16,7 +16,7 @@ import random
 import select
 import socket
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from relevo.daemon import sandbox
@@ -27,9 +27,9 @@ from relevo.daemon.vrrp import ROLE
 from relevo.daemon.vrrp.advert_sockets import AdvertSockets
 from relevo.daemon.vrrp.arp_and_icmp_listeners import Listeners
 from relevo.daemon.vrrp.auth_hmac_keys import advert_keys, key_files
-from relevo.daemon.vrrp.heartbeat_io import HeartbeatIo
-from relevo.daemon.vrrp.ipc_messages import PeerHelloReceived, SnapshotResponse, ToWorker
+from relevo.daemon.vrrp.ipc_messages import SnapshotResponse, ToWorker
 from relevo.daemon.vrrp.netlink_io import NetlinkIo
+from relevo.daemon.vrrp.peer_io import PeerIo
 from relevo.errors import HostError
 from relevo.fsm.base import earliest
 from relevo.fsm.reporting import RaiseProblem, Reportable, process_limits_report
@@ -41,18 +41,23 @@ from relevo.host.network.neighbour_table import NeighbourTable
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_socket import BfdSockets
 from relevo.host.sockets.garp_sender import GarpSender
+from relevo.host.sockets.hello_socket import PortKeeper
 from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY
+from relevo.model.reason import Reason, Why
+from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.plan.vrrp import EngineBefore, dry_run_vrrp, vrrp_steps
 from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.ring_buffer import Memory
 from relevo.node.vrrp import effects as do
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.hello_exchange import HealthSummary, NodeStatus, StepDownReasons
 from relevo.node.vrrp.inputs import InterfaceAddress, NetworkState
 from relevo.node.vrrp.resume_state import ResumeState
+from relevo.observe.cluster_snapshot import members, unreachable_peers
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
 
 STALL_S: Final = 0.1
@@ -60,8 +65,15 @@ STALL_S: Final = 0.1
 _RANDOM: Final = random.SystemRandom()
 
 
-def serve(configuration: Configuration, state: ResumeState, recording: Memory, sock: socket.socket) -> None:
-    """Run the VRRP process. The supervisor reads its ``recording``."""
+def serve(
+    configuration: Configuration,
+    state: ResumeState,
+    statuses: Iterable[NodeStatus],
+    keeper: PortKeeper,
+    recording: Memory,
+    sock: socket.socket,
+) -> None:
+    """Run the VRRP process. ``statuses`` are the contents of its first hello. The supervisor reads its ``recording``."""
     channel: VrrpChannel[ToWorker] = VrrpChannel(sock, ToWorker)
     settings = configuration.global_defs.processes.director
     priority = settings.realtime_priority
@@ -69,7 +81,9 @@ def serve(configuration: Configuration, state: ResumeState, recording: Memory, s
     keys = read_keys(key_files(configuration))
     refused = privileges.enable_realtime(DEFAULT_REALTIME_PRIORITY if priority is None else priority)
     limitations += sandbox.confine(ROLE)
-    worker = VrrpWorker(configuration, state, channel, keys, recording)
+    worker = VrrpWorker(configuration, state, channel, keys, keeper, recording)
+    for status in statuses:
+        worker.peers.sender.receive(status)
     worker.scheduling = refused or "real-time scheduling"
     libc.freeze_and_trim_memory()
     channel.send(process_limits_report("director", limitations))
@@ -98,6 +112,7 @@ class VrrpWorker:
         state: ResumeState,
         channel: VrrpChannel[ToWorker],
         keys: Mapping[str, Key],
+        keeper: PortKeeper,
         recording: Memory,
     ) -> None:
         self.channel = channel
@@ -117,8 +132,6 @@ class VrrpWorker:
         self._advert_sockets = AdvertSockets(self._epoll, channel.send)
         self._listeners = Listeners(self._epoll, self._feed, self._feed_owner_advert, channel.send)
         self._bfd: BfdSockets | None = None  # opened by the first BFD effect
-        self._heartbeat_io = HeartbeatIo(self._epoll, self._feed, channel.send)
-        self._heartbeat_io.configure(configuration, keys, time.monotonic())
 
         self._executor_of = self._executors()
         self._effects_of_reload: list[do.Effect] | None = None  # collected during a reload, for its report
@@ -129,6 +142,8 @@ class VrrpWorker:
         network = self._network.observe(configuration, NetworkState())
         self._recorder = VrrpRecorder(configuration, network, recording, state, draw=_random, utc=time.time)
         self.engine = self._recorder.engine  # read-only: all changes go through the recorder
+        self.peers = PeerIo(self.engine, self._epoll, keeper, self._feed, channel.send)
+        self.peers.configure(configuration, keys, time.monotonic())
 
     # -- life cycle --------------------------------------------------------------------------------------------
 
@@ -139,14 +154,12 @@ class VrrpWorker:
         now = time.monotonic()
         while not self.engine.finished:
             due = self._due()
-            wake_at = earliest(
-                (None if due is None else wake_time(now, due), self._heartbeat_io.deadline(), self._lifetimes.deadline)
-            )
+            wake_at = earliest((None if due is None else wake_time(now, due), self.peers.deadline(), self._lifetimes.deadline))
             self._wait(wake_at)
             before, now = now, time.monotonic()
             if wake_at is not None and now - max(before, wake_at) > STALL_S:
                 self._execute(self._recorder.receive(inputs.Stalled(now - before), now))
-            self._heartbeat_io.expire(now)
+            self.peers.expire(now)
             if (due := self._due()) is not None and due <= now:
                 self._execute(self._recorder.expire(now))
             if self._lifetimes.deadline is not None and self._lifetimes.deadline <= now:
@@ -174,14 +187,13 @@ class VrrpWorker:
         if not readable:
             return
         ready = [descriptor for descriptor, _ in self._epoll.poll(0)]
+        self.peers.read(ready, time.monotonic())  # before the adverts: a hello may have the reason for a priority 0
         for descriptor in ready:
             if descriptor == self.channel.socket.fileno():
                 self._read_supervisor()
             elif descriptor == self._network.monitor.fileno():
                 drain(self._network.monitor)
                 self._observe()
-            elif descriptor == self._heartbeat_io.descriptor:
-                self._heartbeat_io.read(time.monotonic())
             elif self._bfd is not None and descriptor == self._bfd.fileno():
                 self._execute(self._recorder.receive_all([*self._bfd.receive()], time.monotonic()))
             elif packets := self._advert_sockets.read(descriptor):
@@ -214,6 +226,8 @@ class VrrpWorker:
         messages = self.channel.receive()
         if messages is None:  # the supervisor died and cannot restart this worker, so a peer must take over
             self._epoll.unregister(self.channel.socket.fileno())
+            step_down = self.peers.sender.step_down
+            self.peers.update(StepDownReasons(step_down.left, step_down.ending or Reason(Why.DAEMON_DIED)), time.monotonic())
             self._feed(inputs.StopRequested())
             return
         for message in messages:
@@ -222,11 +236,11 @@ class VrrpWorker:
     def _handle_message(self, message: ToWorker) -> None:
         match message:
             case TakeSnapshot(number=number):
-                self.channel.send(SnapshotResponse(number, vrrp_snapshot(self.engine, self._clock.offset, self.scheduling)))
+                self.channel.send(self._snapshot(number))
             case Reload():
                 self._reload(message)
-            case PeerHelloReceived(address=address):
-                self._heartbeat_io.receive_hello(address, time.monotonic())
+            case ServiceStatus() | HealthSummary() | StepDownReasons():
+                self.peers.update(message, time.monotonic())
             case DryRun():
                 self.channel.send(self._dry_run(message))
             case Stop():
@@ -234,9 +248,17 @@ class VrrpWorker:
             case _:
                 self._feed(message)
 
+    def _snapshot(self, number: int) -> SnapshotResponse:
+        now, offset, table = time.monotonic(), self._clock.offset, self.engine.context.peers
+        snapshot = vrrp_snapshot(self.engine, offset, self.scheduling)
+        if not self.engine.configuration.directors.addresses:
+            return SnapshotResponse(number, snapshot)
+        nodes = members(self.peers.sender, table, now, offset)
+        return SnapshotResponse(number, snapshot, nodes, unreachable_peers(table, offset))
+
     def _reload(self, request: Reload) -> None:
         self._keys = advert_keys(request.configuration, request.keys, previous=self._keys, report=self.channel.send)
-        self._heartbeat_io.configure(request.configuration, request.keys, time.monotonic())
+        self.peers.configure(request.configuration, request.keys, time.monotonic())
         before = EngineBefore(self.engine)
         self._effects_of_reload = []
         self._feed(self._as_input(request.configuration, self._keys))
@@ -271,8 +293,8 @@ class VrrpWorker:
             do.SendGarp: self._announce,
             do.ProbeAddress: lambda effect: self._announcer.probe(effect.link, effect.address, effect.source),
             do.ListNeighbours: self._list_neighbours,
-            do.PublishInstanceStatus: lambda effect: self._heartbeat_io.set_statuses(effect, time.monotonic()),
-            do.ProbePeer: lambda effect: self._neighbours.probe(effect.link, effect.address),
+            do.PublishInstanceStatus: lambda effect: self.peers.set_statuses(effect, time.monotonic()),
+            **dict.fromkeys((do.InstanceChanged, do.PeerChanged, do.HostProbed), self._explain),
             **dict.fromkeys((do.SendBfd, do.ConfigureBfd), self._execute_bfd),
             **dict.fromkeys((do.AddLink, do.SetLinkUp, do.SetLinkDown, do.RemoveLink), self._network.change_link),
             **dict.fromkeys((do.AddAddress, do.TryAddress, do.RemoveAddress), self._network.change_address),
@@ -291,6 +313,13 @@ class VrrpWorker:
                 results.append(result)
         if results:
             self._execute(self._recorder.receive_all(results, time.monotonic()))
+
+    def _explain(self, effect: do.InstanceChanged | do.PeerChanged | do.HostProbed) -> inputs.Input | None:
+        for message in self.peers.takeovers.explain(effect, self.engine.routers, time.monotonic()):
+            self.channel.send(message)
+        if isinstance(effect, do.HostProbed) and not effect.replies and effect.address in self.engine.context.peers.advertised_to:
+            return inputs.PeersUnreachable({effect.address: Reason(Why.HOST_UNREACHABLE)})
+        return None
 
     def _open_socket(self, effect: do.OpenSocket) -> inputs.Input:
         spec = effect.spec

@@ -1,55 +1,82 @@
-"""The UDP socket for hello messages, with which active-active nodes compare their virtual servers."""
+"""The UDP socket for the hellos between nodes."""
 
 from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Sequence
+import struct
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from relevo.errors import HostError
-from relevo.host.files.key_files import get_key
+from relevo.host.sockets.socket_filter import limit_senders
+from relevo.host.sockets.socket_setup import opening_udp
+from relevo.node.vrrp.inputs import HelloReceived
 from relevo.wire.hello import MAX_HELLO, PORT, Hello
 from relevo.wire.signed_hello import decode, encode
 
 MAX_BATCH: Final = 64
 """Maximum messages per read; each peer sends one per second."""
+_NO_SAMPLE: Final = 1 << 32
+
+
+class PortKeeper:
+    """Keeps the hello port open while the VRRP process restarts, because peers take a closed port for a dead daemon.
+
+    The supervisor creates this socket pair and never reads it. A socket that is queued in it (SCM_RIGHTS, unix(7)) stays open
+    until it is released, or until both the supervisor and the VRRP process have exited.
+    """
+
+    def __init__(self) -> None:
+        self.pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+
+    def keep(self, sock: socket.socket) -> None:
+        self.pair[0].sendmsg([b"\0"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", sock.fileno()))])
+
+    def release(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            self.pair[1].recv(1)  # without a buffer for the descriptor, the kernel closes it
+
+    def close(self) -> None:
+        for sock in self.pair:
+            sock.close()
 
 
 class HelloSocket:
-    """Bound to this node's address among ``directors`` (else ``HostError``). Signs messages if ``key_file`` is set."""
+    """Exchanges hellos between the address ``own`` and ``peers``, signed with ``key``. Raises ``HostError`` if binding fails."""
 
-    def __init__(self, directors: Sequence[str], key_file: str) -> None:
-        self._key = get_key(key_file) if key_file else b""
-        self._address, self.peers = local_address_and_peers(directors)
-        self._socket = socket.socket(_family(self._address), socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+    def __init__(self, own: str, peers: Sequence[str], key: bytes, keeper: PortKeeper) -> None:
+        self._own, self._peers, self._key = own, peers, key
         try:
-            self._socket.bind((self._address, PORT))
+            with opening_udp(own) as self._socket:
+                limit_senders(self._socket, peers, _NO_SAMPLE)  # a flood from other hosts stays in the kernel
+                keeper.release()
+                self._socket.bind((own, PORT))
+                keeper.keep(self._socket)
         except OSError as error:
-            self._socket.close()
-            raise HostError(f"cannot listen for hello messages from peers on {self._address}:{PORT}: {error.strerror}") from error
-        self._socket.setblocking(False)
+            raise HostError(f"cannot listen for hello messages from peers on {own}:{PORT}: {error.strerror}") from error
 
     def fileno(self) -> int:
         return self._socket.fileno()
 
     def send(self, hello: Hello) -> None:
-        """Send a message to every peer, ignoring send errors."""
-        for address in self.peers:
-            with contextlib.suppress(OSError):  # a peer that misses our messages reports that itself
-                self._socket.sendto(encode(hello, self._key, self._address, address), (address, PORT))
+        for address in self._peers:
+            with contextlib.suppress(OSError):  # a peer that misses the hellos reports that itself
+                self._socket.sendto(encode(hello, self._key, self._own, address), (address, PORT))
 
-    def receive(self) -> list[tuple[str, Hello | str]]:
-        """Return the source address and the message, or the reason for rejecting it. Unknown senders are ignored."""
-        messages: list[tuple[str, Hello | str]] = []
-        for _ in range(MAX_BATCH):
-            try:
+    def receive(self) -> list[tuple[str, bytes]]:
+        """Return the source address and the payload of each waiting datagram."""
+        datagrams = []
+        with contextlib.suppress(OSError):
+            for _ in range(MAX_BATCH):
                 data, (source, *_) = self._socket.recvfrom(MAX_HELLO + 1)  # one extra byte detects oversized messages
-            except OSError:
-                break
-            if data and source in self.peers:  # an empty datagram is a port probe (``heartbeat_socket``)
-                messages.append((source, decode(data, self._key, source, self._address)))
-        return messages
+                datagrams.append((source, data))
+        return datagrams
+
+    def decode(self, datagrams: Iterable[tuple[str, bytes]]) -> list[HelloReceived]:
+        """Return the hellos of peers, or the reasons for rejecting them. An empty datagram is a port probe."""
+        of_peers = ((source, data) for source, data in datagrams if data and source in self._peers)
+        return [HelloReceived(source, decode(data, self._key, source, self._own)) for source, data in of_peers]
 
     def close(self) -> None:
         self._socket.close()

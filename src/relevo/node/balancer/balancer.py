@@ -1,16 +1,16 @@
-"""The service side of a node: health checks, pools, the data plane's table, BGP routes and peers.
+"""The service side of a node: health checks, pools, the data plane's table and BGP routes.
 
 The worker runs probes and calls the data plane. This module decides which probes are due, which servers are in service, and how
 the table must change. When a server fails::
 
     services ── StartProbe ──▶ worker ── ProbeFinished ──▶ services: the server is removed from the pool
     services ── ReconcileTable ──▶ worker, which applies ``table.operations`` to the data plane
-                               worker ── TableReconciled ──▶ table, peers, routes: are the routes still announced?
+                               worker ── TableReconciled ──▶ table, digests, routes: are the routes still announced?
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from copy import copy
 from typing import ClassVar, Final
 
@@ -19,13 +19,11 @@ from relevo.fsm.pool import PoolMachine
 from relevo.model import Configuration, ServiceKey, VirtualServer
 from relevo.model.address_index import AddressIndex
 from relevo.model.service_table import ServiceState
+from relevo.node.balancer.config_consistency import ConsistencyCheck
 from relevo.node.balancer.effects import Effect, ReconcileTable
-from relevo.node.balancer.hello_exchange import HelloExchange, NodeHealth, StepDownReasons
 from relevo.node.balancer.inputs import (
     DrainRoutes,
-    HelloReceived,
     Input,
-    PeersConfigured,
     PlaneFailed,
     RoutesInstalled,
     TableReconciled,
@@ -38,29 +36,26 @@ from relevo.node.component import Component
 
 
 class Balancer:
-    """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time.
+    """All virtual servers of a configuration. ``draw`` returns a number in [0, 1), for spreading checks in time."""
 
-    Peers identify this node by its router_id (default: the host ``name``) and its start time in Unix seconds.
-    """
-
-    def __init__(self, draw: Callable[[], float], name: str = "", started_at: float = 0.0) -> None:
+    def __init__(self, draw: Callable[[], float]) -> None:
         services = Services(draw)
-        self._assemble(services, PlaneTable(services), HelloExchange(name, started_at), BgpRoutes())
+        self._assemble(services, PlaneTable(services), ConsistencyCheck(), BgpRoutes())
 
-    def _assemble(self, services: Services, table: PlaneTable, cluster: HelloExchange, routes: BgpRoutes) -> None:
-        self.services, self.table, self.cluster, self.routes = services, table, cluster, routes
+    def _assemble(self, services: Services, table: PlaneTable, consistency: ConsistencyCheck, routes: BgpRoutes) -> None:
+        self.services, self.table, self.consistency, self.routes = services, table, consistency, routes
         # Each component that accepts an input gets it, in this order: routes are evaluated after the table has been recorded.
         self._components: tuple[Component[Effect], ...] = (
             services,
             table,
-            PeerUpdater(cluster, services, lambda: (routes.announced(), table.masters)),
-            RouteAnnouncer(routes, services, table, cluster),
+            consistency,
+            RouteAnnouncer(routes, services, table, consistency),
         )
 
     def copy(self) -> Balancer:
         """Return a copy that can be reconfigured without affecting this object. Immutable data is shared."""
         clone, services = copy(self), self.services.copy()
-        clone._assemble(services, self.table.copy(services), self.cluster.copy(), self.routes.copy())
+        clone._assemble(services, self.table.copy(services), self.consistency.copy(), self.routes.copy())
         return clone
 
     @property
@@ -94,7 +89,7 @@ class Balancer:
         starting = self.table.begin(configuration)
         effects = self.services.configure(configuration, now, starting=starting)
         effects += self.routes.configure(configuration.bgp)
-        self.cluster.configure(configuration, now)
+        self.consistency.configure(configuration)
         return [*effects, ReconcileTable()]
 
 
@@ -112,11 +107,11 @@ class RouteAnnouncer:
 
     INPUTS: ClassVar[tuple[type, ...]] = (TableReconciled, PlaneFailed, DrainRoutes, RoutesInstalled)
 
-    def __init__(self, routes: BgpRoutes, services: Services, table: PlaneTable, cluster: HelloExchange) -> None:
+    def __init__(self, routes: BgpRoutes, services: Services, table: PlaneTable, consistency: ConsistencyCheck) -> None:
         self._routes = routes
         self._services = services
         self._table = table
-        self._cluster = cluster
+        self._consistency = consistency
         self._unresponsive_since: float | None = None  # since when the data plane has not responded
         self._refused: dict[str, str] = {}  # services missing from the data plane, with the reason
 
@@ -166,7 +161,7 @@ class RouteAnnouncer:
             undiscovered=undiscovered,
             pools=services.pools,
             refused=self._refused,
-            different=self._cluster.mismatch(now),
+            different=self._consistency.mismatch(now),
         )
         return [*self._routes.evaluate(serving, now), *effects]
 
@@ -183,39 +178,3 @@ def _unreachable_reason(service: VirtualServer, present: Mapping[ServiceKey, Ser
     if any(key not in present for key in service.keys):
         return "the service is missing from the data plane"
     return next((present[key].listening for key in service.keys if present[key].cannot_listen), "")
-
-
-class PeerUpdater:
-    """Keeps ``cluster`` up to date. ``local_status`` returns this node's announced prefixes and master instances."""
-
-    INPUTS: ClassVar[tuple[type, ...]] = (HelloReceived, PeersConfigured, StepDownReasons, NodeHealth, TableReconciled)
-
-    def __init__(
-        self, cluster: HelloExchange, services: Services, local_status: Callable[[], tuple[Sequence[str], frozenset[str]]]
-    ) -> None:
-        self.cluster = cluster
-        self._services = services
-        self._local_status = local_status
-
-    def receive(self, observed: Input, now: float) -> Sequence[Effect]:
-        match observed:
-            case HelloReceived(address=address, said=message):
-                return self.cluster.receive(address, message, now)
-            case PeersConfigured(addresses=addresses):
-                self.cluster.peer_table.expect_peers(addresses, now)
-            case StepDownReasons():
-                return self.cluster.report_step_down(observed, *self._local_status(), now)
-            case NodeHealth():
-                self.cluster.health = observed
-            case TableReconciled(observed=states) if self._services.configuration.directors.addresses:
-                # Exclude services that were added manually: they would make this table differ from the peers' tables.
-                ours = {key for pool in self._services.pools.values() for key in pool.service.keys}
-                self.cluster.observe([state for state in states if state.service.key in ours])
-        return []
-
-    def deadline(self) -> float | None:
-        return self.cluster.deadline()
-
-    def expire(self, now: float) -> Sequence[Effect]:
-        announced, masters = self._local_status()
-        return self.cluster.expire(announced, now, masters)

@@ -13,15 +13,16 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from copy import copy
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 
 from relevo.model import Configuration
 from relevo.model.service_table import ServiceState
-from relevo.wire.hello import Hello
+from relevo.node.balancer.inputs import PeerDigests, TableReconciled
+from relevo.node.vrrp.peer_table import LOST_S
 
 CONFIG_GRACE_S: Final = 5.0
 """Seconds for which a different configuration is tolerated, because nodes are reloaded one after the other."""
@@ -30,11 +31,16 @@ TABLE_GRACE_S: Final = 30.0
 
 
 class ConsistencyCheck:
-    """This node's two digests, and whether a majority of the nodes has different ones."""
+    """The component that holds this node's two digests, and determines whether a majority of the nodes has different ones."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (PeerDigests, TableReconciled)
 
     def __init__(self) -> None:
         self.services = DigestVote("different virtual servers in their configuration", CONFIG_GRACE_S)
         self.table = DigestVote("different real servers in their table", TABLE_GRACE_S)
+        self._configuration = Configuration()
+        self._connections = 0
+        self._peers, self._peers_at = PeerDigests(), 0.0
 
     def copy(self) -> ConsistencyCheck:
         clone = copy(self)
@@ -42,18 +48,37 @@ class ConsistencyCheck:
         return clone
 
     def configure(self, configuration: Configuration) -> None:
-        self.services.digest = declared_digest(configuration)
-        self.table.grace_s = max(TABLE_GRACE_S, max_detection_time_s(configuration) + CONFIG_GRACE_S)
+        self._configuration = configuration
+        if configuration.directors.addresses:
+            self.services.digest = declared_digest(configuration)
+            self.table.grace_s = max(TABLE_GRACE_S, max_detection_time_s(configuration) + CONFIG_GRACE_S)
 
-    def observe(self, table: Iterable[ServiceState]) -> None:
-        self.table.digest = table_digest(table)
+    def receive(self, observed: PeerDigests | TableReconciled, now: float) -> tuple[()]:
+        if isinstance(observed, PeerDigests):
+            self._peers, self._peers_at = observed, now
+        elif self._configuration.directors.addresses:
+            # Exclude services that were added manually: they would make this table differ from the peers' tables.
+            ours = {key for service in self._configuration.virtual_servers for key in service.keys}
+            table = [state for state in observed.observed if state.service.key in ours]
+            self.table.digest, self._connections = table_digest(table), sum(state.traffic.connections for state in table)
+        return ()
 
-    def mismatch(self, hellos: Iterable[Hello], now: float) -> str:
-        """Return how this node differs from the majority, given the peers' last hellos; empty if it does not."""
-        voters = [hello for hello in hellos if hello.routes and hello.table]
+    def deadline(self) -> None:
+        return None
+
+    def expire(self, now: float) -> tuple[()]:
+        return ()
+
+    def status(self, announced: Iterable[str]) -> ServiceStatus:
+        return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections)
+
+    def mismatch(self, now: float) -> str:
+        """Return why this node must withdraw its routes; empty if it need not."""
+        peers = self._peers if now - self._peers_at <= LOST_S else PeerDigests()  # the VRRP process may hang
         # The configuration comes first: a different one also causes a different table, and the message should name the cause.
-        difference = self.services.evaluate([hello.services for hello in voters], now)
-        return difference or self.table.evaluate([hello.table for hello in voters], now)
+        difference = self.services.evaluate(peers.services, now) or self.table.evaluate(peers.tables, now)
+        bgp = self._configuration.bgp
+        return "" if bgp is not None and bgp.announce_differing else difference
 
 
 class DigestVote(msgspec.Struct):
@@ -65,7 +90,7 @@ class DigestVote(msgspec.Struct):
     digest: str = ""
     outvoted_since: float | None = None
 
-    def evaluate(self, peer_digests: list[str], now: float) -> str:
+    def evaluate(self, peer_digests: Sequence[str], now: float) -> str:
         """Return a message if a majority has had a different digest for ``grace_s``; otherwise an empty string."""
         most_common, count = Counter(peer_digests).most_common(1)[0] if peer_digests else (self.digest, 0)
         node_count = len(peer_digests) + 1
@@ -108,6 +133,15 @@ def declared_digest(configuration: Configuration) -> str:
 def _hash(rows: Iterable[tuple[Any, ...]]) -> str:
     """Nodes of different releases compare these digests: neither the rows nor this encoding may change."""
     return hashlib.blake2b(msgspec.msgpack.encode(sorted(rows)), digest_size=4).hexdigest()
+
+
+class ServiceStatus(msgspec.Struct, frozen=True, tag=True):
+    """The balancer's fields of ``Hello``. The defaults describe a node without virtual servers."""
+
+    services: str = _hash(())
+    table: str = _hash(())
+    announced: tuple[str, ...] = ()
+    connections: int = 0
 
 
 def max_detection_time_s(configuration: Configuration) -> float:

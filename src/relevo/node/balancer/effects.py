@@ -8,10 +8,8 @@ from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
 from relevo.model import Check
 from relevo.node.balancer.flood_protection import ShieldChanged
-from relevo.node.balancer.hello_exchange import SendHello
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
-from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import PlaneReady
 
 
@@ -58,7 +56,5 @@ Effect = (
     | PlaneReady
     | RouteChanged
     | Drained
-    | SendHello
-    | PeerChanged
     | ShieldChanged
 )

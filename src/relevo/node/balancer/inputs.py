@@ -1,9 +1,11 @@
-"""Inputs of a balancer: check results, the data plane's table, messages from peers, and operator commands.
+"""Inputs of a balancer: check results, the data plane's table, the digests of peers, and operator commands.
 
 Inputs that come from other processes are the inter-process messages themselves.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 import msgspec
 
@@ -11,7 +13,6 @@ from relevo.fsm.check import Result
 from relevo.model import Configuration, ServerOverride
 from relevo.model.bgp import BgpRoute
 from relevo.model.service_table import Operation, ServiceState
-from relevo.node.balancer.hello_exchange import NodeHealth, StepDownReasons
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import Observation
@@ -86,17 +87,16 @@ class RoutesInstalled(msgspec.Struct, frozen=True, tag="RoutesPresent"):
     routes: frozenset[BgpRoute]
 
 
-class PeersConfigured(msgspec.Struct, frozen=True, tag="OthersKnown"):
-    """The peers from which hellos are expected: all configured nodes except this one."""
+class PeerDigests(msgspec.Struct, frozen=True, tag="PeerDigests"):
+    """The digests of the configuration and of the table of each peer that has a vote in ``config_consistency``."""
 
-    addresses: tuple[str, ...]
+    services: tuple[str, ...] = ()
+    tables: tuple[str, ...] = ()
 
-
-class HelloReceived(msgspec.Struct, frozen=True, tag="HelloHeard"):
-    """A peer's hello, or the reason why it was rejected."""
-
-    address: str
-    said: Hello | str
+    @classmethod
+    def of(cls, hellos: Iterable[Hello]) -> PeerDigests:
+        voters = [hello for hello in hellos if hello.routes and hello.table]
+        return cls(tuple(hello.services for hello in voters), tuple(hello.table for hello in voters))
 
 
 Input = (
@@ -111,8 +111,5 @@ Input = (
     | PlaneFailed
     | DrainRoutes
     | RoutesInstalled
-    | PeersConfigured
-    | HelloReceived
-    | NodeHealth
-    | StepDownReasons
+    | PeerDigests
 )

@@ -21,18 +21,16 @@ from relevo.model.checks import TrackerCheck
 from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect
-from relevo.node.balancer.hello_exchange import StepDownReasons
-from relevo.node.balancer.inputs import DrainRoutes, HelloReceived, Input, ProbeFinished, TableReconciled, UseConfiguration
+from relevo.node.balancer.inputs import DrainRoutes, Input, ProbeFinished, TableReconciled, UseConfiguration
 from relevo.node.balancer.reconcile_table import reconcile
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
 from relevo.node.balancer.select_bgp_routes import RouteChanged, RouteState
 from relevo.node.balancer.table_drift import key_of
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.recorder.ring_buffer import Memory
-from relevo.node.vrrp.effects import PeerChanged
 from relevo.node.vrrp.inputs import Observation
 
-Decision = ServerChanged | QuorumChanged | RouteChanged | PeerChanged | Operation
+Decision = ServerChanged | QuorumChanged | RouteChanged | Operation
 
 
 class TableRead(msgspec.Struct, frozen=True, tag="TableRead"):
@@ -52,14 +50,12 @@ class CheckSnapshot(msgspec.Struct, frozen=True):
 
 
 class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStart"):
-    """The snapshot at the start of a segment. For a balancer that has just started, only the first three fields are used.
+    """The snapshot at the start of a segment. For a balancer that has just started, only ``removed`` is used.
 
     For a running balancer (``resumed``), the other fields bring a new one to the same state: the last input of each kind, the
     ``checks`` that are not simply up, the services without quorum, and the state of its BGP ``routes``.
     """
 
-    name: str
-    started_at: float
     removed: frozenset[ServiceKey] | None = None
     resumed: bool = False
     configuration: Configuration = Configuration()
@@ -69,7 +65,6 @@ class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStar
     observed: tuple[Observation, ...] = ()
     checks: tuple[CheckSnapshot, ...] = ()
     without_quorum: frozenset[str] = frozenset()
-    silent: tuple[str, ...] = ()
     drained: bool = False
     routes: dict[str, RouteState] = {}
     slow_starts_end_at: float = 0.0
@@ -85,7 +80,7 @@ class BalancerRecorder(Recorder):
         super().__init__(memory, utc)
         self._start = start
         self._has_run = False
-        self.balancer = Balancer(self.recorded_source(draw), start.name, start.started_at)
+        self.balancer = Balancer(self.recorded_source(draw))
         if start.removed is not None:
             self.balancer.table.adopt(start.removed)
         self._now = 0.0
@@ -130,10 +125,6 @@ class BalancerRecorder(Recorder):
                 return None if self._changes_nothing(observed) else observed
             case TableReconciled():
                 return self._reduced_reconciliation(observed)
-            case HelloReceived(said=msgspec.Struct() as hello):  # without its counters, it is the same every second
-                return replace(observed, said=replace(hello, number=0, connections=0, departures=()))
-            case StepDownReasons():  # it is only forwarded to the peers
-                return None
             case DrainRoutes(back=back):
                 self._draining = not back
         return observed
@@ -165,7 +156,7 @@ class BalancerRecorder(Recorder):
     # -- the state ---------------------------------------------------------------------------------------------
 
     def snapshot_state(self, now: float) -> BalancerStart:
-        return replace(snapshot(self.balancer, self._start), drained=self._draining) if self._has_run else self._start
+        return replace(snapshot(self.balancer), drained=self._draining) if self._has_run else self._start
 
 
 def _repeats(machine: CheckMachine, result: Result) -> bool:
@@ -194,11 +185,9 @@ def as_observed(desired: Iterable[Desired]) -> list[ServiceState]:
     ]
 
 
-def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
+def snapshot(balancer: Balancer) -> BalancerStart:
     services = balancer.services
     return BalancerStart(
-        name=start.name,
-        started_at=start.started_at,
         removed=frozenset(key for pool in balancer.pools.values() for key in pool.service.keys),
         resumed=True,
         configuration=balancer.configuration,
@@ -208,7 +197,6 @@ def snapshot(balancer: Balancer, start: BalancerStart) -> BalancerStart:
         observed=tuple(Observation(kind, number, name) for (kind, name), number in services.checks.tracker_values.items()),
         checks=tuple(_check_snapshot(runner) for runner in services.checks.runners.values() if not _is_simply_up(runner)),
         without_quorum=frozenset(name for name, pool in balancer.pools.items() if pool.state is State.DOWN),
-        silent=tuple(balancer.cluster.peer_table.silent),
         routes=dict(balancer.routes.states),
         slow_starts_end_at=_slow_starts_end_at(balancer),
     )

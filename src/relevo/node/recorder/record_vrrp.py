@@ -1,6 +1,6 @@
 """The flight recorder of the VRRP engine, and the snapshot from which a replay continues.
 
-It records every input. Only the virtual servers of a configuration are omitted, because the engine does not use them.
+It omits only what no decision depends on: the virtual servers of a configuration, and the hellos of a peer that is already up.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ class VrrpStart(ResumeState, frozen=True, kw_only=True, tag="DirectorStart"):
     sessions: tuple[BfdSnapshot, ...] = ()
     fails: bool = False
     directors: tuple[PeerLiveness, ...] = ()
+    silent: tuple[see.HellosMissed, ...] = ()
 
 
 class VrrpRecorder(Recorder):
@@ -77,6 +78,10 @@ class VrrpRecorder(Recorder):
         return self._record_outcome(self.engine.start(now))
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
+        if isinstance(observed, see.HelloReceived):
+            is_return = self.engine.context.peers.rows[observed.address].down and not isinstance(observed.said, str)
+            if not is_return:
+                return self.engine.receive(observed, now)
         if isinstance(observed, see.Configure | see.NetworkObserved):
             self._links = observed.world.links
         if isinstance(observed, see.Configure):
@@ -125,6 +130,7 @@ def snapshot(engine: VrrpEngine, network: NetworkState, now: float) -> VrrpStart
         hold_s=max(0.0, engine.virtual_routers.hold_until - now),
         resumed=True,
         directors=tuple(context.peers.heartbeats()),
+        silent=tuple(see.HellosMissed(address, peer.name) for address, peer in context.peers.silent().items()),
         fails=any(
             router.socket_backoff.fault or router.send_backoff.fault or router.address_failures.rejected for router in routers
         ),

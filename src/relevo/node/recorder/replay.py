@@ -27,7 +27,7 @@ from relevo.node.recorder.record_vrrp import VrrpStart
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay_balancer import ReplayedBalancer
 from relevo.node.recorder.replay_vrrp import ReplayedEngine
-from relevo.node.vrrp.effects import InstanceChanged
+from relevo.node.vrrp.effects import InstanceChanged, PeerChanged
 
 _DECISIONS: Final = frozenset(get_args(Decision))
 
@@ -81,6 +81,9 @@ def _replay(process: str, calls: Sequence[Call], outcome: ReplayResult, ignore_w
     for call, following in zip_longest(calls, calls[1:]):
         clock, decisions = player.clock(call), player.run(call)
         recorded = [ReplayEvent(process, clock, event) for event in filter(None, (call.gap, *call.decisions))]
+        if process == "balancer":  # older releases reported peers here; these events are shown, but not compared
+            outcome.events += [event for event in recorded if isinstance(event.what, PeerChanged)]
+            recorded = [event for event in recorded if not isinstance(event.what, PeerChanged)]
         if decisions is None:  # no node, or it has not caught up
             outcome.events += recorded
             outcome.events += [

@@ -29,17 +29,17 @@ from relevo.model.service_table import (
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import (
     DrainRoutes,
-    HelloReceived,
     Input,
     MasterInstances,
-    PeersConfigured,
+    PeerDigests,
     ProbeFinished,
     UseConfiguration,
     UseOverrides,
 )
 from relevo.node.recorder.record_balancer import BalancerStart, CheckSnapshot, TableRead, as_observed
 from relevo.node.vrrp.effects import LocalAddresses
-from relevo.wire.hello import Hello
+from relevo.node.vrrp.inputs import HelloReceived
+from relevo.node.vrrp.peer_table import PeerTable
 
 CATCH_UP_S: Final = 75.0
 """Seconds after which a resumed balancer has caught up with the recorded one: running probes and their retries have ended."""
@@ -53,10 +53,10 @@ class ReplayedBalancer:
     def __init__(self, start: BalancerStart, next_value: Callable[[], float]) -> None:
         self.settled_at = -math.inf
         self._start = start
-        self._balancer = Balancer(next_value, start.name, start.started_at)
+        self._balancer = Balancer(next_value)
         if start.removed is not None:
             self._balancer.table.adopt(start.removed)
-        self._hellos = 0
+        self._peers = PeerTable()  # for recordings of releases whose balancer received the hellos
 
     def begin(self, now: float) -> Sequence[Any]:
         """Bring a resumed balancer to the state of the recorded one."""
@@ -72,7 +72,6 @@ class ReplayedBalancer:
             MasterInstances(start.masters),
             *start.observed,
             UseOverrides(start.orders),
-            PeersConfigured(start.silent),
         ]
         if start.local is not None:
             inputs.append(LocalAddresses(start.local, frozenset()))
@@ -111,9 +110,10 @@ class ReplayedBalancer:
                 return table.operations(_apply_operations(as_observed(table.desired()), deviation), shared=shared)
             case ProbeFinished():
                 return self._finish(observed, now)
-            case HelloReceived(said=Hello() as hello):
-                self._hellos += 1  # a hello is accepted only if its number increases, and the recording has no numbers
-                observed = replace(observed, said=replace(hello, number=self._hellos))
+            case HelloReceived():
+                self._peers.receive(observed, now)
+        if self._peers.rows:
+            self._balancer.receive(PeerDigests.of(self._peers.hellos(now).values()), now)
         return self._balancer.receive(observed, now)
 
     def _finish(self, finished: ProbeFinished, now: float) -> Sequence[Any]:

@@ -28,7 +28,6 @@ from relevo.node.vrrp.inputs import PacketReceived
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
-from relevo.node.vrrp.unicast_peers import UnicastPeerMonitor
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire import vrrp as wire
 from relevo.wire.vrrp import AdvertDropReason
@@ -42,13 +41,12 @@ class PacketReceiver:
 
     INPUTS: ClassVar[tuple[type, ...]] = (inputs.PacketReceived, inputs.AddressClaimed, inputs.SocketOpened)
 
-    def __init__(self, context: VrrpContext, virtual_routers: VirtualRouters, peers: UnicastPeerMonitor) -> None:
+    def __init__(self, context: VrrpContext, virtual_routers: VirtualRouters) -> None:
         self.unknown: Counter[str] = Counter()
         self.floods = AdvertFloodGuards()
         self.conflicts = AddressConflicts(context)
         self._context = context
         self._routers = virtual_routers
-        self._peers = peers
         self._watched = WatchAddresses(frozenset())  # as last requested from the driver
 
     def receive(self, observed: inputs.Input, now: float) -> list[Effect]:
@@ -98,7 +96,7 @@ class PacketReceiver:
         if sender_is_master:
             router.advert_source, router.advert_at = source, now
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
-        effects += self._peers.record_advert(source)
+        effects += self._context.peers.record_advert(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.saw_unlisted_peer:
             router.saw_unlisted_peer = True
             text = f"Accepting adverts from {source}, which is not a unicast_peer; set check_unicast_src to drop them"

@@ -217,11 +217,11 @@ class BfdEndpoint(msgspec.Struct, frozen=True):
     multihop: bool
 
 
-class ProbePeer(msgspec.Struct, frozen=True):
-    """Make the kernel verify that a peer is still reachable, if it is on the ``link`` with this index."""
+class HostProbed(msgspec.Struct, frozen=True):
+    """The host of a peer replies to ARP or NDP probes, or does not."""
 
     address: str
-    link: int
+    replies: bool
 
 
 class PeerChanged(msgspec.Struct, frozen=True, tag="DirectorChanged"):
@@ -301,7 +301,7 @@ Effect = (
     | InstanceHandover
     | InstanceNoticed
     | InstanceContested
-    | ProbePeer
+    | HostProbed
     | PeerChanged
     | ConfigureBfd
     | SendBfd

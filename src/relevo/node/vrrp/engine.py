@@ -28,6 +28,7 @@ from relevo.node.vrrp.effects import Confirm, Effect, OpenSocket
 from relevo.node.vrrp.garp import GarpScheduler
 from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
 from relevo.node.vrrp.inputs import Input, InterfaceAddress, NetworkState, ObservedAddress
+from relevo.node.vrrp.peer_probes import PeerProbes
 from relevo.node.vrrp.reconcile_addresses import desired_addresses, removal
 from relevo.node.vrrp.reconcile_host_network import NetworkReconciler
 from relevo.node.vrrp.reevaluate_instances import InstanceEvaluator
@@ -35,7 +36,6 @@ from relevo.node.vrrp.resume_state import FIRST_START, ResumeState
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.tracker_values import TrackerValues
-from relevo.node.vrrp.unicast_peers import UnicastPeerMonitor
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire import rtnetlink
 
@@ -44,6 +44,7 @@ _FREQUENT_INPUTS = (
     observation.BfdReceived,
     observation.AddressClaimed,
     observation.PeersUnreachable,
+    observation.HelloReceived,
     observation.Stalled,
 )
 """These inputs arrive by the thousand, so the engine reconciles only if a component has set ``context.needs_reconcile``."""
@@ -70,8 +71,8 @@ class VrrpEngine:
         self._evaluator = InstanceEvaluator(self.context, self.virtual_routers)
         self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
         self.sessions = BfdSessions(self.context, draw)
-        self.peers = UnicastPeerMonitor(self.virtual_routers.advertised_to)
-        self.receiver = PacketReceiver(self.context, self.virtual_routers, self.peers)
+        self._peer_probes = PeerProbes(self.context, self._prober)
+        self.receiver = PacketReceiver(self.context, self.virtual_routers)
         self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements)
         # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
         self._components: tuple[Component[Effect], ...] = (
@@ -80,7 +81,7 @@ class VrrpEngine:
             self._interfaces,
             self.sessions,
             self.receiver,
-            self.peers,
+            self._peer_probes,
             self.context.peers,
             self.heartbeat_failover,
             self.heartbeat_failover.fast_adverts,
@@ -172,7 +173,7 @@ class VrrpEngine:
         previous, self.context.configuration = self.context.configuration, configuration
         self.context.tracker_values.configure(configuration)
         self._interfaces.link_delays.configure(configuration.link_delays)
-        self.peers.configure(configuration, now)
+        self.context.peers.configure(configuration)
         self._effects.add(self.sessions.configure(configuration.bfd_sessions, now))
         self._effects.add(self.virtual_routers.configure(previous, configuration, now))
         self._effects.add(self.heartbeat_failover.configure(now))
@@ -194,6 +195,7 @@ class VrrpEngine:
             self._effects.add(self.heartbeat_failover.quorum.evaluate())  # may give all routers a fault
             self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
             self._effects.add(self.heartbeat_failover.evaluate(now))  # may demote a master; selects the hosts to probe by ARP
+            self._effects.add(self._peer_probes.evaluate(now))
             self._effects.add(
                 self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses | self._prober.addresses)
             )

@@ -18,6 +18,7 @@ from relevo.model import Configuration, TrackerKind
 from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
+from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Envelope
 
 AddressKey = tuple[int, str, int]
@@ -181,6 +182,26 @@ class AddressClaimed(msgspec.Struct, frozen=True, tag="AddressClaimed"):
     """Whether it was the sender address of a request, rather than of a reply."""
 
 
+class PeersConfigured(msgspec.Struct, frozen=True, tag="OthersKnown"):
+    """The hello socket is open, and hellos are expected from these peers."""
+
+    addresses: tuple[str, ...]
+
+
+class HelloReceived(msgspec.Struct, frozen=True, tag="HelloHeard"):
+    """A peer's new hello, or the reason why it was rejected."""
+
+    address: str
+    said: Hello | str
+
+
+class HellosMissed(msgspec.Struct, frozen=True, tag="HellosMissed"):
+    """A peer's hellos have timed out. ``name`` is empty if it has never sent one."""
+
+    address: str
+    name: str
+
+
 class BfdReceived(msgspec.Struct, frozen=True, tag="BfdReceived"):
     """A BFD packet has arrived from ``source``, with this ``ttl`` in its IP header."""
 
@@ -288,6 +309,9 @@ Input = (
     | PacketReceived
     | AddressClaimed
     | PeerLiveness
+    | PeersConfigured
+    | HelloReceived
+    | HellosMissed
     | NeighboursListed
     | Fenced
     | SocketOpened

@@ -93,14 +93,6 @@ class VirtualRouters:
         router = self._context.routers.get(change.name)
         return router is not None and router.machine.state is State.MASTER
 
-    def advertised_to(self) -> dict[str, int]:
-        """Return the unicast peers to which this node sends adverts now, each with the index of the link."""
-        peers: dict[str, int] = {}
-        for router in self._context.routers.values():
-            if router.machine.state is State.MASTER and router.spec is not None and router.spec.link is not None:
-                peers |= dict.fromkeys(router.instance.unicast_peers, router.spec.link.index)
-        return peers
-
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def receive(self, observed: inputs.Input, now: float) -> list[Effect]:

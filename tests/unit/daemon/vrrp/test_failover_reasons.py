@@ -5,12 +5,11 @@ import asyncio
 from relevo.daemon.vrrp.failover_reasons import FailoverReasons
 from relevo.model import Configuration, SyncGroup, VrrpInstance
 from relevo.model.reason import Reason, Why, text_reason
-from relevo.node.balancer.hello_exchange import HelloTaken
-from relevo.node.vrrp.effects import InstanceChanged, PeerChanged
+from relevo.node.vrrp.effects import InstanceChanged
 from relevo.observe.event_history import Event, EventKind
 from relevo.observe.explain import instance as explained
+from relevo.observe.failover_cause import Amended
 from relevo.observe.snapshot import VrrpSnapshot
-from relevo.wire.hello import Hello, StepDownReport
 from tests.unit.daemon.fake_daemon import FakeDaemon
 from tests.unit.observe.test_health import NOW, instance
 
@@ -56,15 +55,14 @@ def test_instance_that_stays_or_becomes_master_has_no_step_down_reason(tmp_path)
             reasons.annotate_transition(InstanceChanged(name, "FAULT", 100, text_reason("no cable")))
         reasons.annotate_transition(InstanceChanged("VI_3", "MASTER", 100, Reason(Why.OWNER)))
 
-    assert sent_reasons(tmp_path, scenario) == [[([2], "it entered FAULT state: no cable")]]
+    assert sent_reasons(tmp_path, scenario)[1:] == [[], [([2], "it entered FAULT state: no cable")]]
 
 
-def test_late_reason_amends_the_event_the_status_and_the_peer_event(tmp_path):
+def test_late_reason_amends_the_event_and_the_status(tmp_path):
     def scenario(reasons, daemon):
-        reasons.receive(HelloTaken(PEER, Hello("lb2", 1.0, 1)))
         change = reasons.annotate_transition(InstanceChanged("VI_1", "MASTER", 100, STEPPED_DOWN))
         daemon.history_store.add(EventKind.INSTANCE, "VI_1", "MASTER", change.reason)
-        reasons.receive(HelloTaken(PEER, Hello("lb2", 2.0, 1, departures=(StepDownReport(b"\1", Reason(Why.DAEMON_DIED), 9.0),))))
+        reasons.amend(Amended([("VI_1", STEPPED_DOWN, Reason(Why.MASTER_STEPPED_DOWN, (PEER, Reason(Why.DAEMON_DIED))))]))
         died = "its daemon crashed or was killed"
         assert [(event.state, event.reason) for event in daemon.history_store.history.latest(9)] == [
             ("MASTER", f"master {PEER} stepped down: {died}"),
@@ -72,7 +70,6 @@ def test_late_reason_amends_the_event_the_status_and_the_peer_event(tmp_path):
         ]
         (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(why=STEPPED_DOWN),))).instances
         assert router.reason == f"master {PEER} stepped down: {died}"
-        assert str(reasons.annotate_peer_change(PeerChanged(PEER, "lb2", heard=True)).reason) == died
 
     sent_reasons(tmp_path, scenario)
 

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from relevo.daemon.vrrp.worker import VrrpWorker
 from relevo.errors import HostError
 from relevo.fsm.reporting import RaiseProblem
 from relevo.host.files.key_files import Key
+from relevo.host.sockets.hello_socket import PortKeeper
 from relevo.model import AuthHmac, Configuration, HmacKey, VrrpInstance
 from relevo.node.recorder.ring_buffer import SIZE
 from relevo.node.vrrp.effects import SetLinkDown, SetLinkUp
@@ -43,7 +45,7 @@ def keys_after(*messages: Any) -> tuple[dict[str, bytes], list[str]]:
     """Return the keys and the problem reasons of a worker that started with ``PREVIOUS`` and then received these messages."""
     with socket.socket() as sock:
         channel = FakeChannel(sock)
-        worker = VrrpWorker(Configuration(), FIRST_START, cast(Any, channel), {FILE: PREVIOUS}, bytearray(SIZE))
+        worker = VrrpWorker(Configuration(), FIRST_START, cast(Any, channel), {FILE: PREVIOUS}, Mock(PortKeeper), bytearray(SIZE))
         for message in messages:
             worker._handle_message(message)
     return worker._keys, [message.why for message in channel.sent if isinstance(message, RaiseProblem)]
@@ -86,7 +88,7 @@ def test_dry_run_uses_the_keys_that_a_reload_would_use(monkeypatch: pytest.Monke
 def worker() -> Iterator[VrrpWorker]:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        yield VrrpWorker(Configuration(), FIRST_START, VrrpChannel(ours, ToWorker), {}, bytearray(SIZE))
+        yield VrrpWorker(Configuration(), FIRST_START, VrrpChannel(ours, ToWorker), {}, Mock(PortKeeper), bytearray(SIZE))
 
 
 def test_dry_run_succeeds(worker: VrrpWorker) -> None:

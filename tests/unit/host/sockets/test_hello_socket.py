@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from relevo.errors import HostError
-from relevo.host.files import key_files
-from relevo.host.files.key_files import Key
-from relevo.host.sockets.hello_socket import HelloSocket
-from relevo.wire.hello import Hello
+from relevo.host.sockets.hello_socket import HelloSocket, PortKeeper, local_address_and_peers
+from relevo.node.vrrp.inputs import HelloReceived
+from relevo.wire.hello import PORT, Hello
 from tests.conftest import shell
-from tests.unit.host.sockets.conftest import MASTER, OURS, UNKNOWN_HOST, Cable, await_input
+from tests.unit.host.sockets.conftest import MASTER, OURS, Cable, await_input
 
 pytestmark = pytest.mark.namespaces
 
@@ -21,35 +21,46 @@ HELLO = Hello("lb2", 1000.0, 1)
 UNREACHABLE = "192.0.2.9"
 
 
-@pytest.mark.parametrize(
-    ("known", "their_key", "heard"),
-    [(MASTER, "ours", [(MASTER, HELLO)]), (MASTER, "other", [(MASTER, "another key")]), (UNKNOWN_HOST, "ours", [])],
-)
-def test_hello_is_accepted_from_configured_peer_with_the_same_key(
-    cable: Cable, monkeypatch: pytest.MonkeyPatch, known: str, their_key: str, heard: list[object]
-) -> None:
+def open_socket(directors: list[str], key: bytes = b"", keeper: PortKeeper | None = None) -> HelloSocket:
+    if keeper is not None:
+        return HelloSocket(*local_address_and_peers(directors), key, keeper)
+    with closing(PortKeeper()) as temporary:
+        return open_socket(directors, key, temporary)
+
+
+@pytest.mark.parametrize(("their_key", "heard"), [(b"1", HELLO), (b"2", "another key")])
+def test_hello_is_accepted_from_configured_peer_with_the_same_key(cable: Cable, their_key: bytes, heard: Hello | str) -> None:
     made, _ = cable
-    monkeypatch.setattr(key_files, "_keys", {})
-    key_files.use_keys({"ours": Key(b"1" * 32), "other": Key(b"2" * 32)})
     with made.inside("here"):
-        ours = HelloSocket([known, "fd03::2", OURS], "ours")
-    with made.inside("there"), closing(HelloSocket([UNREACHABLE, OURS, MASTER], their_key)) as theirs, closing(ours):
+        ours = open_socket([MASTER, "fd03::2", OURS], b"1")
+    with made.inside("there"), closing(open_socket([UNREACHABLE, OURS, MASTER], their_key)) as theirs, closing(ours):
         theirs.send(HELLO)
         await_input(ours)
-        assert (ours.peers, ours.receive()) == ([known], heard)
+        assert ours.decode(ours.receive()) == [HelloReceived(MASTER, heard)]
 
 
-def test_open_failure_reports_the_cause(cable: Cable, monkeypatch: pytest.MonkeyPatch) -> None:
-    made, _ = cable
-    monkeypatch.setattr(key_files, "_keys", key_files.read_keys(["/no/such/key"]))
-    with made.inside("here"), closing(HelloSocket([OURS], "")):
-        for directors, key_file, message in (
-            ([MASTER, UNREACHABLE], "", "none of the addresses"),
-            ([OURS], "", "Address already in use"),
-            ([OURS], "/no/such/key", "/no/such/key"),
-        ):
-            with pytest.raises(HostError, match=message):
-                HelloSocket(directors, key_file)
+@pytest.mark.usefixtures("lone_host")
+def test_kernel_drops_datagrams_from_other_hosts() -> None:
+    with closing(open_socket(["127.0.0.1", "192.0.2.9"])) as ours, socket.socket(type=socket.SOCK_DGRAM) as stranger:
+        stranger.sendto(b"flood", ("127.0.0.1", PORT))
+        assert ours.receive() == []
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_port_stays_open_after_its_process_has_closed_it_until_it_is_released() -> None:
+    with closing(PortKeeper()) as keeper:
+        for _ in range(2):  # the second socket replaces the kept one
+            open_socket(["127.0.0.1"], keeper=keeper).close()
+            with pytest.raises(HostError, match="Address already in use"):
+                open_socket(["127.0.0.1"])
+        keeper.release()
+        open_socket(["127.0.0.1"]).close()
+
+
+@pytest.mark.usefixtures("lone_host")
+def test_node_must_have_one_of_the_addresses() -> None:
+    with pytest.raises(HostError, match="none of the addresses"):
+        local_address_and_peers([MASTER, UNREACHABLE])
 
 
 @pytest.mark.usefixtures("lone_host")
@@ -60,5 +71,4 @@ def test_secondary_address_is_local_but_nonlocal_bind_address_is_not(network: st
         shell(f"ip address add {address}/{length} dev eth0 nodad")
     for family in ("ipv4", "ipv6"):
         Path(f"/proc/sys/net/{family}/ip_nonlocal_bind").write_text("1")
-    with closing(HelloSocket([other, second], "")) as hello_socket:
-        assert hello_socket.peers == [other]
+    assert local_address_and_peers([other, second]) == (second, [other])

@@ -17,8 +17,6 @@ from relevo.model.link import Link
 from relevo.model.service_table import EditServer
 from relevo.node.balancer.inputs import (
     DrainRoutes,
-    HelloReceived,
-    PeersConfigured,
     PlaneFailed,
     TableReconciled,
     UseConfiguration,
@@ -38,11 +36,13 @@ from relevo.node.vrrp.inputs import (
     BfdReceived,
     Configure,
     Confirmed,
+    HelloReceived,
     InterfaceAddress,
     NetworkState,
     Observation,
     ObservedAddress,
     PacketReceived,
+    PeersConfigured,
     SocketOpened,
 )
 from relevo.wire.bfd import ControlPacket, SessionState, encode
@@ -175,25 +175,25 @@ def test_recorder_error_does_not_crash_the_master(monkeypatch: pytest.MonkeyPatc
     assert {change.state for change in happened if isinstance(change, InstanceChanged)} == {"BACKUP", "MASTER"}
 
 
-def test_silent_peer_is_reproduced_by_a_replay() -> None:
-    """Each hello has a new number, which is not recorded: the replay generates the numbers itself."""
-    memory = bytearray(SIZE)
-    node = BalancerRecorder(BalancerStart(name="lb1", started_at=1.0), memory, draw=lambda: 0.5, utc=lambda: 1000.0)
-    node.receive(UseConfiguration(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2"))))), 0.0)
+def test_idle_hellos_are_not_recorded_and_a_silent_peer_is_still_replayed() -> None:
+    recorded = Recorded(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2")))))
+    node = recorded.node
     node.receive(PeersConfigured(("10.0.0.2",)), 0.0)
+    before = bytes(recorded.memory)
     for second in range(1, 20):
-        node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, second, connections=17 * second)), float(second))
-        node.expire(float(second))
-    for second in range(20, 30):
-        node.expire(float(second))
-    node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, 77)), 30.0)
-    changes = recordings.decisions(recordings.segments(balancer=memory), PeerChanged)
-    assert [change.heard for change in changes] == [False, True]
+        for said in (Hello("lb2", 1.0, second, connections=17 * second), "another key"):
+            node.receive(HelloReceived("10.0.0.2", said), float(second))
+    assert recorded.memory == before
+    node.receive_all(node.engine.context.peers.overdue(30.0), 30.0)
+    node.begin(40.0)  # a replay that starts here must know that the peer is down
+    node.receive(HelloReceived("10.0.0.2", Hello("lb2", 1.0, 77)), 200.0)
+    for segments, expected in ((recorded.segments(), [False, True]), (recorded.segments()[-1:], [True])):
+        assert [change.heard for change in recordings.decisions(segments, PeerChanged)] == expected
 
 
 def started_balancer(configuration: Configuration, utc=lambda: 1000.0) -> tuple[BalancerRecorder, bytearray]:
     memory = bytearray(SIZE)
-    node = BalancerRecorder(BalancerStart(name="lb1", started_at=1.0), memory, draw=lambda: 0.5, utc=utc)
+    node = BalancerRecorder(BalancerStart(), memory, draw=lambda: 0.5, utc=utc)
     node.receive(UseConfiguration(configuration), 0.0)
     return node, memory
 

@@ -1,0 +1,204 @@
+"""Sends and receives the UDP messages between ``directors``: hellos, and heartbeats if this node has VRRP instances.
+
+The worker's loop calls ``read`` with the ready descriptors, and ``expire`` at the ``deadline``. A socket that cannot be opened is
+retried every second, because this node's address may be configured after the daemon has started. Until then the node relies on
+VRRP alone.
+"""
+
+from __future__ import annotations
+
+import random
+import select
+import socket
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from relevo.errors import HostError
+from relevo.fsm.base import earliest
+from relevo.fsm.events import Log
+from relevo.fsm.heartbeat import POLL_INTERVAL_S, HeartbeatMachine, PeerLiveness, SendHeartbeat
+from relevo.fsm.reporting import RaiseProblem
+from relevo.host.files.key_files import Key
+from relevo.host.sockets.heartbeat_socket import MAX_BATCH, HeartbeatSocket
+from relevo.host.sockets.hello_socket import HelloSocket, PortKeeper, local_address_and_peers
+from relevo.model import Configuration
+from relevo.model.problem_kinds import Kind
+from relevo.node.balancer.config_consistency import ServiceStatus
+from relevo.node.balancer.inputs import PeerDigests
+from relevo.node.vrrp.effects import PublishInstanceStatus
+from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.hello_exchange import HELLO_INTERVAL_S, HelloSender, NodeStatus
+from relevo.node.vrrp.inputs import HelloReceived, Input, PeersConfigured
+from relevo.observe.failover_cause import Takeovers
+
+
+class _Settings(NamedTuple):
+    addresses: tuple[str, ...] = ()  # of all directors, this one included
+    key: Key = Key()
+    heartbeats: bool = False
+
+
+class _Heartbeats(NamedTuple):
+    machine: HeartbeatMachine
+    sock: HeartbeatSocket
+
+
+class PeerIo:
+    """Reads the state of ``engine``, passes its inputs to ``feed``, and passes messages for the supervisor to ``send``."""
+
+    def __init__(
+        self,
+        engine: VrrpEngine,
+        epoll: select.epoll,
+        keeper: PortKeeper,
+        feed: Callable[[Input], None],
+        send: Callable[[Any], None],
+    ) -> None:
+        self.sender = HelloSender(engine.context, socket.gethostname(), time.time())
+        self.takeovers = Takeovers(engine.context.peers)
+        self._engine, self._table = engine, engine.context.peers
+        self._epoll, self._keeper, self._feed, self._send = epoll, keeper, feed, send
+        self._settings: _Settings | None = None
+        self._hellos: HelloSocket | None = None
+        self._heartbeats: _Heartbeats | None = None
+        self._statuses = PublishInstanceStatus(())  # kept for the next ``HeartbeatMachine``: the engine sends only changes
+        self._tick_at: float | None = None  # ``None`` without ``directors``
+        self._paused: dict[int, float] = {}  # the descriptors that are flooded, and when each is read again
+        self._rejected: set[HelloReceived] = set()  # since the last tick: any host can send invalid hellos by the thousand
+
+    def configure(self, configuration: Configuration, keys: Mapping[str, Key], now: float) -> None:
+        """Start over if the directors or their key have changed."""
+        directors = configuration.directors
+        settings = _Settings(directors.addresses, keys.get(directors.key_file, Key()), bool(configuration.vrrp_instances))
+        if settings == self._settings:
+            return
+        hellos, heartbeats = self._hellos, self._heartbeats
+        self._settings, self._hellos, self._heartbeats, self._paused = settings, None, None, {}
+        self._tick_at = now if directors.addresses else None
+        for sock in (hellos, heartbeats.sock if heartbeats else None):
+            if sock is not None:
+                self._epoll.unregister(sock.fileno())
+                sock.close()
+        if not directors.addresses:
+            self._keeper.release()
+        if heartbeats is not None:  # last: the engine reacts to these inputs immediately, and must see the new state
+            self._execute(heartbeats.machine.end())
+
+    def _open(self, settings: _Settings, now: float) -> None:
+        if settings.key.error:
+            raise HostError(settings.key.error)
+        own, others = local_address_and_peers(settings.addresses)
+        if settings.heartbeats and self._heartbeats is None:  # first: the kept hello port closes for a moment below
+            self._open_heartbeats(own, others, settings.key.key, now)
+        if self._hellos is None:
+            self._hellos = HelloSocket(own, others, settings.key.key, self._keeper)
+            self._epoll.register(self._hellos.fileno(), select.EPOLLIN)
+            self._feed(PeersConfigured(tuple(others)))
+
+    def read(self, ready: Sequence[int], now: float) -> None:
+        if self._hellos is not None and self._hellos.fileno() in ready:
+            self._receive_hellos(self._hellos.decode(self._receive(self._hellos, now)), now)
+        if self._heartbeats is not None and self._heartbeats.sock.fileno() in ready:
+            for source, payload in self._receive(self._heartbeats.sock, now):
+                self._execute(self._heartbeats.machine.receive(source, payload, now))
+
+    def _receive(self, sock: HelloSocket | HeartbeatSocket, now: float) -> list[tuple[str, bytes]]:
+        """Read queued datagrams. In a flood the socket is paused after each read, because this process has real-time priority."""
+        datagrams = sock.receive()
+        if len(datagrams) >= MAX_BATCH:
+            self._epoll.modify(sock.fileno(), 0)
+            self._paused[sock.fileno()] = now + POLL_INTERVAL_S
+        return datagrams
+
+    def deadline(self) -> float | None:
+        return earliest((self._tick_at, self._heartbeats and self._heartbeats.machine.deadline(), *self._paused.values()))
+
+    def expire(self, now: float) -> None:
+        for descriptor in [descriptor for descriptor, until in self._paused.items() if until <= now]:
+            self._epoll.modify(descriptor, select.EPOLLIN)
+            del self._paused[descriptor]
+        if self._settings is not None and self._tick_at is not None and self._tick_at <= now:
+            self._tick(self._settings, now)
+        if self._heartbeats is not None:
+            self._execute(self._heartbeats.machine.expire(now))
+
+    def _tick(self, settings: _Settings, now: float) -> None:
+        self._tick_at, self._rejected = now + HELLO_INTERVAL_S, set()
+        if self._hellos is None or (settings.heartbeats and self._heartbeats is None):
+            try:
+                self._open(settings, now)
+            except HostError as error:
+                self._send(RaiseProblem(Kind.NOT_IN_EFFECT, "directors", str(error), expires_after_s=3 * HELLO_INTERVAL_S))
+        for missed in self._table.overdue(now):
+            self._feed(missed)
+        if not self._engine.configuration.virtual_servers:
+            self._send_hello(now)
+
+    # -- hellos ------------------------------------------------------------------------------------------------
+
+    def update(self, status: NodeStatus, now: float) -> None:
+        """Include a status in the hellos. The balancer receives the digests of the peers in return for its own."""
+        if self.sender.receive(status):
+            self._send_hello(now)
+        if isinstance(status, ServiceStatus) and self._engine.configuration.bgp is not None:
+            self._send(PeerDigests.of(self._table.hellos(now).values()))
+
+    def _send_hello(self, now: float) -> None:
+        if self._hellos is not None and (state := self.sender.describe(now)).services:
+            self._hellos.send(self.sender.next_hello(state, now))
+
+    def _receive_hellos(self, messages: Iterable[HelloReceived], now: float) -> None:
+        """Pass each peer's latest hello to the engine, and the reasons for rejecting others."""
+        latest = {}
+        for message in messages:
+            if not isinstance(message.said, str):
+                if self._table.rows[message.address].is_new(message.said, now):
+                    latest[message.address] = message.said
+            elif message not in self._rejected:
+                self._rejected.add(message)
+                self._feed(message)
+        for address, hello in latest.items():
+            if (previous := self._table.rows[address].hello) and previous.services != hello.services:
+                result = "match" if hello.services == self.sender.describe(now).services else "differ from"
+                text = f"Peer {hello.name} ({address}) changed its configuration: its virtual servers {result} this node's"
+                self._send(Log(text))
+            for amended in self.takeovers.receive(address, hello, now):  # before the table replaces the previous hello
+                self._send(amended)
+            self._feed(HelloReceived(address, hello))
+            # Only hellos distinguish a dead peer from one whose heartbeats are blocked. A stopping peer sends no heartbeats.
+            if self._heartbeats is not None and hello.heartbeats and hello.ending is None:
+                for problem in self._heartbeats.machine.receive_hello(address, now):
+                    self._send(problem)
+
+    # -- heartbeats --------------------------------------------------------------------------------------------
+
+    def _open_heartbeats(self, own: str, others: Sequence[str], key: bytes, now: float) -> None:
+        try:
+            sock = HeartbeatSocket(own, others)
+        except HostError as error:
+            self._send(RaiseProblem(Kind.NOT_IN_EFFECT, "the second way", str(error), expires_after_s=3 * HELLO_INTERVAL_S))
+            return
+        self._heartbeats = _Heartbeats(HeartbeatMachine(own, others, key, random.SystemRandom().random(), now), sock)
+        self._epoll.register(sock.fileno(), select.EPOLLIN)
+        self.set_statuses(self._statuses, now)
+
+    def set_statuses(self, statuses: PublishInstanceStatus, now: float) -> None:
+        """Include the states of these virtual routers in all further heartbeats."""
+        self._statuses = statuses
+        if self._heartbeats is not None:
+            self._heartbeats.machine.set_statuses(statuses.statuses, now)
+
+    def _execute(self, effects: Iterable[SendHeartbeat | PeerLiveness]) -> None:
+        for effect in effects:
+            if isinstance(effect, PeerLiveness):
+                self._feed(effect)
+            elif self._heartbeats is not None:
+                self._send_heartbeat(effect, *self._heartbeats)
+
+    def _send_heartbeat(self, message: SendHeartbeat, machine: HeartbeatMachine, sock: HeartbeatSocket) -> None:
+        """Send a heartbeat. If the peer's host rejects it, probe whether the peer's daemon is gone."""
+        is_refused = sock.send(message.address, message.payload)
+        # Older releases reject all heartbeats and would log each probe, so only peers that have sent heartbeats are probed.
+        if is_refused and machine.is_expected(message.address) and sock.probe_hello_port(message.address):
+            self._execute(machine.record_port_closed(message.address))
