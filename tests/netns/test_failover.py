@@ -26,7 +26,8 @@ def relevo(cluster: Cluster, director: Host, *words: str) -> subprocess.Complete
 def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     done = relevo(cluster, master, "failover", "VI_1")
-    assert (done.returncode, done.stdout) == (0, "planned failover of VI_1 completed\n"), done.stderr
+    assert (done.returncode, done.stdout.splitlines()[:1]) == (0, ["planned failover of VI_1 completed"]), done.stderr
+    assert done.stdout.splitlines()[1:] == [f"  VI_1 moved to {backup.address}"]
     assert state_of(cluster, backup) == "MASTER"
     assert state_of(cluster, master) == "BACKUP"
     assert cluster.snapshot(master).director.instances[0].reason.startswith("planned failover to ")

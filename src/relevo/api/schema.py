@@ -229,11 +229,29 @@ class Table(_Request[TableAnswer], frozen=True, tag="table"):
     show: bool = True
 
 
+class MovedInstance(msgspec.Struct, frozen=True):
+    """A VRRP instance that a planned failover has moved to another node."""
+
+    name: str
+    """Name of the instance."""
+    addresses: tuple[str, ...]
+    """Virtual IP addresses (VIPs) of the instance."""
+    master_address: str
+    """Source address of the new master's adverts."""
+    master_name: str = ""
+    """Name of the new master (``router_id``); empty if it is unknown, as it is without ``directors``."""
+
+    def describe_master(self) -> str:
+        return f"{self.master_name} ({self.master_address})" if self.master_name else self.master_address
+
+
 class FailoverResult(msgspec.Struct, frozen=True):
     """Result of a planned failover."""
 
     handed_over: bool
     """Whether another node is now master of the instance; false after a request with ``back``."""
+    moved: tuple[MovedInstance, ...] = ()
+    """The instance and the other members of its sync group, with their new master; empty for ``bgp`` and with ``back``."""
 
 
 class Failover(_Request[FailoverResult], frozen=True, tag="failover"):

@@ -10,7 +10,7 @@ from relevo.api import schema
 from relevo.api.client import request_daemon
 from relevo.cli import completion
 from relevo.cli.options import run_dir_option
-from relevo.cli.output import echo
+from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
 from relevo.observe.explain import MAX_LISTED
 from relevo.observe.health import DISABLED_MODES
@@ -21,23 +21,29 @@ from relevo.observe.health import DISABLED_MODES
 @click.option(
     "--back", is_flag=True, help="Clear the planned failover (failback): the node with the highest priority becomes master."
 )
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def failover(instance: str, back: bool, run_dir: str | None) -> None:
+def failover(instance: str, back: bool, as_json: bool, run_dir: str | None) -> None:
     """Move a VRRP instance to another node (planned failover).
 
-    This node sends all its connections to the peer, and then lets the peer take over the VIPs of INSTANCE. With "bgp" instead of
-    an instance, this node marks its routes so that BGP neighbours prefer other nodes, and withdraws them once traffic has
-    stopped.
+    This node sends all its connections to the peer, and then lets the peer take over the VIPs of INSTANCE and of the other
+    members of its sync group. The command prints each instance that moved, and its new master. With "bgp" instead of an instance,
+    this node marks its routes so that BGP neighbours prefer other nodes, and withdraws them once traffic has stopped.
 
     Afterwards, this node does not preempt, even with a higher priority. It becomes master again only if no other node is master,
-    or after --back. Exit 1 if no peer takes over; this node then remains master.
+    or after --back. Exit 1 if no peer is able to take over, or none does; this node then remains master.
     """
-    request_daemon(run_dir, schema.Failover(instance, back=back))
-    if back:
-        result = "routes are announced again" if instance == "bgp" else "the node with the highest priority becomes master"
-        echo(f"planned failover of {instance} cleared: {result}")
+    result = request_daemon(run_dir, schema.Failover(instance, back=back))
+    if as_json:
+        echo(json_of(result))
+    elif back:
+        effect = "routes are announced again" if instance == "bgp" else "the node with the highest priority becomes master"
+        echo(f"planned failover of {instance} cleared: {effect}")
     else:
         echo(f"planned failover of {instance} completed")
+        for moved in result.moved:
+            echo(f"  {moved.name} moved to {moved.describe_master()}")
+    if not back:
         _warn_about_overrides(run_dir)
 
 

@@ -3,7 +3,7 @@
     GET /change?do=server&service=…&server=10.0.0.1:80&mode=drain
         Drain 10.0.0.1:80 (no new connections)?  Active connections: 7.  Remaining servers: 1 (total weight 1).
     POST /do    …&mode=drain&once=Xy7…&known=1+False&sure=yes
-        303, back to the page with the button
+        303, back to the page with the button; after a planned failover, to a page that lists the instances that moved
 
 The confirmation is a GET, so that the browser's back button resends nothing. ``once`` is an idempotency key, so a double click
 makes one change. ``known`` is the state that the user has confirmed. If it has changed since, the prompt is shown again.
@@ -62,6 +62,8 @@ class Actions:
             return redirect
         form = parse_qs(request.url.query)
         back = _return_url(request, form)
+        if "result" in form:
+            return self._show_result(request, _field(form, "result"), back)
         change = parse_form(form)
         if change is None:
             return self._layout.error_page(request, "Change", HTTPStatus.BAD_REQUEST, "Nothing was selected.", back)
@@ -103,7 +105,29 @@ class Actions:
             await self._send_once(once, msgspec.structs.replace(change.request, by=client_description(request)))
         except ControlError as error:
             return self._layout.error_page(request, "Change", HTTPStatus.CONFLICT, str(error), back)
+        if self._moved(once):
+            return RedirectResponse(f"/change?{urlencode({'result': once, 'back': back})}", HTTPStatus.SEE_OTHER)
         return RedirectResponse(back, HTTPStatus.SEE_OTHER)
+
+    def _moved(self, key: str) -> tuple[schema.MovedInstance, ...]:
+        """Return the instances that the change with this idempotency key has moved, if it was a successful planned failover."""
+        task = self._done.get(key)
+        if task is None or not task.done() or task.cancelled() or task.exception():
+            return ()
+        try:
+            return msgspec.json.decode(task.result(), type=schema.FailoverResult).moved
+        except msgspec.ValidationError:  # the result of another kind of change
+            return ()
+
+    def _show_result(self, request: Request, key: str, back: str) -> Response:
+        sentences = [
+            Sentence("{instance} moved to {master}.", instance=moved.name, master=moved.describe_master())
+            for moved in self._moved(key)
+        ]
+        if not sentences:  # the result is no longer stored
+            return RedirectResponse(back, HTTPStatus.SEE_OTHER)
+        translated = [translate_message(sentence, language_of(request)) for sentence in sentences]
+        return self._layout.static_page(request, "Planned failover completed", "result", sentences=translated, back=back)
 
     async def _plan(self, form: Form, *, ask_checks: bool = False) -> schema.ReloadPlan | None:
         return await send_request(self._daemon, schema.Plan(ask_checks=ask_checks)) if form["do"][0] == "reload" else None

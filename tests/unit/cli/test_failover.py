@@ -1,4 +1,6 @@
-"""``relevo failover`` warns that overrides do not move with the VIP."""
+"""``relevo failover`` prints the instances that moved, and warns that overrides do not move with them."""
+
+import json
 
 import pytest
 from click.testing import CliRunner
@@ -7,16 +9,27 @@ from relevo.api import schema
 from relevo.cli import failover
 from tests.unit.observe.test_health import node, server, service
 
+RESULT = schema.FailoverResult(
+    True, (schema.MovedInstance("VI_1", ("10.0.0.9",), "10.0.0.2", "lb2"), schema.MovedInstance("VI_2", (), "10.0.1.2"))
+)
+
+
+def test_json_lists_the_moved_instances(monkeypatch):
+    monkeypatch.setattr(failover, "request_daemon", lambda _, request: node() if isinstance(request, schema.Status) else RESULT)
+    printed = json.loads(CliRunner().invoke(failover.failover, ["VI_1", "--json"]).stdout)
+    assert printed["handed_over"] is True
+    assert printed["moved"][0] == {"name": "VI_1", "addresses": ["10.0.0.9"], "master_address": "10.0.0.2", "master_name": "lb2"}
+
 
 @pytest.mark.parametrize(
     ("order", "warning"), [("", ""), ("drain", "relevo: these overrides apply only to this node: 10.0.0.2:80 drain")]
 )
 def test_planned_failover_warns_about_drained_servers(monkeypatch, order, warning):
     state = node(service(server(1), server(2, order=order)), service(server(2, order=order), port=443))
-    monkeypatch.setattr(failover, "request_daemon", lambda _, request: state if isinstance(request, schema.Status) else None)
+    monkeypatch.setattr(failover, "request_daemon", lambda _, request: state if isinstance(request, schema.Status) else RESULT)
     done = CliRunner().invoke(failover.failover, ["VI_1"])
     assert (done.exit_code, done.stdout, done.stderr.partition("; check")[0]) == (
         0,
-        "planned failover of VI_1 completed\n",
+        "planned failover of VI_1 completed\n  VI_1 moved to lb2 (10.0.0.2)\n  VI_2 moved to 10.0.1.2\n",
         warning,
     )

@@ -141,7 +141,8 @@ def test_planned_failover_failback_and_takeover_at_stop(tmp_path: Path, port: in
             first.wait_for_state("MASTER")
             second.wait_for(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
             assert [second.relevo("failover", name).status for name in ("V", "nonesuch")] == [1, 1]
-            assert first.relevo("failover", "V") == (0, "planned failover of V completed\n", "")
+            moved = f"  V moved to {second.wait_for_state('BACKUP').director.instances[0].own_address}\n"
+            assert first.relevo("failover", "V") == (0, f"planned failover of V completed\n{moved}", "")
             first.wait_for_state("BACKUP")
             second.wait_for_state("MASTER")
             assert first.relevo("failover", "V", "--back") == (

@@ -120,7 +120,7 @@ class FakeDaemon:
         responses: dict[Any, Any] = {
             schema.Events: schema.EventList(NOW, [event]),
             schema.Sync: schema.SyncReport("memory", NOW),
-            schema.Failover: schema.FailoverResult(True),
+            schema.Failover: schema.FailoverResult(True, (schema.MovedInstance("V", (), "192.0.2.2", EVIL),)),
             schema.Trace: schema.TraceReport(Trace(by=TraceDecision.NO_SERVICE)),
             schema.Server: schema.ServersSet([]),
         }
@@ -142,6 +142,7 @@ class FakeClient:
     def __init__(self, daemon: FakeDaemon, access: AccessPolicy = OPEN, **headers: str) -> None:
         self._daemon = daemon
         self._access = access
+        self.application: Any = None  # set it to keep one application, and its state, for all requests
         self._headers = {"host": "127.0.0.1:9165"} | {name.replace("_", "-"): value for name, value in headers.items()}
 
     def __call__(self, path: str, method: str = "GET", body: bytes = b"", **headers: str) -> HttpResponse:
@@ -150,7 +151,7 @@ class FakeClient:
         return asyncio.run(self._request(path, method, body, sent))
 
     async def _request(self, path: str, method: str, body: bytes, headers: Mapping[str, str]) -> HttpResponse:
-        application = Application(self._daemon, keepalived_metrics=True).with_access(self._access)
+        application = self.application or Application(self._daemon, keepalived_metrics=True).with_access(self._access)
         path, _, query = path.partition("?")
         scope = {
             "type": "http",

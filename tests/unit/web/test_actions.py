@@ -13,6 +13,7 @@ from relevo.api import schema
 from relevo.model import ServerMode
 from relevo.web.access_control import AccessPolicy
 from relevo.web.actions import Actions
+from relevo.web.app import Application
 from relevo.web.daemon_client import SnapshotCache
 from relevo.web.page_layout import Layout
 from relevo.web.rendering import load_templates
@@ -72,6 +73,16 @@ def test_changed_impact_repeats_the_confirmation():
     assert again.status == 303
     assert "The state has changed; please confirm again:" in FakeClient(daemon, ALL)(again.headers["location"]).body
     assert {type(request) for request in daemon.requests} == {schema.Status}
+
+
+def test_planned_failover_ends_on_a_page_with_the_moved_instances():
+    daemon = FakeDaemon()
+    client = FakeClient(daemon, ALL)
+    client.application = Application(daemon, keepalived_metrics=False).with_access(ALL)
+    location = client("/do", "POST", b"do=failover&instance=V&once=key&sure=yes&back=%2Fnode").headers["location"]
+    page = client(location).body
+    assert re.search(r"V moved to &lt;script.* \(192\.0\.2\.2\)\.", page)
+    assert FakeClient(daemon, ALL)(location).headers["location"] == "/node", "a restarted dashboard no longer has the result"
 
 
 def test_double_click_sends_one_request():
