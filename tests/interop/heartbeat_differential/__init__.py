@@ -1,0 +1,11 @@
+"""Runs generated scenarios with real daemons, with and without ``directors``, and checks that heartbeats are never worse.
+
+    scenario    generates the topology, the configuration and the faults of a seed
+    network     two switches and a trunk, with fault injection
+    clients     probes the VIPs, and holds TCP connections to them
+    real_pair   runs a scenario with two daemons in network namespaces
+    compare     compares two runs, and applies the trade-offs that docs/guides/failover-and-split-brain.md states
+    run_seeds   runs scenarios in parallel, and repeats those that differ or were disturbed by host load
+
+``python -m tests.interop.heartbeat_differential --seeds 0-99`` takes about 12 minutes. It requires root.
+"""

@@ -1,0 +1,395 @@
+"""Runs a scenario with two real daemons, each in a network namespace, and records what the clients get."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import json
+import math
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+
+from bench.measure import process_tree
+
+from relevo.host.network.addresses import AddressTable
+from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
+from tests.conftest import program
+from tests.interop.heartbeat_differential.clients import Client, Experience, Service
+from tests.interop.heartbeat_differential.network import Network
+from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, NUMBER, PEER, Fault, Scenario
+
+TICK_S = 0.05
+"""Interval of the probes and of the samples. All times of a record are tick numbers."""
+TIMEOUT_S = 60.0
+ADDRESS_GROUP = 0x10
+"""RTMGRP_IPV4_IFADDR."""
+SYSCTLS = {"ipv6/conf/default/disable_ipv6": 1, "ipv4/ip_forward": 1} | {
+    f"ipv4/conf/{scope}/{name}": value
+    for scope in ("all", "default")
+    for name, value in (("rp_filter", 0), ("send_redirects", 0), ("promote_secondaries", 1))
+}
+RELEVO = ("setpriv", "--pdeathsig", "TERM", sys.executable, "-m", "relevo")
+NORMAL_PRIORITY = ("chrt", "--other", "0")
+"""A child keeps this process's real-time priority until it runs ``chrt``, because this process waits for its start."""
+FENCE_SCRIPTS = {"works": f'echo "$1" >"$0.fifo"; sleep {FENCE_S + 0.1}', "fails": "exit 1", "hangs": "sleep 30", "": ""}
+
+
+@dataclass
+class Sample:
+    """The holders of each VIP, and the state of the network as the injected faults define it."""
+
+    holders: dict[str, str]
+    message_delay_s: dict[str, float]
+    """By node: the delay of its fastest advert or heartbeat to the peer."""
+    path_delay_s: dict[str, float]
+    """By node: the same, but a reply of its kernel to ARP also counts."""
+    reaches: set[tuple[str, str, str]]
+    """Each client with a node whose service it can use, and their link."""
+    reaches_witness: set[str]
+    has_quorum: set[str]
+    powered: set[str]
+
+
+@dataclass
+class Record:
+    """The observations of one run. ``max_delay_s`` is the longest scheduling delay of the test process."""
+
+    samples: list[Sample] = field(default_factory=list)
+    episodes: list[range] = field(default_factory=list)
+    clients: dict[tuple[str, str], Experience] = field(default_factory=dict)
+    """By client and VIP."""
+    fenced: list[tuple[int, str]] = field(default_factory=list)
+    """The starts of successful fence scripts whose target was running."""
+    failovers: list[tuple[int, str]] = field(default_factory=list)
+    """The times at which ``relevo failover`` reported success on a node."""
+    status: dict[str, dict] = field(default_factory=dict)
+    log: list[tuple[float, str]] = field(default_factory=list)
+    max_delay_s: float = 0.0
+
+
+def run(scenario: Scenario, heartbeats: bool, source: Path) -> Record:
+    """Run a scenario with the ``relevo`` package in the directory ``source``. This process acts as the network."""
+
+    async def run_episodes() -> Record:
+        with contextlib.ExitStack() as stack:
+            return await _RealPair(scenario, heartbeats, source, stack).run()
+
+    mount_private_bpffs()
+    gc.disable()  # a collection would delay frames
+    with contextlib.suppress(PermissionError):  # real-time priority, like the daemons
+        os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
+    return asyncio.run(run_episodes())
+
+
+class _RealPair:
+    def __init__(self, scenario: Scenario, heartbeats: bool, source: Path, stack: contextlib.ExitStack) -> None:
+        self._scenario, self._heartbeats, self._stack = scenario, heartbeats, stack
+        self._environment = os.environ | {"PYTHONPATH": str(source)}
+        self._loop, self._record = asyncio.get_running_loop(), Record()
+        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-pair-")))
+        self._namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
+        self._network = stack.enter_context(contextlib.closing(Network(scenario)))
+        self._tables: dict[str, AddressTable] = {}
+        self._services: dict[str, Service] = {}
+        self._addresses: dict[str, set[str]] = defaultdict(set)
+        self._daemons: dict[str, subprocess.Popen[bytes]] = {}
+        self._stalled: set[str] = set()
+        self._powered = set(NODES)
+        self._started_at = time.time()
+        stack.callback(lambda: [self._kill(node) for node in NODES])
+
+    async def run(self) -> Record:
+        scenario, record = self._scenario, self._record
+        for host in NUMBER:
+            await self._build(host)
+        self._write_files()
+        await self._start_cluster()
+        self._stack.callback(asyncio.create_task(self._probe()).cancel)
+        await asyncio.sleep(1.0)
+        for episode in scenario.episodes:
+            self._network.advert_sent.clear()
+            with contextlib.suppress(TimeoutError):  # the next comparison reports that there is no master
+                await asyncio.wait_for(self._network.advert_sent.wait(), scenario.master_down_s)
+            await asyncio.sleep(scenario.phase * scenario.advert_s)
+            first = len(record.samples)
+            await asyncio.gather(*map(self._inject, episode))
+            await asyncio.sleep(FENCE_S * bool(scenario.fence))
+            await asyncio.gather(*map(self._start, NODES))  # a fenced node boots
+            await asyncio.sleep(scenario.master_down_s + 1.5)
+            record.episodes.append(range(first, len(record.samples) - 2))
+        for node in NODES * self._heartbeats:
+            record.status[node] = json.loads((await self._relevo(node, "status", "--json"))[1] or "{}")
+        for node in NODES:
+            record.log += _parse_log(self._log(node), node, self._started_at)
+        return record
+
+    # -- hosts -------------------------------------------------------------------------------------------------
+
+    async def _build(self, host: str) -> None:
+        scenario, lines = self._scenario, ["link set lo up"]
+        self._namespaces.create(host)
+        with self._namespaces.inside(host):
+            for name, value in SYSCTLS.items():
+                Path("/proc/sys/net", name).write_text(str(value if name != "ipv4/ip_forward" or host not in NODES else 0))
+            ports = [self._network.plug(host, link) for link in scenario.links(host)]
+        for port in ports:
+            port.addresses.append(scenario.address(host, port.link))
+            if port.link == "eth0":
+                port.addresses += {scenario.gateway_address(node) for node in NODES if host in scenario.gateways}
+                port.addresses += {scenario.witness_address(node) for node in NODES if host == scenario.witness}
+            lines += [f"link set {port.link} address {port.mac.hex(':')} arp {'off' if port.link == 'tunnel' else 'on'} up"]
+            lines += (f"address add {address}/24 dev {port.link}" for address in port.addresses)
+        await self._ip(host, *lines, *self._default_route(host))
+        if host in NODES:
+            self._watch(host)
+
+    def _default_route(self, host: str) -> list[str]:
+        has_route = host in NODES and self._scenario.default_route
+        return [f"route replace default via {self._scenario.gateway_address(host)}"] if has_route else []
+
+    def _watch(self, node: str) -> None:
+        def read_addresses() -> None:
+            events.recv(4096)
+            self._addresses[node] = {observed.set.address for observed in self._tables[node].addresses({})}
+
+        with self._namespaces.inside(node):
+            self._tables[node] = self._stack.enter_context(contextlib.closing(AddressTable()))
+            events = self._stack.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW))
+        events.bind((0, ADDRESS_GROUP))
+        self._when_readable(events.fileno(), read_addresses)
+        service = self._services[node] = Service(node, partial(self._namespaces.inside, node))
+        self._stack.callback(service.close)
+        self._when_readable(service.udp.fileno(), service.receive)
+
+    async def _probe(self) -> None:
+        clients = []
+        for host, link in self._network.ports:
+            for vip in (instance.vip for instance in self._scenario.instances if host not in NODES and instance.link == link):
+                clients.append(client := Client(vip, partial(self._namespaces.inside, host)))
+                self._stack.callback(client.close)
+                self._when_readable(client.udp.fileno(), client.receive)
+                self._record.clients[host, vip] = client.experience
+                for node in NODES * (not self._scenario.idle):
+                    with contextlib.suppress(OSError):  # the node has no route to the client
+                        self._services[node].udp.sendto(b"", (self._scenario.address(host, link), 9))
+        self._started_at, started = time.time(), self._loop.time()
+        while True:
+            for client in clients:
+                client.send(len(self._record.samples))
+            self._record.samples.append(self._sample())
+            due = started + len(self._record.samples) * TICK_S
+            await asyncio.sleep(due - self._loop.time())
+            self._record.max_delay_s = max(self._record.max_delay_s, self._loop.time() - due)
+
+    def _holders(self) -> dict[str, str]:
+        vips = (instance.vip for instance in self._scenario.instances)
+        return {vip: "".join(node for node in NODES if vip in self._addresses[node]) for vip in vips}
+
+    def _sample(self) -> Sample:
+        scenario, network = self._scenario, self._network
+        renumbered = any(fault.kind == "address" for fault in network.faults)
+        clients = [(host, link) for host, link in network.ports if host not in NODES]
+        working = [node for node in NODES if not self._services[node].is_broken]
+        reaches = {(host, node, link) for host, link in clients for node in working if network.reaches(host, node, link)}
+        witnessed = {node for node in NODES if network.reaches(node, scenario.witness, content="witness")}
+        sample = Sample(self._holders(), {}, {}, reaches, witnessed, witnessed - self._stalled, set(self._powered))
+        for node in NODES:
+            heartbeat_s = network.delay_to_peer_s(node, scenario.heartbeat_link, "heartbeats")
+            advert_s = network.delay_to_peer_s(node, scenario.advert_link(), "adverts")
+            arp_s = network.delay_to_peer_s(node, "eth0") + network.delay_to_peer_s(PEER[node], "eth0")
+            if renumbered:  # the peer still uses the old address
+                heartbeat_s = math.inf if scenario.heartbeat_link == "eth0" else heartbeat_s
+                advert_s, arp_s = math.inf if scenario.transport in ("unicast", "routed") else advert_s, math.inf
+            if node not in self._daemons or node in self._stalled:
+                heartbeat_s = advert_s = math.inf
+            sample.message_delay_s[node] = min(heartbeat_s, advert_s)
+            sample.path_delay_s[node] = min(heartbeat_s, advert_s, arp_s if node in self._daemons else math.inf)
+            if heartbeat_s < math.inf and PEER[node] not in self._stalled:
+                sample.has_quorum.add(PEER[node])
+        return sample
+
+    def _when_readable(self, descriptor: int, read: Callable[[], None]) -> None:
+        self._loop.add_reader(descriptor, read)
+        self._stack.callback(self._loop.remove_reader, descriptor)
+
+    async def _ip(self, host: str, *lines: str) -> None:
+        with self._namespaces.inside(host):
+            ip = subprocess.Popen([program("ip"), "-batch", "-"], stdin=subprocess.PIPE)
+        with ip.stdin:
+            ip.stdin.write("\n".join((*lines, "")).encode())
+        await self._wait_until(lambda: ip.poll() is not None)
+        assert ip.returncode == 0, lines
+
+    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        deadline = self._loop.time() + TIMEOUT_S
+        while not is_done():
+            assert self._loop.time() < deadline, "\n".join((str(self._scenario), *map(self._log, NODES)))
+            await asyncio.sleep(0.02)
+
+    def _note(self, text: str) -> None:
+        self._record.log.append((time.time() - self._started_at, text))
+
+    # -- daemons -----------------------------------------------------------------------------------------------
+
+    def _write_files(self) -> None:
+        for name, text in (("key", os.urandom(32).hex()), ("fence", f"#!/bin/sh\n{FENCE_SCRIPTS[self._scenario.fence]}\n")):
+            (self._directory / name).touch(0o700)
+            (self._directory / name).write_text(text)
+        self._directory.chmod(0o755)
+        os.mkfifo(self._directory / "fence.fifo")
+        self._stack.callback(os.close, fifo := os.open(self._directory / "fence.fifo", os.O_RDWR | os.O_CLOEXEC))
+        self._when_readable(fifo, lambda: [self._fence(address) for address in os.read(fifo, 4096).decode().split()])
+        for node in NODES:
+            (self._directory / f"{node}.tracker").write_text("0\n")
+            self._configure(node, self._heartbeats and not self._scenario.enabled_by_reload)
+
+    def _configure(self, node: str, heartbeats: bool) -> None:
+        (self._directory / f"{node}.conf").write_text(self._scenario.configuration(node, self._directory, heartbeats=heartbeats))
+
+    async def _start_cluster(self) -> None:
+        scenario = self._scenario
+        if scenario.nopreempt:  # a must be the first master; without b and the witness, it may lack quorum
+            (self._directory / "b.tracker").write_text("1\n")
+            await self._start("a")
+        await asyncio.gather(*map(self._start, NODES))
+        if scenario.enabled_by_reload:
+            for node in NODES:
+                self._configure(node, self._heartbeats)
+                self._signal(node, signal.SIGHUP)
+        await self._wait_until(lambda: self._holders() == {instance.vip: instance.preferred for instance in scenario.instances})
+        (self._directory / "b.tracker").write_text("0\n")
+
+    async def _start(self, node: str) -> None:
+        """Boot a node and start its daemon, unless that is running."""
+        if node in self._daemons:
+            return
+        self._powered.add(node)
+        self._network.offline.discard(node)
+        own, before = f"{self._directory}/{node}", self._log(node).count("Entering")
+        argv = [
+            *NORMAL_PRIORITY,
+            *RELEVO,
+            "run",
+            "-l",
+            "-f",
+            f"{own}.conf",
+            "--run-dir",
+            f"{own}.run",
+            "--state-dir",
+            f"{own}.state",
+        ]
+        self._stalled.add(node)  # until its VRRP process runs
+        with self._namespaces.inside(node), open(f"{own}.log", "ab") as log:
+            self._daemons[node] = subprocess.Popen(argv, stdout=log, stderr=log, env=self._environment, start_new_session=True)
+        await self._wait_until(lambda: self._log(node).count("Entering") > before or node not in self._daemons)
+        self._stalled.discard(node)
+
+    async def _relevo(self, node: str, *arguments: str) -> tuple[int, str]:
+        argv = [*NORMAL_PRIORITY, "nice", "-n", "-15", *RELEVO, *arguments, "--run-dir", f"{self._directory}/{node}.run"]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        done = await asyncio.to_thread(subprocess.run, argv, **pipes, env=self._environment, timeout=TIMEOUT_S)
+        return done.returncode, done.stdout
+
+    def _signal(self, node: str, number: int) -> None:
+        if node in self._daemons:
+            (os.killpg if number in (signal.SIGSTOP, signal.SIGCONT) else os.kill)(self._daemons[node].pid, number)
+
+    def _kill(self, node: str) -> None:
+        if (daemon := self._daemons.pop(node, None)) is None:
+            return
+        pids = [daemon.pid]
+        with contextlib.suppress(OSError):  # a process has just exited
+            os.killpg(daemon.pid, signal.SIGSTOP)  # stop all first, so that no process reacts to the death of another
+            pids = process_tree(daemon.pid)  # scripts have their own process groups
+        for kill, pid in ((os.killpg, daemon.pid), *((os.kill, pid) for pid in pids)):
+            with contextlib.suppress(ProcessLookupError):
+                kill(pid, signal.SIGKILL)
+        self._loop.run_in_executor(None, daemon.wait)
+
+    def _power_off(self, node: str) -> None:
+        self._network.offline.add(node)
+        self._powered.discard(node)
+        self._kill(node)
+        self._services[node].lose_connections()
+        for observed in self._tables[node].addresses({}):
+            if observed.set.address in self._holders():
+                self._tables[node].remove(observed.set)
+
+    def _fence(self, address: str) -> None:
+        node = NODES[int(address[-1]) - 1]
+        self._note(f"FENCE {node}")
+        self._record.fenced += [(len(self._record.samples), node)] * (node in self._powered)
+        self._loop.call_later(FENCE_S, self._power_off, node)
+
+    def _log(self, node: str) -> str:
+        return log.read_text(errors="replace") if (log := self._directory / f"{node}.log").exists() else ""
+
+    # -- faults ------------------------------------------------------------------------------------------------
+
+    async def _inject(self, fault: Fault) -> None:
+        await asyncio.sleep(fault.at)
+        self._note(f"BEGIN {fault}")
+        self._network.faults[fault] = self._loop.time()
+        await asyncio.gather(self._apply(fault, begins=True), asyncio.sleep(fault.lasts_s))
+        self._note(f"END {fault}")
+        del self._network.faults[fault]
+        await self._apply(fault, begins=False)
+
+    async def _apply(self, fault: Fault, *, begins: bool) -> None:
+        node = fault.node
+        match fault.kind, begins:
+            case "crash", True:
+                self._power_off(node)
+            case "kill", True:
+                self._kill(node)
+            case "stop", True if daemon := self._daemons.get(node):
+                daemon.terminate()
+                await self._wait_until(lambda: daemon.poll() is not None)
+                self._daemons.pop(node, None)
+            case "crash" | "kill" | "stop", False:
+                await self._start(node)
+            case "pause_daemon" | "pause_host", _:
+                self._pause(node, begins, whole_host=fault.kind == "pause_host")
+            case "reload", _:
+                self._signal(node, signal.SIGHUP)
+            case "tracker", _:
+                (self._directory / f"{node}.tracker").write_text(f"{begins:d}\n")
+                self._services[node].is_broken = begins
+            case "address", _:
+                old, new = (self._scenario.address(node, number=NUMBER[node] + n) for n in ((0, 20) if begins else (20, 0)))
+                await self._ip(
+                    node, f"address add {new}/24 dev eth0", f"address del {old}/24 dev eth0", *self._default_route(node)
+                )
+            case "failover", _:
+                status, output = await self._relevo(node, "failover", "V", *["--back"] * (not begins))
+                self._note(f"{node}: relevo failover exits with {status}: {' '.join(output.split())}")
+                self._record.failovers += [(len(self._record.samples), node)] * (begins and status == 0)
+
+    def _pause(self, node: str, begins: bool, *, whole_host: bool) -> None:
+        change = set.add if begins else set.discard
+        change(self._stalled, node)
+        if whole_host and node in self._powered:
+            change(self._network.offline, node)
+        self._signal(node, signal.SIGSTOP if begins else signal.SIGCONT)
+
+
+def _parse_log(text: str, node: str, started_at: float) -> list[tuple[float, str]]:
+    lines, at = [], -math.inf
+    for line in text.splitlines():
+        message = line
+        with contextlib.suppress(ValueError):  # a line of a traceback has no time
+            at, message = datetime.fromisoformat(line[:23]).timestamp() - started_at, line.partition(": ")[2]
+        lines.append((at, f"{node}: {message}"))
+    return lines
