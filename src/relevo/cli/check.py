@@ -16,9 +16,9 @@ from relevo.config import Compiled, Diagnostic, PositionIndex, Severity, exit_st
 from relevo.config.tools.lint import (
     keepalived_differences,
     likely_mistakes,
-    missing_connection_sync,
     sorry_servers_without_proxy_header,
 )
+from relevo.config.tools.lint_connection_sync import lost_connections
 from relevo.host.files.configuration_file import DEFAULT_CONFIGURATION
 from relevo.model import Configuration
 from relevo.observe.legacy_json_keys import with_legacy_keys
@@ -77,7 +77,7 @@ def check(
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     diagnostics = compiled.diagnostics.in_order()
     status = exit_status(diagnostics) or (STATUS_DIAGNOSTICS if strict and diagnostics else 0)  # only --strict fails on notes
-    notices += [*missing_connection_sync(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
+    notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
     notices += sorry_servers_without_proxy_header(compiled.configuration)
     for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
         model_diagnostic.add_to(compiled.diagnostics, positions, file)

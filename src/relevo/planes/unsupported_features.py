@@ -119,7 +119,9 @@ def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterato
             yield UnsupportedFeature(keyword, message, "use the host's firewall instead")
     if settings.lvs_sync_daemon is not None and not capabilities.connection_sync:
         message = f"connection sync has no effect: {plane} cannot transfer connections to another node"
-        yield UnsupportedFeature("lvs_sync_daemon", message, "clients must reconnect after a failover")
+        yield UnsupportedFeature(
+            "lvs_sync_daemon", message, "use data_plane ebpf or ipvs, or clients must reconnect after a failover"
+        )
 
 
 def _supports_tunnel(capabilities: Capabilities, server: RealServer) -> bool:

@@ -39,26 +39,6 @@ def likely_mistakes(configuration: Configuration, positions: PositionIndex, plan
     yield from _hidden_client_addresses(configuration, plane)
 
 
-def missing_connection_sync(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
-    """Yield a note if a failover breaks all connections, because there is no ``lvs_sync_daemon``."""
-    instances, services = configuration.vrrp_instances, configuration.virtual_servers
-    if not instances or not services or configuration.global_defs.lvs_sync_daemon is not None:
-        return
-    if plane == "proxy":  # its connections are sockets, which no other node can take over
-        return
-    served = {key.endpoint.address for service in services for key in service.keys}
-    serving = (instance for instance in instances if any(virtual.address in served for virtual in instance.addresses))
-    instance = next(serving, instances[0])  # only the firewall rules have the addresses of a mark
-    message = (
-        f"lvs_sync_daemon is not set: established connections are not synchronised when '{instance.name}' fails over, for "
-        "example during an upgrade"
-    )
-    hint = f"add 'lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name}' to global_defs on both nodes"
-    if any(server.forwarding is Forwarding.FULLNAT for service in services for server in service.possible_servers):
-        hint += "; it synchronises NAT, DR and TUN connections, but not FULLNAT connections"
-    yield ModelDiagnostic(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
-
-
 def sorry_servers_without_proxy_header(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     """Yield a note for each sorry server of a service with ``proxy_protocol``: only the real servers get the header."""
     for service in configuration.virtual_servers:

@@ -22,7 +22,8 @@ def instance(more: str = "") -> str:
 
 def lint_messages(tmp_path: Path, text: str) -> list[tuple[str, str]]:
     assert not compile_text(text, "f").diagnostics, "keepalived -t and relevo run --strict pass the file"
-    return words_and_messages(run_check(tmp_path, text, "--offline"), text)
+    diagnostics = run_check(tmp_path, text, "--offline")
+    return words_and_messages([diagnostic for diagnostic in diagnostics if diagnostic["keyword"] != "lvs_sync_daemon"], text)
 
 
 @pytest.mark.parametrize(
@@ -106,6 +107,30 @@ def test_missing_connection_sync_gets_a_note(tmp_path: Path, text: str, hints: l
         if "lvs_sync_daemon is not set" in diagnostic["message"]
     ]
     assert [(note["severity"], note["hint"]) for note in notes] == [("note", hint) for hint in hints]
+
+
+SYNC = "lvs_sync_daemon eth0 A"
+KEYED = f"data_plane ebpf\n{SYNC}\nlvs_sync_key file:/etc/relevo/sync.key"
+
+
+@pytest.mark.parametrize(
+    ("settings", "service", "named"),
+    [
+        (KEYED, SERVED, []),
+        (SYNC, SERVED, ["lvs_sync_key"]),
+        ("data_plane proxy", SERVED, ["data_plane ebpf or ipvs"]),
+        (KEYED, SERVICE % (80, "FULLNAT", 80, ""), ["lb_kind NAT"]),
+        (KEYED, "virtual_server fwmark 7 {\nlb_kind DR\nreal_server 10.0.0.1 80 {\n}\n}\n", ["instead of fwmark"]),
+        (f"data_plane ipvs\n{SYNC}\nlvs_sysctls {{\nbackup_only 1\n}}", SERVED, ["lvs_sync_key", "remove backup_only"]),
+    ],
+)
+def test_mode_that_loses_connections_gets_a_note_with_the_setting_that_keeps_them(
+    tmp_path: Path, settings: str, service: str, named: list[str]
+) -> None:
+    diagnostics = run_check(tmp_path, f"global_defs {{\n{settings}\n}}\n" + instance() + service, "--offline")
+    hints = [diagnostic["hint"] for diagnostic in diagnostics if diagnostic["keyword"] == "lvs_sync_daemon"]
+    assert len(hints) == len(named) and all(any(setting in hint for hint in hints) for setting in named)
+    assert CliRunner().invoke(check, ["--offline", "--strict", str(next(tmp_path.iterdir()))]).exit_code == 0
 
 
 @pytest.mark.parametrize("options", [(), ("--strict",)])

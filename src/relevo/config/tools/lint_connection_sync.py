@@ -1,0 +1,60 @@
+"""Notes about connections that do not survive a change of the master. Each names the setting that would keep them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from relevo.config.text.diagnostics import Severity
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.model import Configuration, Forwarding, Sysctl, VirtualServer, VrrpInstance
+
+
+def lost_connections(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+    """Yield a note for each reason why a planned failover, a stop, a preemption or the end of a partition loses connections."""
+    instances, services = configuration.vrrp_instances, configuration.virtual_servers
+    if not instances or not services:
+        return
+    served = {key.endpoint.address for service in services for key in service.keys}
+    serving = (instance for instance in instances if any(virtual.address in served for virtual in instance.addresses))
+    instance = next(serving, instances[0])  # only the firewall rules have the addresses of a mark
+    for message, hint in _reasons(configuration, plane, instance):
+        yield ModelDiagnostic(Severity.NOTE, message, hint, ("vrrp_instance", instance.name), "lvs_sync_daemon")
+
+
+def _reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -> Iterator[tuple[str, str]]:
+    daemon, services = configuration.global_defs.lvs_sync_daemon, configuration.virtual_servers
+    fullnat = [service for service in services if _uses_fullnat(service)]
+    if plane == "proxy":  # its connections are sockets, which no other node can take over
+        if daemon is None:  # otherwise the keyword is reported as unsupported
+            message = f"data plane proxy cannot synchronise connections: clients must reconnect when '{instance.name}' fails over"
+            yield message, "to keep connections, use data_plane ebpf or ipvs with lvs_sync_daemon"
+        return
+    if daemon is None:
+        message = (
+            f"lvs_sync_daemon is not set: established connections are not synchronised when '{instance.name}' fails over, for "
+            "example during an upgrade"
+        )
+        hint = f"add 'lvs_sync_daemon {instance.interface or 'INTERFACE'} {instance.name}' to global_defs on both nodes"
+        yield message, hint + "; it synchronises NAT, DR and TUN connections, but not FULLNAT connections" * bool(fullnat)
+        return
+    if not daemon.key_file:
+        message = (
+            "without lvs_sync_key, connections can be reset at the end of a partition, if sync messages are lost, and when "
+            f"'{instance.name}' moves to or from a keepalived node"
+        )
+        hint = "if all nodes run Relevo, set data_plane ebpf and lvs_sync_key; with a keepalived node, nopreempt avoids a move"
+        yield message, hint
+    if fullnat:
+        message = f"{fullnat[0].name}: FULLNAT connections are not synchronised, and are lost when the master changes"
+        yield message, "to keep them, use lb_kind NAT, DR or TUN"
+    if plane == "ipvs" and Sysctl("backup_only", (1,)) in configuration.global_defs.lvs_sysctls:
+        message = "with backup_only, a master cannot receive connections: those that open during a failover are reset"
+        yield message, "remove backup_only from lvs_sysctls, or use data_plane ebpf"
+    marked = [service for service in services if any(key.mark for key in service.keys)]
+    if plane == "ebpf" and marked:
+        message = f"{marked[0].name}: connections of a firewall-mark service can be reset at the moment when the master changes"
+        yield message, "to keep them, declare the virtual_server by address and port instead of fwmark"
+
+
+def _uses_fullnat(service: VirtualServer) -> bool:
+    return any(server.forwarding is Forwarding.FULLNAT for server in service.possible_servers)
