@@ -190,7 +190,7 @@ class Director:
         ctypes.memmove(ctypes.byref(self.settings), self._default_settings, len(self._default_settings))
         asyncio.run(self.plane.set_local(frozenset(), frozenset()))
         self.apply(*(DeleteService(key) for key in list(self.table.services)))
-        for name in ("fragments", "held", "proofs", "listings", "sources"):
+        for name in ("fragments", "held", "proofs", "listings", "sources", "unknown_clients"):
             for key in self._keys(name):
                 self.instance.maps[name].delete(key)
         self.plane._access = None  # its cached counts are stale

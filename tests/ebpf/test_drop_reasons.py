@@ -164,6 +164,12 @@ def above_the_reply_limit(director: Director) -> tuple[int, dict[Reason, int]]:
     return verdict, reasons
 
 
+def in_the_grace_period(director: Director) -> tuple[int, dict[Reason, int]]:
+    director.serve()
+    director.settings.flags |= SettingFlag.SYNC_GRACE
+    return run_tc(director, syn(flags="A"))
+
+
 def with_a_full_sync_ring(director: Director) -> tuple[int, dict[Reason, int]]:
     director.settings.flags |= SettingFlag.SYNC
     director.serve()
@@ -275,6 +281,7 @@ TRIGGERS: dict[Reason, tuple[int, Trigger]] = {
     Reason.DROP_DENIED: (SHOT, from_a_denied_client),
     Reason.DROP_SOURCE_RATE: (SHOT, above_a_limit(Shield(src_conn_rate=1, src_conn_burst=1))),
     Reason.DROP_SOURCE_OPEN: (SHOT, above_a_limit(Shield(src_conn_cur=1))),
+    Reason.DROP_AWAITING_SYNC: (SHOT, in_the_grace_period),
     Reason.AGAIN_HELD: (SHOT, served(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4], frag=3, proto=6) / bytes(20)))),
     Reason.AGAIN_RELEASED: (SHOT, first_after_later),
     Reason.AGAIN_CUT: (SHOT, served(syn() / bytes(1400), address=LOW_MTU_SERVER[4])),

@@ -326,7 +326,31 @@ def test_an_unsynced_export_skips_entries_that_were_synced(director: Director, r
             director.run(syn(port=port, flags=flags))
     assert [entry.client_port for entry in exported(ring)] == [3]
     assert sorted(entry.client_port for entry in export_all(director, ring, which=UNSYNCED)) == [1, 2]
-    assert export_all(director, ring, which=UNSYNCED) == []
+    assert [entry.client_port for entry in export_all(director, ring, which=UNSYNCED)] == [1], "it is still half-open"
+
+
+def test_during_a_handover_a_connection_is_synced_at_its_first_packet_and_when_established(
+    director: Director, ring: RingBuffer
+) -> None:
+    director.serve()
+    director.settings.flags |= SettingFlag.SYNC_EAGER
+    states = []
+    for flags in ("S", "A"):
+        director.run(syn(flags=flags))
+        states.append([entry.state for entry in exported(ring)])
+    assert states == [[TcpState.SYN_RECV], [ES]]
+
+
+def test_connection_that_reuses_an_entry_is_synced_when_established(director: Director, ring: RingBuffer) -> None:
+    director.serve()
+    for flags in ("S", "A", "PA", "FA", "S", "A"):
+        director.run(syn(flags=flags))
+    assert [entry.state for entry in exported(ring)] == [ES, CLOSE_WAIT, ES]
+
+
+def test_closed_connection_is_exported_with_its_remaining_timeout(director: Director, ring: RingBuffer) -> None:
+    director.insert(director.serve(), TIME_WAIT, expires_s=30)
+    assert [entry.seconds for entry in export_all(director, ring)] == [30]
 
 
 @pytest.mark.parametrize(("used_since", "again"), [(0, 0), (60, 0), (200, 1)])

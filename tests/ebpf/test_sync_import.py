@@ -352,3 +352,34 @@ def test_replaced_fwmark_template_is_removed_from_the_server_counter(director: D
         importer.receive([entry(client=client, seconds=seconds, **template) for client in clients], 0.0)
         time.sleep(1.1 if seconds == 1 else 0.0)
     assert director.server(key).templates == len(director.templates())
+
+
+# -- conflicts with this node's own connections, while the master changes ----------------------------------------------
+
+ES, SYN_RECV, FIN_WAIT = TcpState.ESTABLISHED, TcpState.SYN_RECV, TcpState.FIN_WAIT
+CLOSING = {"state": FIN_WAIT, "flags": INACTIVE}
+
+
+@pytest.mark.parametrize(
+    ("own", "received", "authenticated", "replaced"),
+    [
+        pytest.param(ES, {"state": SYN_RECV, "to": SECOND[4]}, True, False, id="syn-seen-by-both-nodes"),
+        pytest.param(ES, {"state": SYN_RECV}, True, False, id="handshake-completed-here"),
+        pytest.param(TcpState.TIME_WAIT, {"state": SYN_RECV, "to": SECOND[4]}, False, True, id="port-reused-on-the-peer"),
+        pytest.param(SYN_RECV, {}, True, True, id="handshake-completed-on-the-peer"),
+        pytest.param(ES, {**CLOSING, "seconds": 120}, True, True, id="closed-on-the-peer"),
+        pytest.param(ES, {**CLOSING, "seconds": 60}, True, False, id="older-connection-of-the-peer"),
+        pytest.param(FIN_WAIT, {"flags": ipvs_sync.IMPORTED}, True, False, id="copy-returned-by-the-peer"),
+        pytest.param(ES, {"to": SECOND[4]}, False, False, id="redirection-without-a-key"),
+        pytest.param(ES, {**CLOSING, "seconds": 120}, False, False, id="close-without-a-key"),
+    ],
+)
+def test_master_keeps_its_entry_unless_the_received_one_is_newer(
+    director: Director, importer: SyncImport, own: TcpState, received: dict[str, Any], authenticated: bool, replaced: bool
+) -> None:
+    key = director.serve(4, Protocol.TCP, server(SERVER[4]), server(SECOND[4]))
+    director.insert(key, own, address=SERVER[4], expires_s=director.settings.timeout[own] / director.settings.hz - 5)
+    importer.set_role(sole_master=True, authenticated=authenticated)
+    importer.receive([entry(**received)], 0.0)
+    expected = (received.get("state", ES), received.get("to", SERVER[4])) if replaced else (own, SERVER[4])
+    assert (director.connection().state, director.connection().server) == (expected[0], director.number(key, expected[1]))

@@ -17,6 +17,9 @@ the master's whole table. Each node has a random session ID, and a handshake pro
 The backup then stays in sync until a batch remains missing. Every hello carries the sender's batch count, so the loss of the last
 batch is detected too. A batch that cannot be resent causes another resync.
 
+A master imports too, so two masters that meet after a partition exchange their tables. A node that has released its VIPs remains
+a master in this protocol until it has handed its connections over.
+
 ``SyncPeers`` classifies each message as a ``Symbol``, and runs the action that ``TRANSITIONS`` lists for the sender's state.
 ``BatchTracker`` tracks the batches of one sender. The caller authenticates and sends messages, and reads the connection table.
 """
@@ -42,7 +45,7 @@ from relevo.fsm.sync_states import (
     Refused,
     Send,
     SendEntries,
-    SetRoles,
+    SetMaster,
     StartSync,
     State,
     Symbol,
@@ -51,6 +54,8 @@ from relevo.fsm.sync_states import (
 from relevo.wire.sync_messages import MAX_SEEN, Body, Entries, Hello, Message, ResyncEnd, ResyncRequest, RetransmitRequest
 
 HELLO_S: Final = 1.0
+OVERDUE_S: Final = 1.5
+"""A peer that sends nothing for this long has missed a hello."""
 PEER_TIMEOUT_S: Final = 3.5
 """A peer that sends nothing for this long is removed: three hellos were lost, or it is down."""
 RESYNC_RETRY_S: Final = 3.0
@@ -79,7 +84,7 @@ class SyncPeers:
         self.session = session
         self.sync_id = sync_id
         self.peers: dict[bytes, Peer] = {}
-        self.master = self.backup = False
+        self.master = False
         self.in_sync = False
         self.sent = 0  # batches
         self._unacked: deque[bytes] = deque(maxlen=MAX_UNACKED)  # the last batches, which a peer may request again
@@ -100,26 +105,13 @@ class SyncPeers:
                 self.sent += 1
                 self._unacked.append(ipvs_message)
                 return [self._send(Entries(self.sent, ipvs_message))]
-            case SetRoles(master=master, backup=backup):
-                return self._set_roles(master, backup, now)
-            case PrepareFailover():
-                # With no batch sent, "all acknowledged" is trivially true: the peers may be missing the whole table.
-                up_to_date = self.sent > 0 and self.all_acked
-                return self._queue_sync(StartSync(full=not up_to_date, half_open=True))
+            case SetMaster(master=master):
+                changed, self.master = master != self.master, master
+                return [self._hello()] if changed else []  # immediately: backups request the table of a new master
+            case PrepareFailover():  # after a partition, the hello starts the verification
+                return [self._hello(), *self._queue_sync(StartSync(full=not self._peers_have_table, half_open=True))]
             case SyncComplete(done=done):
                 return self._end_sync(done)
-
-    def _set_roles(self, master: bool, backup: bool, now: float) -> list[Effect]:
-        became_backup = backup and not self.backup
-        self.backup = backup
-        effects: list[Effect] = []
-        if became_backup:
-            for peer in self.peers.values():
-                effects += self._step(peer, Symbol.BECAME_BACKUP, None, now)
-        if master != self.master:
-            self.master = master
-            effects.append(self._hello())  # immediately: backups request the table of a new master
-        return effects + self._update_in_sync()
 
     def deadline(self) -> float:
         return self._hello_at
@@ -132,19 +124,26 @@ class SyncPeers:
         for peer in list(self.peers.values()):
             if now - peer.received_at > PEER_TIMEOUT_S:
                 self._remove_peer(peer)
-        acked = self._acked
+        acked = self.acked
         while self._unacked and len(self._unacked) > self.sent - acked:
             self._unacked.popleft()
         return [self._hello(), *self._update_in_sync()]
 
     @property
-    def all_acked(self) -> bool:
-        """Whether every verified peer has acknowledged every batch."""
-        return self._acked >= self.sent
+    def acked(self) -> int:
+        """The number of batches that every verified peer has acknowledged."""
+        return min((peer.acked for peer in self.peers.values() if peer.state is not UNVERIFIED), default=self.sent)
 
     @property
-    def _acked(self) -> int:
-        return min((peer.acked for peer in self.peers.values() if peer.state is not UNVERIFIED), default=self.sent)
+    def _peers_have_table(self) -> bool:
+        """Whether every verified peer has this node's table, apart from batches that can still be resent."""
+        resendable = len(self._unacked) if self._all_support_resend else 0
+        return self.acked > 0 and self.sent - self.acked <= resendable
+
+    def is_settled(self, now: float) -> bool:
+        """Return whether this node is in contact with its peers, and none of them may have connections that it is missing."""
+        peers = self.peers.values()
+        return bool(peers) and all(peer.state in (PEER, SYNCED) and now - peer.received_at < OVERDUE_S for peer in peers)
 
     @property
     def _all_support_resend(self) -> bool:
@@ -208,7 +207,7 @@ class SyncPeers:
         return peer.batches.lag > 0 and not (self._all_support_resend and peer.batches.missing_s(now) < grace_s)
 
     def _request_missing(self, peer: Peer, now: float) -> list[Effect]:
-        if not self.backup or peer.state not in (SYNCING, SYNCED) or not self._all_support_resend:
+        if peer.state not in (SYNCING, SYNCED) or not self._all_support_resend:
             return []
         numbers = peer.batches.to_request(now)
         return [self._send(RetransmitRequest(peer.session, numbers))] if numbers else []
@@ -233,7 +232,9 @@ class SyncPeers:
         return [Refused(PeerRefusal.UNVERIFIED)]
 
     def _reply_hello(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        peer.state, peer.resync_last = UNVERIFIED, None
+        if peer.state is not UNVERIFIED:  # it has removed this node, as in a partition, and waits for a hello
+            peer.greeted = False
+        peer.state, peer.resync_last, peer.acked = UNVERIFIED, None, 0
         return self._greet(peer)
 
     def _accept_peer(self, peer: Peer, _: object, now: float) -> list[Effect]:
@@ -253,15 +254,13 @@ class SyncPeers:
         return [self._hello()]
 
     def _request_resync(self, peer: Peer, now: float) -> list[Effect]:
-        if not self.backup:
-            return []
         peer.reset()  # the resync brings everything that is missing, so counting starts again
         peer.requested_at, peer.requests = now, peer.requests + 1
         return [self._send(ResyncRequest(peer.session))]
 
     def _wait_or_request(self, peer: Peer, hello: Hello, now: float) -> list[Effect]:
         """Handle a hello from a master that this node is not in sync with: request a resync, unless waiting is enough."""
-        if self.backup and peer.batches.has_table:
+        if peer.batches.has_table:
             if peer.requested_at is None and not self._lags(peer, RESEND_GRACE_S, now):  # the missing batch has arrived after all
                 peer.state = SYNCED
                 return []
@@ -280,8 +279,6 @@ class SyncPeers:
         return self._request_resync(peer, now) if now - peer.requested_at >= pause_s else []
 
     def _import(self, peer: Peer, entries: Entries, now: float) -> list[Effect]:
-        if not self.backup:
-            return []  # the batch stays missing
         was_missing = peer.batches.record(entries.number, now)
         if peer.state is PEER or not peer.resends:
             batches = [entries.ipvs_message]
@@ -298,11 +295,6 @@ class SyncPeers:
 
     def _lose_sync(self, peer: Peer, _: object, now: float) -> list[Effect]:
         peer.state, peer.requested_at = SYNCING, None
-        return []
-
-    def _restart(self, peer: Peer, _: object, now: float) -> list[Effect]:
-        peer.reset()
-        peer.state = SYNCING
         return []
 
     def _serve_resync(self, peer: Peer, request: ResyncRequest, now: float) -> list[Effect]:
@@ -374,7 +366,6 @@ class SyncPeers:
         (UNVERIFIED, Symbol.RESYNC_REQUEST): Rule(_reject, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.RESYNC_COMPLETE): Rule(_reject, (UNVERIFIED,)),
         (UNVERIFIED, Symbol.RESYNC_GAP): Rule(_reject, (UNVERIFIED,)),
-        **ignored(UNVERIFIED, Symbol.BECAME_BACKUP),
         # PEER: not a master, so it has no connections to sync.
         # It has dropped our session, and must verify it again.
         (PEER, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
@@ -383,7 +374,7 @@ class SyncPeers:
         (PEER, Symbol.ENTRIES): Rule(_import, (PEER,)),
         (PEER, Symbol.MISSING): Rule(_resend, (PEER,)),
         (PEER, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (PEER,)),
-        **ignored(PEER, Symbol.HELLO_PEER, Symbol.RESYNC_COMPLETE, Symbol.RESYNC_GAP, Symbol.BECAME_BACKUP),
+        **ignored(PEER, Symbol.HELLO_PEER, Symbol.RESYNC_COMPLETE, Symbol.RESYNC_GAP),
         # SYNCING: a resync is requested, or will be at the next hello. Entries are imported meanwhile.
         (SYNCING, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
         (SYNCING, Symbol.HELLO_PEER): Rule(_accept_peer, (PEER,)),
@@ -393,7 +384,6 @@ class SyncPeers:
         (SYNCING, Symbol.MISSING): Rule(_resend, (SYNCING,)),
         (SYNCING, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCING,)),
         (SYNCING, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),
-        (SYNCING, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),
         **ignored(SYNCING, Symbol.RESYNC_GAP),  # a late batch may close it; else a hello leads to another request
         # SYNCED: this node has every connection of this master.
         (SYNCED, Symbol.HELLO_UNVERIFIED): Rule(_reply_hello, (UNVERIFIED,)),
@@ -403,7 +393,6 @@ class SyncPeers:
         (SYNCED, Symbol.MISSING): Rule(_resend, (SYNCED,)),
         (SYNCED, Symbol.RESYNC_REQUEST): Rule(_serve_resync, (SYNCED,)),
         (SYNCED, Symbol.RESYNC_COMPLETE): Rule(_complete_resync, (SYNCED,)),  # a sync for another node, or before a failover
-        (SYNCED, Symbol.BECAME_BACKUP): Rule(_restart, (SYNCING,)),  # earlier batches were not imported
         **ignored(SYNCED, Symbol.HELLO_CURRENT, Symbol.RESYNC_GAP),
     }
 

@@ -23,7 +23,7 @@ class State(enum.StrEnum):
 
 
 class Symbol(enum.StrEnum):
-    """The inputs of the transition table: classified messages, and a change of this node's own role."""
+    """The inputs of the transition table: classified messages."""
 
     HELLO_UNVERIFIED = "hello_unverified"
     """The hello does not list our session."""
@@ -38,8 +38,6 @@ class Symbol(enum.StrEnum):
     RESYNC_COMPLETE = "resync_complete"
     RESYNC_GAP = "resync_gap"
     """The resync has ended, and some of its messages are late or lost."""
-    BECAME_BACKUP = "became_backup"
-    """This node imports entries from now on; those sent earlier are missing."""
 
 
 class PeerRefusal(enum.StrEnum):
@@ -61,11 +59,10 @@ class MessageReceived(msgspec.Struct, frozen=True):
     source: str
 
 
-class SetRoles(msgspec.Struct, frozen=True):
-    """As ``master`` this node sends its connections, as ``backup`` it imports those of others. It may be both or neither."""
+class SetMaster(msgspec.Struct, frozen=True):
+    """As ``master`` this node sends its connections. It always imports those of other masters."""
 
     master: bool
-    backup: bool
 
 
 class SendEntries(msgspec.Struct, frozen=True):
@@ -73,7 +70,7 @@ class SendEntries(msgspec.Struct, frozen=True):
 
 
 class PrepareFailover(msgspec.Struct, frozen=True):
-    """A peer is about to take over: send it every connection that it may be missing."""
+    """A peer is about to take over, or has done so: send it every connection that it may be missing."""
 
 
 class SyncComplete(msgspec.Struct, frozen=True):
@@ -82,7 +79,7 @@ class SyncComplete(msgspec.Struct, frozen=True):
     done: bool = True
 
 
-Input = MessageReceived | SetRoles | SendEntries | PrepareFailover | SyncComplete
+Input = MessageReceived | SetMaster | SendEntries | PrepareFailover | SyncComplete
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------

@@ -380,6 +380,14 @@ class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
     ports: int = 1
     peers: tuple[str, ...] = ()
     key_file: str = ""
+    masters: frozenset[str] = frozenset()
+    """The VRRP instances of which this node is master. Connections move to a peer with each of them."""
+    vrrp_interfaces: frozenset[str] = frozenset()
+    """The interfaces of all instances and of their VIPs."""
+
+    @property
+    def uses_vrrp(self) -> bool:
+        return bool(self.vrrp_interfaces)
 
 
 class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):

@@ -38,6 +38,7 @@ DESCRIPTIONS: Final = {
     "drop_source_rate": "the source exceeded its connection rate limit (src_conn_rate)",
     "drop_source_open": "the source exceeded its concurrent connection limit (src_conn_cur)",
     "drop_late": "accepted late or in fragments by the host firewall, and not reinjected by the daemon in time",
+    "drop_awaiting_sync": "TCP segments of an unknown connection that a peer may still sync; they are retransmitted",
     "again_held": "fragments queued until their first fragment arrived",
     "again_released": "first fragments that released queued fragments",
     "again_cut": "larger than the MTU; forwarded in fragments",

@@ -122,7 +122,10 @@ class ConnectionSync(Protocol):
         """
 
     async def complete_sync(self) -> int:
-        """Send all connections to the peers immediately, before a planned failover; return how many were sent."""
+        """Send the connections that the peers may be missing, before a planned failover or an exit; return how many were sent.
+
+        ``synchronise`` does the same by itself when this node stops being master of an instance.
+        """
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
         """Return the state of connection sync; ``None`` if the data plane does not sync.

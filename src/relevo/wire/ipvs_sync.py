@@ -38,6 +38,8 @@ MAX_SECONDS: Final = 2_678_400
 """The maximum timeout: 31 days. ipvsadm does not set longer ones."""
 
 # Flags of a connection (IP_VS_CONN_F_…). The lowest three bits are the forwarding method.
+IMPORTED: Final = 0x0020
+"""The sender has received the connection from a peer."""
 NO_OUTPUT: Final = 0x0080
 """The server's replies do not pass through the load balancer."""
 INACTIVE: Final = 0x0100

@@ -1,9 +1,10 @@
-"""Traffic control (tc) filters that attach a BPF program to an interface's ingress (linux/pkt_sched.h, linux/pkt_cls.h).
+"""Traffic control (tc) filters that attach a BPF program to an interface (linux/pkt_sched.h, linux/pkt_cls.h).
 
 The rtnetlink(7) requests correspond to these tc(8) commands:
 
-    tc qdisc add dev eth0 clsact                      add_clsact
-    tc filter replace dev eth0 ingress bpf da …       replace_filter
+    tc qdisc add dev eth0 clsact                           add_clsact
+    tc filter replace dev eth0 ingress bpf da …            replace_filter
+    tc filter replace dev eth0 egress bpf da bytecode …    replace_classic_filter
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from relevo.wire.netlink import (
     LIST,
     REPLACE,
     Message,
+    attribute,
     attributes,
     message,
     nested,
@@ -37,6 +39,7 @@ _CLSACT: Final = 0xFFFF0000
 _CLSACT_PARENT: Final = 0xFFFFFFF1
 INGRESS: Final = 0xFFFFFFF2
 """Parent of the filters for incoming packets (TC_H_MIN_INGRESS of clsact)."""
+EGRESS: Final = 0xFFFFFFF3
 _ALL_PROTOCOLS: Final = int.from_bytes(b"\x00\x03", sys.byteorder)
 """ETH_P_ALL, in network order."""
 PRIORITY: Final = 0x7265
@@ -46,6 +49,8 @@ _HANDLE: Final = 1
 
 _TCA_KIND, _TCA_OPTIONS = 1, 2
 _TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS, _TCA_BPF_ID = 3, 6, 7, 8, 11
+_TCA_BPF_OPS_LEN, _TCA_BPF_OPS = 4, 5
+_INSTRUCTION_BYTES: Final = 8
 _DIRECT_ACTION: Final = 1
 """The program's return value is the action for the packet, not a class id."""
 
@@ -66,8 +71,16 @@ def replace_filter(sequence: int, index: int, priority: int, program: int, name:
     return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
 
 
-def delete_filters(sequence: int, index: int, priority: int) -> bytes:
-    return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0) + text(_TCA_KIND, "bpf"))
+def replace_classic_filter(sequence: int, index: int, hook: int, code: bytes) -> bytes:
+    """Return the request that attaches a classic BPF program at ``INGRESS`` or ``EGRESS``, replacing a previous one."""
+    options = attribute(_TCA_BPF_OPS_LEN, struct.pack("=H", len(code) // _INSTRUCTION_BYTES)) + attribute(_TCA_BPF_OPS, code)
+    options += u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
+    body = _head(index, PRIORITY, _HANDLE, hook) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
+    return message(NEW_FILTER, ACKED_REQUEST | CREATE | REPLACE, sequence, body)
+
+
+def delete_filters(sequence: int, index: int, priority: int, hook: int = INGRESS) -> bytes:
+    return message(DELETE_FILTER, ACKED_REQUEST, sequence, _head(index, priority, 0, hook) + text(_TCA_KIND, "bpf"))
 
 
 def list_filters(sequence: int, index: int) -> bytes:
@@ -89,5 +102,5 @@ def program_of(reply: Message) -> int:
     return read_u32(attributes(values[_TCA_OPTIONS]).get(_TCA_BPF_ID))
 
 
-def _head(index: int, priority: int, handle: int) -> bytes:
-    return _HEAD.pack(0, index, handle, INGRESS, priority << 16 | _ALL_PROTOCOLS)
+def _head(index: int, priority: int, handle: int, hook: int = INGRESS) -> bytes:
+    return _HEAD.pack(0, index, handle, hook, priority << 16 | _ALL_PROTOCOLS)

@@ -20,7 +20,7 @@ from relevo.fsm.sync_states import (
     Refused,
     Send,
     SendEntries,
-    SetRoles,
+    SetMaster,
     StartSync,
     State,
     Symbol,
@@ -50,7 +50,6 @@ class OnePeer:
     def __init__(self, *symbols, resends=False):
         self.resends = resends
         self.machine = SyncPeers(US, 51, 0.0)
-        self.machine.receive(SetRoles(False, True), 0.0)
         self.numbers = itertools.count(1)
         for symbol in symbols:
             self.receive(BODY[symbol])
@@ -90,13 +89,7 @@ def test_transition_table_is_consistent():
 
 def test_every_transition_is_exercised(monkeypatch):
     def feed(one, symbol):
-        if symbol is not Symbol.BECAME_BACKUP:
-            one.receive(BODY[symbol])
-            return
-        if THEM not in one.machine.peers:
-            one.receive(BODY[Symbol.HELLO_UNVERIFIED])
-        for backup in (False, True):
-            one.machine.receive(SetRoles(False, backup), 0.0)
+        one.receive(BODY[symbol])
 
     exercise_transitions(monkeypatch, SyncPeers, BUILDERS, feed)
 
@@ -107,7 +100,7 @@ def test_every_transition_is_exercised(monkeypatch):
 @pytest.mark.parametrize("symbol", [Symbol.ENTRIES, Symbol.MISSING, Symbol.RESYNC_REQUEST, Symbol.RESYNC_COMPLETE])
 def test_messages_of_unverified_peer_are_rejected(symbol):
     one = OnePeer(Symbol.HELLO_UNVERIFIED)
-    one.machine.receive(SetRoles(True, False), 0.0)
+    one.machine.receive(SetMaster(True), 0.0)
     assert one.receive(BODY[symbol]) == [Refused(PeerRefusal.UNVERIFIED)]
 
 
@@ -244,18 +237,37 @@ def test_live_entries_do_not_complete_a_resync():
     assert bodies(one.receive(Hello(True, 40, KNOWN), 4.0)) == [ResyncRequest(THEM)]
 
 
-def test_a_node_that_becomes_backup_requests_the_entries_that_it_did_not_import():
-    one = BUILDERS[State.SYNCED]()
-    one.machine.receive(SetRoles(True, False), 0.0)
-    assert one.receive(Entries(1, b"m")) == []
-    assert one.machine.receive(SetRoles(False, True), 1.0)[-1] == InSync(False)
-    assert bodies(one.receive(Hello(True, 1, KNOWN))) == [ResyncRequest(THEM)]
+def test_master_imports_and_requests_the_table_of_a_second_master():
+    one = OnePeer()
+    one.machine.receive(SetMaster(True), 0.0)
+    assert bodies(one.receive(Hello(True, 0, KNOWN)))[-1] == ResyncRequest(THEM)
+    assert one.receive(Entries(1, b"m")) == [Import(b"m")]
+
+
+def test_peer_that_has_removed_this_node_gets_one_immediate_hello():
+    one = OnePeer(Symbol.HELLO_PEER)
+    assert bodies(one.receive(Hello(True, 0))) == [Hello(False, 0, ((THEM, 0),), resends=True)]
+    assert one.receive(Hello(True, 0)) == []
+
+
+@pytest.mark.parametrize(
+    ("state", "now", "settled"),
+    [
+        (State.UNVERIFIED, 0, False),
+        (State.SYNCING, 0, False),
+        (State.PEER, 1, True),
+        (State.SYNCED, 1, True),
+        (State.PEER, 2, False),
+    ],
+)
+def test_node_is_settled_only_with_peers_that_are_reachable_and_synced(state, now, settled):
+    assert BUILDERS[state]().machine.is_settled(now) is settled
 
 
 def test_requests_share_a_resync_and_one_that_arrives_during_it_gets_another():
     one = OnePeer(Symbol.HELLO_PEER)
     assert one.receive(ResyncRequest(US)) == [], "a backup answers no requests"
-    one.machine.receive(SetRoles(True, False), 0.0)
+    one.machine.receive(SetMaster(True), 0.0)
     assert one.receive(ResyncRequest(THEM)) == [], "the request is for another node"
     assert one.receive(ResyncRequest(US)) == [FULL_SYNC]
     assert one.receive(ResyncRequest(US)) == []
@@ -280,7 +292,7 @@ def test_request_during_resync_for_another_node_waits_for_next_resync():
 
 def test_a_resync_that_failed_is_requested_again():
     master = OnePeer(Symbol.HELLO_PEER)
-    master.machine.receive(SetRoles(True, False), 0.0)
+    master.machine.receive(SetMaster(True), 0.0)
     assert master.receive(ResyncRequest(US)) == [FULL_SYNC]
     (done,) = bodies(master.machine.receive(SyncComplete(done=False), 0.0))
     backup = OnePeer(Symbol.HELLO_CURRENT)
@@ -291,24 +303,36 @@ def test_a_resync_that_failed_is_requested_again():
 
 def test_planned_failover_sends_all_connections_and_peers_acknowledge_them():
     master = OnePeer(Symbol.HELLO_PEER)
-    assert master.machine.receive(PrepareFailover(), 0.0) == [StartSync(full=True, half_open=True)]
+    assert master.machine.receive(PrepareFailover(), 0.0)[1:] == [StartSync(full=True, half_open=True)]
     master.machine.receive(SendEntries(b"m"), 0.0)
     (done,) = bodies(master.machine.receive(SyncComplete(), 0.0))
-    assert not master.machine.all_acked
+    assert master.machine.acked == 0
     backup = BUILDERS[State.SYNCED]()
     backup.receive(Entries(1, b"m"))
     (hello,) = bodies(backup.receive(done))
     assert hello.seen == ((THEM, 1),)
     master.receive(Hello(False, 0, ((US, 1),)))
-    assert master.machine.all_acked
-    assert master.machine.receive(PrepareFailover(), 0.0) == [StartSync(full=False, half_open=True)], "a partial sync is enough"
+    assert master.machine.acked == 1
+    assert master.machine.receive(PrepareFailover(), 0.0)[1:] == [StartSync(full=False, half_open=True)], (
+        "a partial sync is enough"
+    )
+
+
+@pytest.mark.parametrize("resends", [True, False])
+def test_planned_failover_under_load_is_partial_if_unacknowledged_batches_can_be_resent(resends):
+    master = OnePeer(Symbol.HELLO_PEER, resends=resends)
+    for _ in range(3):
+        master.machine.receive(SendEntries(b"m"), 0.0)
+    master.receive(Hello(False, 0, ((US, 1),)))
+    hello, start = master.machine.receive(PrepareFailover(), 0.0)
+    assert (type(hello.message.body), start) == (Hello, StartSync(full=not resends, half_open=True))
 
 
 def test_planned_failover_during_resync_starts_full_sync_with_half_open_connections():
     master = OnePeer(Symbol.HELLO_PEER)
-    master.machine.receive(SetRoles(True, False), 0.0)
+    master.machine.receive(SetMaster(True), 0.0)
     assert master.receive(ResyncRequest(US)) == [FULL_SYNC]
-    assert master.machine.receive(PrepareFailover(), 0.0) == []
+    assert master.machine.receive(PrepareFailover(), 0.0)[1:] == []
     assert master.receive(ResyncRequest(US)) == []
     assert master.machine.receive(SyncComplete(), 0.0)[-1] == StartSync(full=True, half_open=True)
 
@@ -427,7 +451,6 @@ class Network:
     def start(self, name):
         session = self.random.randbytes(8)
         self.nodes[name] = (SyncPeers(session, 1, self.now), set())
-        self.nodes[name][0].receive(SetRoles(False, True), self.now)
 
     def perform(self, name, effects):
         machine, table = self.nodes[name]
@@ -487,7 +510,7 @@ class Network:
 def test_all_nodes_have_master_connections_once_network_recovers(seed, loss):
     """After any loss, duplication, delay or replay, a node that reports being in sync has every connection."""
     network = Network(seed, ("a", "b", "c"), loss)
-    network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
+    network.perform("a", network.nodes["a"][0].receive(SetMaster(True), 0.0))
     for step in range(60):
         network.add("a", b"%d" % step)
         if step % 7 == 3:
@@ -508,7 +531,7 @@ def test_all_nodes_have_master_connections_once_network_recovers(seed, loss):
 def test_one_percent_loss_causes_little_extra_traffic(seed):
     network = Network(seed, ("a", "b"), 0.01)
     network.nodes["a"][1].update(b"old %d" % number for number in range(1000))
-    network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
+    network.perform("a", network.nodes["a"][0].receive(SetMaster(True), 0.0))
     network.run(20.0)
     network.recorded.clear()
     for step in range(1000):
@@ -524,12 +547,11 @@ def test_one_percent_loss_causes_little_extra_traffic(seed):
 @given(st.integers(0, 2**32))
 def test_node_that_receives_only_replays_imports_nothing(seed):
     network = Network(seed, ("a", "b"), 0.0)
-    network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
+    network.perform("a", network.nodes["a"][0].receive(SetMaster(True), 0.0))
     for step in range(10):
         network.add("a", b"%d" % step)
         network.run(0.3)
     recorded, machine = network.recorded, SyncPeers(b"restarts", 1, network.now)
-    machine.receive(SetRoles(False, True), network.now)
     for message in network.random.sample(recorded, len(recorded)):
         effects = machine.receive(MessageReceived(message, ""), network.now)
         assert not any(isinstance(effect, Import | StartSync | InSync) for effect in effects)

@@ -22,7 +22,7 @@ from relevo.daemon.ipc_channel import Unpacker, pack
 from relevo.daemon.vrrp.ipc_messages import FromWorker
 from relevo.fsm.events import Log
 from relevo.fsm.sync_peers import MAX_PEERS, SyncPeers
-from relevo.fsm.sync_states import MessageReceived, Refused, SetRoles
+from relevo.fsm.sync_states import MessageReceived, Refused, SetMaster
 from relevo.model.routes import NextHop, Route, Rule
 from relevo.node.vrrp.effects import InstanceChanged, LocalAddresses, SessionChanged
 from relevo.wire import (
@@ -158,7 +158,7 @@ def message_seeds():
 
 
 PEERS = SyncPeers(b"ourselve", 5, 0.0)
-PEERS.receive(SetRoles(True, True), 0.0)
+PEERS.receive(SetMaster(True), 0.0)
 
 
 def read_message(data):

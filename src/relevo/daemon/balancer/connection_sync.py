@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from typing import Final
 
+from relevo.errors import PlaneError
 from relevo.fsm.events import Log
+from relevo.fsm.reporting import Incident
+from relevo.model.problem_kinds import IncidentKind
 from relevo.model.service_table import SyncTask
 from relevo.node.vrrp.inputs import Synced
 from relevo.planes.interface import Plane
+
+FINISH_TIMEOUT_S: Final = 3.0
+"""The limit for the last sync before an exit. The supervisor kills the worker after ``child_wait_time``, by default 5 s."""
 
 
 class SyncControl:
@@ -16,10 +24,27 @@ class SyncControl:
     def __init__(self, plane: Plane, send: Callable[[object], None]) -> None:
         self._plane = plane
         self._send = send
+        self._was_master = False
 
     async def configure(self, task: SyncTask | None) -> str:
         """Run connection sync as ``task`` requires, or stop it with ``None``. Return the error, or an empty string."""
+        self._was_master |= task is not None and bool(task.masters)
         return await self._plane.synchronise(task, self._report)
+
+    async def finish(self) -> None:
+        """Send the connections that have opened while the VIPs moved. Call this after their release, and before the exit."""
+        if not self._was_master:
+            return
+        try:
+            async with asyncio.timeout(FINISH_TIMEOUT_S):
+                await self._plane.complete_sync()
+        except TimeoutError:
+            self._report_incomplete(f"it took more than {FINISH_TIMEOUT_S:g} s")
+        except (PlaneError, OSError) as error:
+            self._report_incomplete(str(error))
+
+    def _report_incomplete(self, reason: str) -> None:
+        self._send(Incident(f"the last connection sync is incomplete: {reason}", kind=IncidentKind.AT_STOP))
 
     def _report(self, in_sync: bool) -> None:
         state = "all of the master's connections are on this node" if in_sync else "this node may be missing connections"

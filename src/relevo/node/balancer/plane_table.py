@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ProblemLog, raise_or_clear
-from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl
+from relevo.model import Configuration, PlaneTimeouts, ServiceKey, Sysctl, VrrpInstance
 from relevo.model.problem_kinds import Kind
 from relevo.model.service_table import Desired, Operation, RetainedServers, ServiceState, SyncRole, SyncTask
 from relevo.model.sysctls import EXPIRE_QUIESCENT
@@ -222,4 +222,12 @@ class PlaneTable:
             ttl=daemon.ttl,
             peers=daemon.peers,
             key_file=daemon.key_file,
+            masters=self.masters,
+            vrrp_interfaces=frozenset(name for instance in configuration.vrrp_instances for name in _interfaces_of(instance)),
         )
+
+
+def _interfaces_of(instance: VrrpInstance) -> set[str]:
+    """Return the interfaces that carry the traffic of an instance's VIPs. That of a virtual link also passes its base."""
+    devices = {instance.interface, *(virtual.device for virtual in instance.all_addresses if virtual.device)}
+    return devices - {link.name for link in instance.virtual_links} | {link.base for link in instance.virtual_links}

@@ -44,6 +44,14 @@ class Outcome(enum.IntEnum):
     IGNORED = 3
 
 
+class Keep(enum.IntEnum):
+    """``enum keep``: which entries of this node's own clients a received connection must not change."""
+
+    NEWER = 0
+    OPEN = 1
+    ALL = 2
+
+
 class InsertItem(LittleEndianStructure):
     _fields_ = [("connection", Connection), ("place", c_uint32), ("outcome", c_uint32)]
 

@@ -15,7 +15,7 @@ from typing import Final
 from relevo.schedulers.base import fold
 from relevo.schedulers.source_hash import hash32
 
-LAYOUT_VERSION: Final = 12
+LAYOUT_VERSION: Final = 13
 BUCKET_SLOTS: Final = 8
 FILTER_BITS: Final = 15
 TIMEOUTS: Final = 16
@@ -280,6 +280,17 @@ class Listing(_Value):
     _fields_ = [("access", c_uint32), ("source", c_uint32), ("packets", c_uint64)]
 
 
+# -- synchronisation ---------------------------------------------------------------------------------------------------
+
+
+class SyncGrace(_Value):
+    _fields_ = [("jiffies", c_uint32)]
+
+
+class EndpointKey(_Value):
+    _fields_ = [("address", Address), ("port", c_uint16), ("reserved", c_uint8 * 6)]
+
+
 # -- settings ----------------------------------------------------------------------------------------------------------
 
 
@@ -333,6 +344,9 @@ class SettingFlag(enum.IntFlag):
     SHIELD = 1024
     LISTINGS = 2048
     LIMITS = 4096
+    SYNC_EAGER = 8192
+    SYNC_GRACE = 16384
+    SYNC_GRACE_REPLIES = 32768
 
 
 class Settings(_Value):

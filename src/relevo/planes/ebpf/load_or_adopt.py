@@ -228,6 +228,7 @@ RENAMED: Final[dict[int, dict[str, str]]] = {
     9: {},
     10: {},
     11: {},
+    12: {},
 }
 """Old names of the kept maps, by the layout version that used them."""
 

@@ -102,7 +102,7 @@ class Instance:
     def insert(self, connections: Sequence[bytes]) -> list[tuple[Outcome, int]]:
         """Insert or update connections that were not opened by a packet; return the outcome and slot of each.
 
-        Each item is a ``Connection`` as bytes, with ``expires`` in jiffies from now.
+        Each item is a ``Connection`` as bytes, with ``expires`` in jiffies from now, and a ``Keep`` in ``last_sync``.
         """
         results: list[tuple[Outcome, int]] = []
         size = ctypes.sizeof(InsertRequest)

@@ -38,6 +38,7 @@ class Sizes(msgspec.Struct, frozen=True):
             "services": self.services,
             "servers": self.servers,
             "traffic": self.servers,
+            "nat_servers": self.servers,
             "server_lists": self.server_lists,
             "snat_addresses": self.snat_addresses,
             "sync_ring": self.sync_ring,

@@ -1,7 +1,7 @@
 """Connection sync daemon of the eBPF data plane: sends this node's connections, and imports those of its peers.
 
-    programs → ring → ``Exporter`` → ``SyncPeers`` → socket      as master
-    socket → ``SyncPeers`` → ``SyncImport`` → table              as backup
+    programs → ring → ``Exporter`` → ``SyncPeers`` → socket      as master, and during a handover
+    socket → ``SyncPeers`` → ``SyncImport`` → table              in every role
 
 It sends version 1 of the IPVS sync protocol and reads versions 0 and 1, so a peer may use the kernel's IPVS. ``SyncPeers`` is
 used only with ``lvs_sync_key``. Messages are then numbered, acknowledged and authenticated, and all other messages are rejected.
@@ -27,8 +27,10 @@ from relevo.node.flood_guard import SAMPLE, FloodGuard
 from relevo.planes.ebpf.control_calls import SyncExport
 from relevo.planes.ebpf.loaded_instance import Instance
 from relevo.planes.ebpf.sync_export import Exporter
+from relevo.planes.ebpf.sync_grace import GracePeriod
 from relevo.planes.ebpf.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table
+from relevo.planes.sync_transitions import HANDOVER_S, Phase, Transitions
 from relevo.wire import ipvs_sync, sync_messages
 from relevo.wire.sync_messages import Message
 
@@ -70,6 +72,13 @@ class SyncDaemon:
         self._received_at: float | None = None
         self._entries_received = 0
         self._window_at, self._window_messages = 0.0, 0  # the rate limit without a key
+        # Changes of the master.
+        self._transitions = Transitions()
+        self._transfers: set[asyncio.Task[int]] = set()
+        self._handover_timer: asyncio.TimerHandle | None = None
+        self._grace = GracePeriod(instance, table)
+        self._grace.update_servers()
+        self._grace_timer: asyncio.TimerHandle | None = None
         # Only with a key.
         self._key = b""
         self._peers: SyncPeers | None = None
@@ -98,39 +107,35 @@ class SyncDaemon:
             self._configure_peers()
             if self._guard.expire(time.monotonic()):
                 self._limit_senders()
-            # With a key, both roles need both sockets: a backup sends hellos and requests, and a master receives them.
-            self._configure_sender(SyncRole.MASTER in task.roles or bool(task.key_file))
-            self._configure_receiver(SyncRole.BACKUP in task.roles or bool(task.key_file))
+            self._open_sockets()
         except OSError as error:
             self._open_problem = f"{task.interface}: {error.strerror or error}"
         except HostError as error:
             self._open_problem = f"{error}" + (f" ({error.hint})" if error.hint else "")
-        else:
-            self._configure_roles()
+        if self._transitions.update(task, time.monotonic()):
+            self._start_transfer()
+        elif not self._open_problem:
+            self._configure_export()
+        self._import.set_role(sole_master=self._transitions.is_sole_master, authenticated=bool(task.key_file))
+        self._update_grace()
         return self.problem
 
-    def _configure_sender(self, needed: bool) -> None:
-        if needed and self._sender is None:
-            task = self.task
-            self._sender = SyncSender(task.interface, task.group, task.port, task.ttl, task.peers)
-        elif not needed and self._sender is not None:
-            self._close_sender()
-
-    def _configure_receiver(self, needed: bool) -> None:
+    def _open_sockets(self) -> None:
+        """Open the sockets for both directions. A backup sends after a failover, and a master receives what it sends."""
         task = self.task
-        if not needed:
-            self._close_receivers()
-        elif not self._receivers:  # IPVS may send on several ports (sync_ports)
+        if self._sender is None:
+            self._sender = SyncSender(task.interface, task.group, task.port, task.ttl, task.peers)
+        if not self._receivers:  # IPVS may send on several ports (sync_ports)
             for port in range(task.port, min(task.port + task.ports, 65_536)):
                 receiver = SyncReceiver(task.interface, task.group, port, task.peers)
                 self._receivers.append(receiver)
                 asyncio.get_running_loop().add_reader(receiver.fileno(), self._receive, receiver)
 
-    def _configure_roles(self) -> None:
-        self._exporter.set_enabled(on=SyncRole.MASTER in self.task.roles)
+    def _configure_export(self) -> None:
+        sends = self._sender is not None and (SyncRole.MASTER in self.task.roles or self._exporter.is_eager)
+        self._exporter.set_enabled(on=sends)
         if self._peers is not None:
-            roles = sync_states.SetRoles(SyncRole.MASTER in self.task.roles, SyncRole.BACKUP in self.task.roles)
-            self._perform(self._peers.receive(roles, time.monotonic()))
+            self._perform(self._peers.receive(sync_states.SetMaster(sends), time.monotonic()))
 
     def _close_sender(self) -> None:
         if self._exporter.is_enabled:  # otherwise the ring may hold a crashed worker's entries, which wait for the next sender
@@ -152,6 +157,11 @@ class SyncDaemon:
 
     def close(self) -> None:
         """Send the entries left in the ring, and stop."""
+        for transfer in self._transfers:
+            transfer.remove_done_callback(self._transfer_done)
+        for pending in (*self._transfers, self._handover_timer, self._grace_timer):
+            if pending is not None:
+                pending.cancel()
         self._close_sockets()
         self._exporter.close()
         self._drop_peers()
@@ -179,23 +189,72 @@ class SyncDaemon:
         except OSError as error:  # the interface may be down: the entries are lost, as with IPVS
             self._send_problem = f"{self.task.interface}: {error.strerror or error}"
 
-    async def complete(self) -> int:
-        """Send all connections before a planned failover, including half-open ones; return how many entries were sent.
+    # -- handover ----------------------------------------------------------------------------------------------
 
-        With a key, peers that have acknowledged everything receive only the connections that were not synced yet. This method
-        then waits up to ``ACK_TIMEOUT_S`` for their acknowledgements.
+    async def complete(self) -> int:
+        """Send the connections that the peers may be missing, including half-open ones; return how many entries were sent.
+
+        This starts or extends a handover, in which every new connection is sent at its first packet.
         """
-        peers = self._peers
+        if not self._transitions.is_master and not self._exporter.is_eager:
+            return 0
+        transfer = self._start_transfer()
+        await asyncio.wait({transfer})
+        return 0 if transfer.cancelled() else transfer.result()
+
+    def _start_transfer(self) -> asyncio.Task[int]:
+        repeated = self._exporter.is_eager
+        self._exporter.set_eager(on=True)
+        if not self._open_problem:
+            self._configure_export()
+        transfer = asyncio.create_task(self._transfer(repeated=repeated), name="synchronisation: handover")
+        self._transfers.add(transfer)
+        transfer.add_done_callback(self._transfer_done)
+        return transfer
+
+    async def _transfer(self, *, repeated: bool) -> int:
+        """Send the table. With a key, then wait up to ``ACK_TIMEOUT_S`` for the acknowledgements."""
+        peers, before = self._peers, self._exporter.entries_sent
         if peers is None:
-            return await self._exporter.send_table(SyncExport.HALF_OPEN)
-        before = self._exporter.entries_sent
+            return await self._exporter.send_table(SyncExport.HALF_OPEN | (SyncExport.UNSYNCED if repeated else SyncExport(0)))
         self._perform(peers.receive(sync_states.PrepareFailover(), time.monotonic()))
         while self._sync_task is not None and peers is self._peers:
             await asyncio.wait({self._sync_task})
-        until = time.monotonic() + ACK_TIMEOUT_S
-        while not peers.all_acked and peers is self._peers and time.monotonic() < until:
+        last, until = peers.sent, time.monotonic() + ACK_TIMEOUT_S
+        while peers.acked < last and peers is self._peers and time.monotonic() < until:
             await asyncio.sleep(ACK_POLL_S)
         return self._exporter.entries_sent - before
+
+    def _transfer_done(self, transfer: asyncio.Task[int]) -> None:
+        self._transfers.discard(transfer)
+        if transfer.cancelled():
+            return
+        if error := transfer.exception():
+            self._sync_problem = f"cannot send all connections: {error}"
+        elif self._peers is None:
+            self._sync_problem = ""
+        self._extend_handover()
+
+    def _extend_handover(self) -> None:
+        if self._handover_timer is not None:
+            self._handover_timer.cancel()
+        self._handover_timer = asyncio.get_running_loop().call_later(HANDOVER_S, self._end_handover)
+
+    def _end_handover(self) -> None:
+        if self._transfers or self._sync_task is not None:
+            self._extend_handover()
+            return
+        self._exporter.set_eager(on=False)
+        self._configure_export()
+
+    def _update_grace(self) -> None:
+        now = time.monotonic()
+        phase = self._transitions.phase(now, peers_settled=self._peers is None or self._peers.is_settled(now))
+        self._grace.set_phase(phase)
+        if self._grace_timer is not None:
+            self._grace_timer.cancel()
+        if phase is Phase.TRANSFER:
+            self._grace_timer = asyncio.get_running_loop().call_at(self._transitions.transfer_ends_at, self._update_grace)
 
     # -- receiving ---------------------------------------------------------------------------------------------
 
@@ -209,10 +268,12 @@ class SyncDaemon:
                     received = ipvs_sync.decode(message, self.task.sync_id)
                     self._import.refused.update(reason.value for reason in received.dropped)
                     entries += received.entries
-        if entries and SyncRole.BACKUP in self.task.roles:
+        if entries:
+            self._transitions.record_entries(time.monotonic())
             self._received_at = time.time()
             self._entries_received += len(entries)
             self._import.receive(entries, time.monotonic())
+        self._update_grace()
         if self._peers is None:
             self._pause_if_flooded(receiver)
 
@@ -249,6 +310,7 @@ class SyncDaemon:
 
     def table_changed(self, *, added: bool) -> None:
         """Handle a change to the table, timeouts or sysctls. With ``added``, retry the entries that wait for a server."""
+        self._grace.update_servers()
         if added:
             self._import.table_changed(time.monotonic())
         else:
@@ -286,6 +348,7 @@ class SyncDaemon:
 
     def _expire(self, peers: SyncPeers) -> None:
         self._perform(peers.expire(time.monotonic()))
+        self._update_grace()
         self._schedule_peers(peers)
 
     def _perform(self, effects: Sequence[sync_states.Effect]) -> list[bytes]:
@@ -298,6 +361,7 @@ class SyncDaemon:
                 case sync_states.Import(ipvs_message=ipvs_message):
                     messages.append(ipvs_message)
                 case sync_states.StartSync(full=full, half_open=half_open):
+                    half_open |= self._exporter.is_eager  # a peer that was not verified yet has rejected the handover
                     selection = (SyncExport.HALF_OPEN if half_open else 0) | (0 if full else SyncExport.UNSYNCED)
                     self._sync_task = asyncio.create_task(self._run_sync(SyncExport(selection)), name="synchronisation: resync")
                 case sync_states.InSync(in_sync=in_sync):

@@ -17,6 +17,8 @@ from relevo.planes.run_in_thread import in_thread
 
 BATCH_S: Final = 0.02
 """How long entries are collected for one batch. A crash loses the entries that are younger than this."""
+EAGER_BATCH_S: Final = 0.002
+"""How long entries are collected during a handover, when the next packet of a connection may reach the new master."""
 READ_LIMIT: Final = 2048
 """Entries processed at a time. This many block the event loop for a few milliseconds."""
 BURST_MESSAGES: Final = 16
@@ -36,8 +38,9 @@ class Exporter:
         self._left_over = bool(instance.settings.flags & SettingFlag.SYNC)  # set by a worker that crashed
         self._timer: asyncio.TimerHandle | None = None
         self._full_sync_lock = asyncio.Lock()
-        self.is_enabled = False
+        self.is_enabled = self.is_eager = False
         self.entries_sent = 0
+        self.set_eager(on=False)
 
     def set_enabled(self, *, on: bool) -> None:
         """Start or stop the programs writing entries to the ring."""
@@ -53,7 +56,13 @@ class Exporter:
             self._unwatch()
         self.is_enabled, self._left_over = on, False
 
+    def set_eager(self, *, on: bool) -> None:
+        """Start or stop sending each connection at its first packet and without delay."""
+        self.is_eager = on
+        self._instance.set_flag(SettingFlag.SYNC_EAGER, on=on)
+
     def close(self) -> None:
+        self.set_eager(on=False)
         self.set_enabled(on=False)
         self._ring.close()
 
@@ -71,7 +80,7 @@ class Exporter:
     def _wait_for_more(self) -> None:
         """Schedule a read after ``BATCH_S``, so that enough entries for a message can accumulate."""
         self._unwatch()
-        self._timer = asyncio.get_running_loop().call_later(BATCH_S, self._export)
+        self._timer = asyncio.get_running_loop().call_later(EAGER_BATCH_S if self.is_eager else BATCH_S, self._export)
 
     def _export(self) -> None:
         """Send the entries in the ring, ``READ_LIMIT`` at a time, so that other tasks can run in between."""

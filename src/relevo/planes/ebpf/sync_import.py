@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from relevo.model import Endpoint, Forwarding, Protocol, ServiceKey
-from relevo.planes.ebpf.control_calls import Outcome
+from relevo.planes.ebpf.control_calls import Keep, Outcome
 from relevo.planes.ebpf.layout import (
     MAPPED,
     Connection,
@@ -50,7 +50,7 @@ NO_ROOM: Final = "no_room"
 UNSUITABLE: Final = "unsuitable"
 """This data plane cannot continue the connection: it uses SCTP, a persistence engine, or a server that is FULLNAT here."""
 SUPERSEDED: Final = "superseded"
-"""The table has the connection with another server, and the received one is inactive (IPVS's rule)."""
+"""The table's entry takes precedence: it is newer, or it has another server and the received one is inactive (IPVS's rule)."""
 
 _target_key: Final = attrgetter(
     "protocol", "virtual", "virtual_port", "mark", "server", "server_port", "state", "flags", "seconds"
@@ -78,10 +78,19 @@ class SyncImport(msgspec.Struct):
     table: Table
     refused: Counter[str] = msgspec.field(default_factory=Counter)
     inserted: int = 0
+    _default_keep: Keep | None = None
+    """The protection of a master's entries; ``None`` on other nodes."""
     _targets: dict[tuple[object, ...], Target | None] = {}
     """Keyed by all fields of an entry but its client; ``None`` if the server is not in the table."""
     _waiting: dict[tuple[object, ...], tuple[Entry, float]] = {}
     """The entries without a server, with the times of their arrival; the oldest first."""
+
+    def set_role(self, *, sole_master: bool, authenticated: bool) -> None:
+        """Set which entries are protected. Without a key any host can send entries, so a master keeps its open connections."""
+        keep = None if not sole_master else Keep.NEWER if authenticated else Keep.OPEN
+        if keep is not self._default_keep:
+            self._default_keep = keep
+            self.clear_targets()
 
     def waiting(self, now: float) -> int:
         """Drop the waiting entries that have expired; return how many still wait for their server."""
@@ -208,8 +217,16 @@ class SyncImport(msgspec.Struct):
             generation=value.generation,
             expires=jiffies,
             packets=settings.sync_threshold,  # as in IPVS; a higher count later shows that the client has used it here
+            last_sync=self._keep(entry),
         )
         return Target(server, value.generation, mapped(virtual), bytes(connection)[Connection.virtual_port.offset :])
+
+    def _keep(self, entry: Entry) -> Keep:
+        if self._default_keep is not None and entry.flags & ipvs_sync.IMPORTED:  # a copy of what this node has sent earlier
+            return Keep.ALL
+        if entry.protocol == ipvs_sync.TCP and entry.state in (TcpState.SYN_RECV, TcpState.SYNACK):
+            return Keep.OPEN  # the client may have repeated its SYN to this node, and completed the handshake here
+        return self._default_keep or Keep.NEWER
 
 
 def _remaining_s(entry: Entry, since: float, now: float) -> int:

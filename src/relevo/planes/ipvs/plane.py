@@ -37,14 +37,14 @@ from relevo.model.service_table import (
     ServerEntry,
     ServiceEntry,
     ServiceState,
-    SyncRole,
     SyncState,
     SyncTask,
     Trace,
 )
 from relevo.planes.errors import Kind, Refusal
 from relevo.planes.interface import Capabilities, PlaneEvent, Refused
-from relevo.planes.ipvs import convert, sync
+from relevo.planes.ipvs import convert, reset_filter, sync
+from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.kernel import PROC, KernelIpvs
 from relevo.planes.ipvs.trace import trace
 from relevo.planes.no_access_lists import NoAccessLists
@@ -96,6 +96,8 @@ class IpvsPlane(NoAccessLists):
         self._servers: dict[ServiceKey, dict[Endpoint, ServerEntry]] = {}  # likewise their servers
         self._task: SyncTask | None = None
         self._sync_problem = ""
+        self._handover = Handover(self._queue_event)
+        self._floating: frozenset[str] = frozenset()
         self._previous_sysctls: dict[str, Sysctl] = {}  # the original values
 
     def capabilities(self) -> Capabilities:
@@ -108,7 +110,10 @@ class IpvsPlane(NoAccessLists):
 
     async def observe(self) -> list[ServiceState]:
         """Return the kernel's services, including those of other programs, except for unsupported protocols."""
-        return await self._with_kernel(self._observe)
+        table = await self._with_kernel(self._observe)
+        if self._task is not None:
+            await self._handover.protect(reset_filter.endpoints_of(table, self._floating))
+        return table
 
     def _observe(self, kernel: KernelIpvs) -> list[ServiceState]:
         states = []
@@ -213,18 +218,15 @@ class IpvsPlane(NoAccessLists):
         """Make the kernel's sync daemons match the task. Until a task has been set, running daemons are left alone."""
         if task is not None or self._task is not None:
             self._task = task
-            self._sync_problem = await self._with_kernel(lambda kernel: sync.reconcile_daemons(kernel, task))
+            await self._handover.configure(task)  # first, because stopping a daemon takes time
+            self._sync_problem = await self._with_kernel(
+                lambda kernel: sync.reconcile_daemons(kernel, task, backup_only=_is_backup_only())
+            )
         return self._sync_problem
 
     async def complete_sync(self) -> int:
-        """Send all connections to the peers, before a planned failover; return their number.
-
-        The kernel's daemon would miss some: it buffers for two seconds, and sends a connection only after its third packet.
-        """
-        task = self._task
-        if task is None or SyncRole.MASTER not in task.roles:
-            return 0
-        return await self._with_kernel(lambda kernel: sync.send_connections(task))
+        """Send the connections that the peers may be missing; return their number."""
+        return await self._handover.complete()
 
     async def sync_state(self, *, counted: bool) -> SyncState | None:
         return await self._with_kernel(lambda kernel: sync.state(kernel, self._task, self._sync_problem, counted=counted))
@@ -232,7 +234,8 @@ class IpvsPlane(NoAccessLists):
     # -- settings and shutdown ---------------------------------------------------------------------------------
 
     async def set_local(self, local: frozenset[str], floating: frozenset[str]) -> None:
-        """Do nothing: the kernel serves the packets that reach this node."""
+        """Record the VIPs for connection sync. The kernel serves all packets that reach this node."""
+        self._floating = floating
 
     async def settings(self) -> PlaneSettings:
         return await self._with_kernel(_settings)
@@ -259,6 +262,9 @@ class IpvsPlane(NoAccessLists):
                 self._previous_sysctls.setdefault(sysctl.name, previous)  # keep the first: a later value was set by us
         return errors
 
+    def _queue_event(self, event: PlaneEvent) -> None:
+        self._events.append(event)
+
     def events(self) -> list[PlaneEvent]:
         events, self._events = self._events, []
         return events
@@ -272,6 +278,10 @@ class IpvsPlane(NoAccessLists):
         return {}
 
     async def close(self) -> None:
+        await self._handover.configure(None)
+        self._close_socket()
+
+    def _close_socket(self) -> None:
         if self._kernel is not None:
             self._kernel.close()
             self._kernel = None
@@ -295,8 +305,15 @@ class IpvsPlane(NoAccessLists):
                 raise PlaneError(f"ipvs: malformed reply from the kernel: {error}") from error
             except OSError as error:
                 # Start over with a new socket: a reloaded module has another netlink family id (genl_register_family).
-                await self.close()
+                self._close_socket()
                 raise PlaneError(f"ipvs: {error.strerror or error}") from error
+
+
+def _is_backup_only() -> bool:
+    try:
+        return (SYSCTLS / "backup_only").read_text(encoding="ascii").strip() != "0"
+    except FileNotFoundError:
+        return False
 
 
 def _set_sysctl(sysctl: Sysctl) -> tuple[Sysctl | None, str]:

@@ -6,8 +6,11 @@ packets, so ``send_connections`` sends the whole table in the kernel's protocol 
 
 from __future__ import annotations
 
+import time
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
+from itertools import islice
 from typing import Final
 
 from relevo.host.sockets.sync_socket import SyncSender
@@ -19,9 +22,15 @@ from relevo.wire import ipvs_sync
 from relevo.wire.ipvs_netlink import Daemon, DaemonState
 from relevo.wire.ipvs_proc import ConnectionLine, read_connections, read_origins
 
+BURST_ENTRIES: Final = 640
+BURST_PAUSE_S: Final = 0.005
+"""The table is sent in bursts, because the socket buffer of a kernel's backup daemon holds barely a hundred messages."""
+CLOSED_RECENTLY_S: Final = 110
+"""An entry in TIME_WAIT that expires in less than this has been closed for ten seconds. The peers have received its close."""
+_FIELDS_TO_STATE: Final = 8
 _NUMBERS: Final = {"TCP": wire.TCP, "UDP": wire.UDP, "SCTP": wire.SCTP}
 _STATES: Final = {
-    "TCP": {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7},
+    "TCP": {"ESTABLISHED": 1, "SYN_RECV": 3, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WAIT": 7, "SYNACK": 10},
     "UDP": {"UDP": 0},
     "SCTP": {"ESTABLISHED": 8},
 }
@@ -50,7 +59,7 @@ def state(kernel: KernelIpvs, task: SyncTask | None, problem: str, *, counted: b
         assert task is not None
         interface, sync_id, group, port = task.interface, task.sync_id, "", 0
     return SyncState(
-        roles=tuple(_ROLES[daemon.state] for daemon in running),
+        roles=tuple(role for daemon in running if (role := _ROLES[daemon.state]) in (task.roles if task else SyncRole)),
         interface=interface,
         sync_id=sync_id,
         group=group,
@@ -61,13 +70,20 @@ def state(kernel: KernelIpvs, task: SyncTask | None, problem: str, *, counted: b
     )
 
 
-def reconcile_daemons(kernel: KernelIpvs, task: SyncTask | None) -> str:
-    """Start and stop the kernel's daemons so that they match the task; return the error, or an empty string."""
+def reconcile_daemons(kernel: KernelIpvs, task: SyncTask | None, *, backup_only: bool) -> str:
+    """Start and stop the kernel's daemons so that they match the task; return the error, or an empty string.
+
+    A master runs the backup daemon too, for the connections of the previous master. With the sysctl ``backup_only`` it cannot,
+    because that daemon would stop all forwarding.
+    """
     if task is not None and task.peers:
         return "the kernel's sync daemons send to a multicast group only: remove 'peer'"
     if task is not None and task.key_file:
         return "the kernel's sync daemons cannot authenticate messages: remove lvs_sync_key"
-    desired = {} if task is None else {number: _daemon(task, number) for number, role in _ROLES.items() if role in task.roles}
+    desired = {}
+    if task is not None:
+        roles = task.roles if backup_only else task.roles | {SyncRole.BACKUP}
+        desired = {number: _daemon(task, number) for number, role in _ROLES.items() if role in roles}
     running = {daemon.state: daemon for daemon in kernel.daemons()}
     # Stop before starting: the kernel has one daemon for each role, and refuses a second with EEXIST (start_sync_thread).
     for number, daemon in running.items():
@@ -101,15 +117,34 @@ def _matches(running: Daemon, desired: Daemon) -> bool:
     return all(getattr(running, field) == getattr(desired, field) for field in ("interface", "sync_id", "group", "port", "ttl"))
 
 
-def send_connections(task: SyncTask) -> int:
-    """Send every connection of the kernel that a peer can take over; return their number."""
-    with open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file:
-        entries = [entry for line in read_connections(file) if (entry := _sync_entry(line)) is not None]
-    with SyncSender(task.interface, task.group, task.port, task.ttl) as sender:
-        length = task.max_length or ipvs_sync.MAX_LENGTH
-        for message in ipvs_sync.assemble(task.sync_id, map(ipvs_sync.encode, entries), length):
-            sender.send(message)
-    return len(entries)
+def send_connections(task: SyncTask, sent: set[int]) -> int:
+    """Send the kernel's connections that a peer can take over; return their number.
+
+    Those in ``sent`` are skipped, because a peer may have a newer state by now. The others are added to it.
+    """
+    count = 0
+    with (
+        open(PROC / "ip_vs_conn", encoding="ascii", errors="replace") as file,
+        SyncSender(task.interface, task.group, task.port, task.ttl) as sender,
+    ):
+        entries = filter(None, map(_sync_entry, read_connections(_new_lines(file, sent))))
+        while burst := list(islice(entries, BURST_ENTRIES)):
+            if count:
+                time.sleep(BURST_PAUSE_S)
+            count += len(burst)
+            for message in ipvs_sync.assemble(
+                task.sync_id, map(ipvs_sync.encode, burst), task.max_length or ipvs_sync.MAX_LENGTH
+            ):
+                sender.send(message)
+    return count
+
+
+def _new_lines(lines: Iterable[str], seen: set[int]) -> Iterator[str]:
+    for line in lines:
+        key = hash(tuple(line.split()[:_FIELDS_TO_STATE]))
+        if key not in seen:
+            seen.add(key)
+            yield line
 
 
 def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
@@ -121,7 +156,9 @@ def _sync_entry(line: ConnectionLine) -> ipvs_sync.Entry | None:
     states = _TEMPLATE_STATES if template else _STATES.get(line.protocol, {})
     if line.state not in states or line.server_port == _INVALID_PORT:
         return None
-    inactive = template or line.state != "ESTABLISHED"
+    if line.state == "TIME_WAIT" and line.expires_s < CLOSED_RECENTLY_S:  # it could overwrite a peer's newer connection
+        return None
+    inactive = template or line.state not in ("ESTABLISHED", "SYN_RECV", "SYNACK")
     return ipvs_sync.Entry(
         protocol=_NUMBERS.get(line.protocol, 0),
         client=ip_address(line.client).packed,

@@ -153,15 +153,17 @@ def test_trace_honours_expire_quiescent_template(tmp_path: Path, expires: str, b
     assert asyncio.run(plane.trace(Flow(Endpoint("10.1.0.3", 4000), WEB.endpoint))).by is by
 
 
+@pytest.mark.usefixtures("lone_host")
 def test_sync_daemons_are_restarted_only_when_the_task_changes(ipvs: SimulatedIpvs) -> None:
     plane, both = IpvsPlane(), replace(MASTER, roles=frozenset(SyncRole))
     start, stop = Command.NEW_DAEMON, Command.DEL_DAEMON
     for task, commands in [
-        (MASTER, [start]),
+        (MASTER, [start, start]),
         (MASTER, []),
-        (both, [start]),
+        (both, []),
         (replace(both, max_length=1400), [stop, stop, start, start]),
-        (replace(MASTER, sync_id=52), [stop, stop, start]),
+        (replace(MASTER, sync_id=52), [stop, stop, start, start]),
+        (replace(MASTER, sync_id=52, roles=frozenset({SyncRole.BACKUP})), [stop]),
         (None, [stop]),
     ]:
         ipvs.commands.clear()
@@ -169,6 +171,20 @@ def test_sync_daemons_are_restarted_only_when_the_task_changes(ipvs: SimulatedIp
     assert asyncio.run(plane.sync_state(counted=False)) is None
 
 
+@pytest.mark.parametrize(("backup_only", "daemons"), [(0, 2), (1, 1)])
+@pytest.mark.usefixtures("lone_host")
+def test_master_also_receives_unless_backup_only_is_set(
+    ipvs: SimulatedIpvs, tmp_path: Path, backup_only: int, daemons: int
+) -> None:
+    (tmp_path / "backup_only").write_text(f"{backup_only}\n")
+    plane = IpvsPlane()
+    asyncio.run(plane.synchronise(MASTER, print))
+    state = asyncio.run(plane.sync_state(counted=False))
+    assert state is not None
+    assert (len(ipvs.daemons), state.roles) == (daemons, (SyncRole.MASTER,))
+
+
+@pytest.mark.usefixtures("lone_host")
 def test_foreign_sync_daemons_are_reported_and_left_running(tmp_path: Path) -> None:
     asyncio.run(IpvsPlane().synchronise(MASTER, print))
     (tmp_path / "ip_vs_conn_sync").write_text("TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED SYNC 899\n")
@@ -176,13 +192,14 @@ def test_foreign_sync_daemons_are_reported_and_left_running(tmp_path: Path) -> N
     asyncio.run(plane.synchronise(None, print))
     counted, uncounted = (asyncio.run(plane.sync_state(counted=counted)) for counted in (True, False))
     assert counted is not None and uncounted is not None
-    assert (counted.roles, counted.interface, counted.sync_id, counted.port) == ((SyncRole.MASTER,), "lo", 51, 8848)
+    assert (counted.roles, counted.interface, counted.sync_id, counted.port) == (tuple(SyncRole), "lo", 51, 8848)
     assert (counted.local, counted.received, uncounted.local, uncounted.received) == (0, 1, None, None)
 
 
 @pytest.mark.parametrize(
     ("task", "keyword"), [(replace(MASTER, peers=("10.0.0.2",)), "peer"), (replace(MASTER, key_file="key"), "lvs_sync_key")]
 )
+@pytest.mark.usefixtures("lone_host")
 def test_unsupported_sync_task_starts_no_daemon(ipvs: SimulatedIpvs, task: SyncTask, keyword: str) -> None:
     plane = IpvsPlane()
     problem = asyncio.run(plane.synchronise(task, print))
@@ -191,13 +208,14 @@ def test_unsupported_sync_task_starts_no_daemon(ipvs: SimulatedIpvs, task: SyncT
     assert (keyword in problem, ipvs.commands, state.problem, state.roles, state.sync_id) == (True, [], problem, (), 51)
 
 
+@pytest.mark.usefixtures("lone_host")
 def test_complete_sync_sends_transferable_connections_from_master() -> None:
     plane = IpvsPlane()
     with socket.socket(type=socket.SOCK_DGRAM) as peer:
         peer.settimeout(5)
         peer.bind(("127.0.0.1", 0))
         task = replace(MASTER, group="127.0.0.1", port=peer.getsockname()[1])
-        for roles, count in (({SyncRole.BACKUP}, 0), ({SyncRole.MASTER}, 5)):
+        for roles, count in (({SyncRole.BACKUP}, 0), ({SyncRole.MASTER}, 6), ({SyncRole.MASTER}, 0)):  # none is sent twice
             asyncio.run(plane.synchronise(replace(task, roles=frozenset(roles)), print))
             assert asyncio.run(plane.complete_sync()) == count
         entries = ipvs_sync.decode(peer.recv(2000), 51).entries
@@ -205,6 +223,7 @@ def test_complete_sync_sends_transferable_connections_from_master() -> None:
     assert [(entry.client_port, entry.state, entry.flags, entry.seconds, entry.mark) for entry in entries] == [
         (52968, 1, 0, 0, 0),
         (52969, 4, ipvs_sync.INACTIVE, 0, 0),
+        (52970, 3, 0, 0, 0),
         (0, 1, template, 1, 0),
         (0, 0, template, 30, 7),
         (52968, 8, 0, 0, 0),

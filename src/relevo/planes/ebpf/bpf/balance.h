@@ -16,6 +16,7 @@
 #include "rewrite.h"
 #include "service.h"
 #include "syn_challenge.h"
+#include "sync_grace.h"
 #include "tcp_state.h"
 #ifdef RELEVO_XDP
 #define RARE NOINLINE /* keeps the fast path for existing connections short */
@@ -610,6 +611,16 @@ INLINE enum reason recheck_firewall(frame_t *frame, struct job *job)
 #endif
 }
 
+/* Returns GO_ON for a packet whose entry is outdated, once its grace period has passed. */
+INLINE enum reason await_newer_entry(void)
+{
+#ifdef RELEVO_XDP
+	return PASS_SLOW;
+#else
+	return awaits_sync(TO_SERVER) ? DROP_AWAITING_SYNC : GO_ON;
+#endif
+}
+
 /* Whether the packet may be addressed to a VIP or come from a real server. */
 INLINE int is_ours(const struct settings *s, const struct packet *p)
 {
@@ -648,6 +659,8 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		opened = unlikely(reason == PASS_NO_CONNECTION);
 		if (unlikely(opened))
 			reason = begin_connection(frame, job);
+		else if (likely(reason == GO_ON) && job->entry && unlikely(is_outdated(job->settings, p, job->entry)))
+			reason = await_newer_entry();
 		else if (likely(reason == GO_ON) && unlikely(p->flags & SETTING_FILTERS))
 			reason = recheck_firewall(frame, job);
 		if (likely(reason == GO_ON)) {

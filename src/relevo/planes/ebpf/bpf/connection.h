@@ -357,6 +357,12 @@ INLINE int is_answered(const struct connection *e)
 	return is_short_flow(e) && e->flags & (CONNECTION_ASSURED | CONNECTION_NO_OUTPUT);
 }
 
+/* Whether no client packet has used the entry on this node since it was last received from a peer. */
+INLINE int is_unused_import(const struct settings *s, const struct connection *e)
+{
+	return e->flags & CONNECTION_FOREIGN && (e->flags & CONNECTION_TEMPLATE ? !e->master : e->packets <= s->sync_threshold);
+}
+
 /*
  * Eviction classes for a full bucket; the highest value is evicted first. A closed connection becomes CLOSED after one second, when
  * Linux itself reuses ports (net.ipv4.tcp_tw_reuse). A short UDP flow is treated as a handshake, and as closed once it is
@@ -367,7 +373,7 @@ enum eviction_class { NOT_EVICTABLE, IDLE_STREAM, IN_HANDSHAKE, JUST_CLOSED, UNU
 
 INLINE enum eviction_class eviction_class_of(const struct settings *s, const struct connection *e, __u32 now)
 {
-	if (e->flags & CONNECTION_FOREIGN && (e->flags & CONNECTION_TEMPLATE ? !e->master : e->packets <= s->sync_threshold))
+	if (is_unused_import(s, e))
 		return UNUSED_IMPORT;
 	if (e->flags & CONNECTION_TEMPLATE)
 		return NOT_EVICTABLE;

@@ -6,6 +6,7 @@
 #include "source_limit.h"
 #include "connection_create.h"
 #include "sync_export.h"
+#include "sync_grace.h"
 
 #define SWEEP_BUCKETS 64 /* per run; the daemon repeats the run until the whole table is done */
 
@@ -128,8 +129,15 @@ int relevo_delete(struct __sk_buff *frame)
 
 enum outcome { NO_ROOM, INSERTED, UPDATED, IGNORED };
 
+/* Which entries of this node's own clients a received connection must not change. */
+enum keep {
+	KEEP_NEWER,             /* those with a later packet than the received connection */
+	KEEP_OPEN,              /* also all that are not closing */
+	KEEP_ALL,
+};
+
 struct insert_item {
-	struct connection connection; /* `expires`: jiffies from now */
+	struct connection connection; /* `expires`: jiffies from now; `last_sync`: an enum keep */
 	__u32 place;                  /* the slot */
 	__u32 outcome;
 };
@@ -176,6 +184,7 @@ INLINE void update(__u32 slot_id, const struct scratch *work)
 	is = (was & ~CONNECTION_ACTIVE) | (fresh->flags & (CONNECTION_ACTIVE | CONNECTION_ASSURED)) | CONNECTION_FOREIGN;
 	e->flags = is;
 	e->last_sync = 0;
+	e->packets = fresh->packets;
 	e->state = fresh->state;
 	e->expires = fresh->expires;
 	bpf_spin_unlock(&b->lock);
@@ -187,6 +196,16 @@ INLINE void update(__u32 slot_id, const struct scratch *work)
 	}
 }
 
+/* Whether entry `e` takes precedence over the received `fresh`. While the master changes, both nodes send their entries. */
+INLINE int has_precedence(const struct settings *s, const struct connection *e, const struct connection *fresh, __u32 keep, __u32 now)
+{
+	if (is_unused_import(s, e))
+		return 0;
+	if (keep == KEEP_ALL || (keep == KEEP_OPEN && (e->flags & (CONNECTION_ACTIVE | CONNECTION_TEMPLATE) || e->state == STATE_UDP)))
+		return 1;
+	return idle(s, e, now) < reported_idle(s, fresh, now);
+}
+
 /*
  * Inserts or updates the entry of the scratch's `fresh`; its slot is left in the scratch. If the connection exists with
  * another server, an active `fresh` replaces it and an inactive one is ignored, as IPVS does with synced connections.
@@ -196,17 +215,22 @@ GLOBAL int upsert(__u32 now)
 	struct settings *settings = get_settings();
 	struct scratch *work = get_scratch(1);
 	struct connection *e;
-	__u32 number, slot_id;
+	__u32 number, slot_id, keep;
 	struct server *s;
 
 	if (!settings || !work)
 		return NO_ROOM;
+	keep = work->fresh.last_sync;
+	work->fresh.last_sync = 0;
+	forget_unknown(&work->fresh);
 	slot_id = find_same(settings, work, now);
 	e = entry_at(slot_id);
 	if (e) {
 		work->slot_id = slot_id;
 		number = e->server;
 		s = bpf_map_lookup_elem(&servers, &number);
+		if (s && s->generation == e->generation && has_precedence(settings, e, &work->fresh, keep, now))
+			return IGNORED;
 		if (number == work->fresh.server && e->generation == work->fresh.generation) {
 			update(slot_id, work);
 			return UPDATED;
@@ -253,7 +277,7 @@ struct sync_export_request {
 };
 
 enum sync_export_flag {
-	EXPORT_HALF_OPEN = 1 << 0,  /* also connections in SYN_RECV, for a peer that takes over */
+	EXPORT_HALF_OPEN = 1 << 0,  /* also half-open connections, for a peer that takes over */
 	EXPORT_UNSYNCED = 1 << 1,   /* only entries that the peers do not have, or would expire much earlier than this node */
 };
 
@@ -281,7 +305,7 @@ GLOBAL int export_unless_expired(__u32 number, __u32 now, __u32 which)
 
 	if (!e || !settings || is_expired(e, now) || e->flags & CONNECTION_FULLNAT)
 		return NOTHING_TO_EXPORT;
-	if (!can_sync(e) && !(which & EXPORT_HALF_OPEN && e->state == STATE_SYN_RECV))
+	if (!can_sync(e, which & EXPORT_HALF_OPEN))
 		return NOTHING_TO_EXPORT;
 	if (template_suffices(settings, e)) {
 		if (!(which & EXPORT_HALF_OPEN))

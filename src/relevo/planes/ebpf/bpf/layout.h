@@ -10,7 +10,7 @@
 #pragma once
 #include <linux/bpf.h>
 
-#define LAYOUT_VERSION 12
+#define LAYOUT_VERSION 13
 
 struct address {
 	__u64 half[2];
@@ -333,6 +333,16 @@ struct sync_entry {
 	__u8 addresses[48];      /* client, virtual, server; IPv4 ones take the first 12 */
 };
 
+struct sync_grace {          /* see sync_grace.h */
+	__u32 jiffies;           /* the length of the grace period */
+};
+
+struct endpoint_key {
+	struct address address;
+	__be16 port;
+	__u8 reserved[6];
+};
+
 /* -- settings ------------------------------------------------------------------------------------------------------- */
 
 enum tcp_state {             /* the numbers of IPVS, which its sync protocol carries */
@@ -355,6 +365,9 @@ enum setting_flag {
 	SETTING_SHIELD = 1 << 10,         /* some service has a SYN challenge */
 	SETTING_LISTINGS = 1 << 11,       /* the deny or allow list has entries */
 	SETTING_LIMITS = 1 << 12,         /* some service has per-source limits */
+	SETTING_SYNC_EAGER = 1 << 13,     /* the master is changing: connections are synced at their first packet and each change */
+	SETTING_SYNC_GRACE = 1 << 14,     /* clients' segments without a connection have a grace period (sync_grace.h) */
+	SETTING_SYNC_GRACE_REPLIES = 1 << 15, /* the segments of NAT servers have it too */
 };
 
 #define FILTER_BITS 15

@@ -265,3 +265,27 @@ struct {
 	NUMBER(type, BPF_MAP_TYPE_RINGBUF);
 	NUMBER(max_entries, 1 << 20); /* bytes */
 } sync_ring SEC(".maps");
+
+struct {
+	NUMBER(type, BPF_MAP_TYPE_ARRAY);
+	NUMBER(max_entries, 1);
+	TYPE(key, __u32);
+	TYPE(value, struct sync_grace);
+} sync_grace SEC(".maps");
+
+/* The clients of unknown connections, with the jiffies at which their grace period began. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
+	NUMBER(max_entries, 16384);
+	TYPE(key, struct endpoint_key);
+	TYPE(value, __u32);
+} unknown_clients SEC(".maps");
+
+/* The real servers of TCP services that use NAT. The value is unused. */
+struct {
+	NUMBER(type, BPF_MAP_TYPE_HASH);
+	NUMBER(map_flags, BPF_F_NO_PREALLOC);
+	NUMBER(max_entries, 1);
+	TYPE(key, struct endpoint_key);
+	TYPE(value, __u8);
+} nat_servers SEC(".maps");

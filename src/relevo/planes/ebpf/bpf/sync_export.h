@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Exports connections for connection sync. The programs write entries in wire format to a ring, and the daemon packs them into
- * messages. A connection is synced by IPVS's rule (by packet count, by time since the last sync, or both), with three
+ * messages. A connection is synced by IPVS's rule (by packet count, by time since the last sync, or both), with four
  * differences:
  *
  * - A connection in use is synced again at the first packet after half of its timeout, so that peers do not expire it.
  * - A connection that this node has never synced, because the ring was full or it came from a peer, is synced at its next packet.
  * - A template is synced at most once a second.
+ * - While the master changes (SETTING_SYNC_EAGER), a connection is synced at its first packet and at every change of state.
  */
 #pragma once
 #include "connection.h"
 
+#define SYNC_IMPORTED 0x0020
 #define SYNC_NO_OUTPUT 0x0080
 #define SYNC_INACTIVE 0x0100
 #define SYNC_TEMPLATE 0x1000
@@ -106,6 +108,17 @@ INLINE int template_suffices(const struct settings *s, const struct connection *
 	return s->flags & SETTING_SYNC_TEMPLATES_ONLY && !(e->flags & CONNECTION_TEMPLATE) && persistence_of(e);
 }
 
+INLINE int is_half_open(__u8 state)
+{
+	return state == STATE_SYN_RECV || state == STATE_SYNACK;
+}
+
+/* The idle jiffies that an entry reports. From them, a peer determines whether its connection on the same ports is newer. */
+INLINE __u32 reported_idle(const struct settings *s, const struct connection *e, __u32 now)
+{
+	return e->flags & (CONNECTION_TEMPLATE | CONNECTION_ACTIVE) || e->state == STATE_UDP || !is_idle(s, e, now) ? 0 : idle(s, e, now);
+}
+
 enum export_result { NOTHING_TO_EXPORT, EXPORTED, RING_FULL };
 
 /* Writes the entry in slot `number` into the ring, using scratch buffer `scratch`. Returns an enum export_result. */
@@ -118,7 +131,7 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 	struct service *service;
 	struct server *s;
 	__be32 mark = 0;
-	__u32 key;
+	__u32 key, now = (__u32)bpf_jiffies64(), idle_jiffies;
 	long failed;
 
 	if (!settings || !work || !e)
@@ -135,7 +148,8 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 		mark = get_v4(&service->address);
 	entry = &work->entry;
 	entry->protocol = e->protocol;
-	entry->flags = be32(sync_flags(e, s));
+	entry->flags = be32(sync_flags(e, s) | (is_unused_import(settings, e) ? SYNC_IMPORTED : 0));
+	idle_jiffies = reported_idle(settings, e, now);
 	entry->client_port = e->client_port;
 	entry->virtual_port = e->virtual_port;
 	entry->server_port = server_port(e, s);
@@ -147,13 +161,14 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 			entry->server_port = 0; /* one template for every port */
 	} else {
 		entry->state = e->state == STATE_UDP ? 0 : be16(e->state);
-		entry->seconds = be32(settings->timeout[e->state & (TIMEOUTS - 1)] / settings->hz);
+		entry->seconds = be32(settings->timeout[e->state & (TIMEOUTS - 1)] / settings->hz - idle_jiffies / settings->hz);
 	}
 	write_sync_addresses(entry, e, s, mark);
 	failed = entry->type ? bpf_ringbuf_output(&sync_ring, entry, SYNC_V6, 0) : bpf_ringbuf_output(&sync_ring, entry, SYNC_V4, 0);
 	if (failed)
 		return RING_FULL;
-	e->last_sync = last_sync_time(settings, (__u32)bpf_jiffies64());
+	if (!is_half_open(e->state)) /* otherwise it must be synced again once it is established */
+		e->last_sync = last_sync_time(settings, now - idle_jiffies);
 	return EXPORTED;
 }
 
@@ -165,9 +180,10 @@ INLINE int is_synced_state(__u8 state)
 }
 
 /* FULLNAT connections are not synced, because the server identifies them by an address and a port of this node. */
-INLINE int can_sync(const struct connection *e)
+INLINE int can_sync(const struct connection *e, int with_half_open)
 {
-	return !(e->flags & CONNECTION_FULLNAT) && ((e->flags & CONNECTION_TEMPLATE) || is_synced_state(e->state));
+	return !(e->flags & CONNECTION_FULLNAT) &&
+	       ((e->flags & CONNECTION_TEMPLATE) || is_synced_state(e->state) || (with_half_open && is_half_open(e->state)));
 }
 
 /* The due_* functions return NOT_DUE, 0 for a sync that is due, or the number of the retry. */
@@ -205,6 +221,8 @@ INLINE int connection_due(const struct settings *s, const struct connection *e, 
 	int due = 0;
 
 	if (changed && e->state != STATE_ESTABLISHED)
+		return 0;
+	if (s->flags & SETTING_SYNC_EAGER && !e->last_sync)
 		return 0;
 	if (e->last_sync && since > in_ticks(s, timeout) / 2)
 		return 0;
@@ -248,13 +266,13 @@ GLOBAL int maybe_sync(__u32 number, __u32 changed)
 	int due, template_export;
 	__u16 time;
 
-	if (!settings || !p || !e || !can_sync(e))
+	if (!settings || !p || !e || !can_sync(e, settings->flags & SETTING_SYNC_EAGER))
 		return 0;
 	time = last_sync_time(settings, p->now);
 	due = connection_due(settings, e, time, changed);
 	template = template_of(e, e->master);
 	if (due != NOT_DUE) {
-		if (template_suffices(settings, e))
+		if (template_suffices(settings, e) && !(settings->flags & SETTING_SYNC_EAGER))
 			e->last_sync = time | due; /* its template is then synced as often as the connection would be */
 		else
 			export_due(number, e, due);

@@ -54,6 +54,17 @@ NOINLINE enum reason handle_closed_service(frame_t *frame, struct job *job)
 	return p->protocol != IPPROTO_TCP || is_expected(frame, p) ? PASS_CLOSED : DROP_NOT_YET;
 }
 
+/* Whether to drop a packet that would be passed to the stack for `reason`, because a peer may still sync its connection. */
+INLINE int is_in_grace_period(frame_t *frame, struct job *job, enum reason reason)
+{
+	struct packet *p = job->packet;
+
+	if (reason == PASS_NO_CONNECTION)
+		return p->protocol == IPPROTO_TCP && !is_expected(frame, p) && awaits_sync(TO_SERVER);
+	return reason == PASS_NOT_OURS && p->flags & SETTING_SYNC_GRACE_REPLIES && maybe_server(job->settings, &p->source) &&
+	       !is_local_destination(frame, p) && awaits_sync(TO_CLIENT);
+}
+
 /*
  * For a local real server, assigns the segment to the socket that listens on the server's address and port, without translating
  * it. The kernel's connection then uses the VIP, so replies come from the VIP and later segments find their socket directly.
@@ -113,6 +124,8 @@ INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 		return transmit(frame, &job->route);
 	if (unlikely(reason == PASS_CLOSED))
 		reason = handle_closed_service(frame, job);
+	else if (job->packet->flags & SETTING_SYNC_GRACE && is_in_grace_period(frame, job, reason))
+		reason = DROP_AWAITING_SYNC;
 	if (unlikely(reason == PASS_LOCAL))
 		deliver(frame, job);
 	if (reason < REFUSED_NO_DESTINATION) {

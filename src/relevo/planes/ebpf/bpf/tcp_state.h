@@ -142,6 +142,10 @@ GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 	if (b->tag[slot] && e->state == (__u8)previous) {
 		was = e->flags;
 		is = is_active_state(state) ? was | CONNECTION_ACTIVE : was & ~CONNECTION_ACTIVE;
+		if (state == STATE_SYN_RECV) { /* the client reuses its port, and the peers do not have this new connection */
+			is &= ~CONNECTION_FOREIGN;
+			e->last_sync = 0;
+		}
 		e->state = state;
 		e->flags = is;
 		master = e->master;

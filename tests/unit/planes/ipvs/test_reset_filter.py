@@ -1,0 +1,76 @@
+"""The tc filters that drop TCP resets while the master changes, with real segments on the loopback interface."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import struct
+
+import pytest
+from msgspec.structs import replace
+
+from relevo.model import Endpoint
+from relevo.model.service_table import SyncRole, SyncTask
+from relevo.planes import sync_transitions
+from relevo.planes.interface import PlaneEvent
+from relevo.planes.ipvs import reset_filter
+from relevo.planes.ipvs.handover import Handover
+from relevo.planes.ipvs.reset_filter import MAX_ENDPOINTS, Endpoints
+
+pytestmark = pytest.mark.usefixtures("lone_host")
+
+SYN, RST, ACK = 0x02, 0x04, 0x10
+MARKER_PORT = 9
+WEB = Endpoint("127.0.0.1", 80)
+
+
+def arrives(address: str, source: int, destination: int, flags: int) -> bool:
+    """Return whether a segment passes the filters. An unfiltered segment follows it, so that no timeout is needed."""
+    ipv6 = ":" in address
+    with socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP) as sock:
+        sock.settimeout(5)
+        for ports, sent_flags in (((source, destination), flags), ((MARKER_PORT, MARKER_PORT), RST | ACK)):
+            with contextlib.suppress(OSError):  # IPv6 reports a dropped packet to its sender
+                sock.sendto(struct.pack("!HHIIBBHHH", *ports, 1, 1, 5 << 4, sent_flags, 0, 0, 0), (address, 0))
+        return sock.recv(100)[0 if ipv6 else 20 :][:2] == source.to_bytes(2, "big")
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_only_resets_without_ack_from_a_service_or_to_a_server_are_dropped(address: str) -> None:
+    reset_filter.install("lo", Endpoints(frozenset({Endpoint(address, 80)}), frozenset({Endpoint(address, 8080)})))
+    assert [arrives(address, *ports, RST) for ports in ((80, 1), (1, 8080), (1, 80), (8080, 1))] == [False, False, True, True]
+    assert all(arrives(address, 80, 1, flags) for flags in (RST | ACK, ACK, SYN))
+    for _ in range(2):  # removing a missing filter is no error
+        reset_filter.remove("lo")
+    assert arrives(address, 80, 1, RST) and arrives(address, 1, 8080, RST)
+
+
+def test_largest_program_is_accepted_and_more_addresses_are_an_error() -> None:
+    addresses = [form.format(*divmod(number, 250)) for number in range(MAX_ENDPOINTS) for form in ("10.0.{}.{}", "fd00::{}:{}")]
+    services = frozenset(Endpoint(address, 80) for address in addresses)
+    reset_filter.install("lo", Endpoints(services))
+    assert arrives(WEB.address, 80, 1, RST), "another address"
+    with pytest.raises(OSError, match="more than"):
+        reset_filter.install("lo", Endpoints(services | {WEB}))
+
+
+def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sync_transitions, "TAKEOVER_S", 0.1)
+    backup = SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="eth0", sync_id=1, vrrp_interfaces=frozenset({"lo"}))
+    events: list[PlaneEvent] = []
+
+    async def scenario() -> None:
+        handover = Handover(events.append)
+        await handover.configure(backup)
+        await handover.protect(Endpoints(frozenset({WEB})))
+        assert not arrives(WEB.address, 80, 1, RST)
+        await handover.configure(replace(backup, roles=frozenset({SyncRole.MASTER}), masters=frozenset({"V"})))
+        assert not arrives(WEB.address, 80, 1, RST)
+        async with asyncio.timeout(10):
+            while not arrives(WEB.address, 80, 1, RST):
+                await asyncio.sleep(0.02)
+        await handover.configure(None)
+
+    asyncio.run(scenario())
+    assert events == []
