@@ -1,0 +1,277 @@
+"""Two nodes, each with a client and two real servers on its own side of a network that can be partitioned.
+
+::
+
+    client-a ──┬── front-a ═════ front-b ──┬── client-b        10.72.0.0/24, VIP .9; with DR also the servers
+             node a                      node b
+    servers  ──┴── back-a  ═════ back-b  ──┴── servers         10.71.0.0/24, gateway VIP .9; only with NAT
+
+Each client uses the service whose servers are on its side, so both sides keep working during a partition. The clients have a
+route to the servers, so that they can reset a server whose reply was not translated.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from relevo.api import schema
+from relevo.api.client import send_request
+from relevo.errors import ControlError
+from relevo.lab.namespaces import NetworkNamespaces, mount_private_bpffs
+from relevo.model.service_table import SyncState
+from tests.netns.master_change.load import Load, Loss, Result, Target
+
+SIDES: Final = {"a": 1, "b": 2}
+PRIORITIES: Final = {"a": 150, "b": 100}
+FRONT, BACK = 72, 71
+LIMIT_S: Final = 90.0
+"""The limit for each step. A daemon takes many seconds to start in a user-mode kernel."""
+UNSYNCED_S: Final = {"ebpf": 1.7, "ipvs": 4.7}
+"""The age up to which a connection may not be synced: its first request is due after 1.5 s, and IPVS buffers for up to 3 s."""
+RELEVO: Final = (sys.executable, "-m", "relevo")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Setup:
+    plane: str = "ebpf"
+    forwarding: str = "NAT"
+    key: bool = True
+    directors: bool = False
+    vmac: bool = False
+    ipv6: bool = False
+    advert_s: float = 0.2
+    sync: str = "lvs_sync_daemon front V"
+    programs: tuple[tuple[str, ...], tuple[str, ...]] = (RELEVO, RELEVO)
+    """The commands of the two nodes, for a comparison with another release."""
+
+
+def wait_until(condition: Callable[[], bool], description: str) -> None:
+    deadline = time.monotonic() + LIMIT_S
+    while not condition():
+        assert time.monotonic() < deadline, f"not within {LIMIT_S:g} s: {description}"
+        time.sleep(0.02)
+
+
+class Rig:
+    """The network, the load generator and the daemons. Node ``a`` has the higher priority, and is master after ``start``."""
+
+    def __init__(self, setup: Setup) -> None:
+        mount_private_bpffs()
+        self.setup = setup
+        self.directory = Path(tempfile.mkdtemp(prefix="relevo-master-change-"))
+        self.directory.chmod(0o755)
+        self.vip = self._address(FRONT, 9)
+        self._lans = {"front": FRONT, "back": BACK} if setup.forwarding == "NAT" else {"front": FRONT}
+        self._daemons: dict[str, subprocess.Popen[bytes]] = {}
+        self._namespaces = NetworkNamespaces()
+        self._build_network()
+        listeners = [(f"server-{side}{number}", _port(side)) for side in SIDES for number in (1, 2)]
+        self.load = Load(self._namespaces, listeners, [Target(f"client-{side}", self.vip, _port(side)) for side in SIDES])
+
+    def close(self) -> None:
+        self.load.close()
+        for daemon in self._daemons.values():
+            daemon.terminate()
+        for daemon in self._daemons.values():
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                daemon.wait(LIMIT_S)
+            daemon.kill()
+        self._namespaces.close()
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    # -- the network -----------------------------------------------------------------------------------------------------
+
+    def _address(self, network: int, host: int) -> str:
+        return f"fd00:{network}::{host}" if self.setup.ipv6 else f"10.{network}.0.{host}"
+
+    def _prefixed(self, network: int, host: int) -> str:
+        return self._address(network, host) + ("/64" if self.setup.ipv6 else "/24")
+
+    def _server(self, side: str, number: int) -> tuple[int, int]:
+        return BACK if "back" in self._lans else FRONT, 10 * SIDES[side] + number
+
+    def _ip(self, namespace: str, *commands: str) -> None:
+        switch = self._namespaces.descriptor("switch")
+        script = "\n".join(commands).replace("SWITCH", f"/proc/self/fd/{switch}")
+        with self._namespaces.inside(namespace):
+            subprocess.run(["ip", "-batch", "-"], input=script, text=True, check=True, pass_fds=(switch,), timeout=LIMIT_S)
+
+    def _add_host(self, name: str, side: str, addresses: dict[str, str], sysctls: dict[str, int], *commands: str) -> None:
+        self._namespaces.create(name)
+        with self._namespaces.inside(name):
+            for sysctl, value in {"ipv6/conf/default/accept_dad": 0, **sysctls}.items():
+                with contextlib.suppress(FileNotFoundError):  # a user-mode kernel has IPv6 as a module
+                    Path("/proc/sys/net", sysctl).write_text(str(value))
+        links = [
+            line
+            for lan, address in addresses.items()
+            for line in (
+                f"link add {lan} type veth peer name {name}{lan[0]} netns SWITCH",
+                f"address add {address} dev {lan}",
+                f"link set {lan} up",
+            )
+        ]
+        self._ip(name, "link set lo up", *links, *commands)
+        self._ip("switch", *(f"link set {name}{lan[0]} master {lan}-{side} up" for lan in addresses))
+
+    def _build_network(self) -> None:
+        self._namespaces.create("switch")
+        for lan in self._lans:
+            bridges = [f"link add {lan}-{side} up type bridge forward_delay 0 mcast_snooping 0" for side in SIDES]
+            self._ip("switch", *bridges, f"link add {lan}-trunk-a type veth peer name {lan}-trunk-b")
+            self._ip("switch", *(f"link set {lan}-trunk-{side} master {lan}-{side} up" for side in SIDES))
+        for side, number in SIDES.items():
+            addresses = {lan: self._prefixed(network, number) for lan, network in self._lans.items()}
+            self._add_host(side, side, addresses, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+            # The ports are reused within seconds, so that the nodes have outdated entries for new connections.
+            client = {"front": self._prefixed(FRONT, 50 + number)}
+            self._add_host(f"client-{side}", side, client, {"ipv4/tcp_tw_reuse": 1}, f"route add default via {self.vip}")
+            for server in (1, 2):
+                name, address = f"server-{side}{server}", self._prefixed(*self._server(side, server))
+                if "back" in self._lans:
+                    self._add_host(name, side, {"back": address}, {}, f"route add default via {self._address(BACK, 9)}")
+                else:
+                    no_arp = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
+                    self._add_host(name, side, {"front": address}, no_arp, f"address add {self.vip} dev lo")
+
+    def _connect_sides(self, connected: bool) -> None:
+        self._ip("switch", *(f"link set {lan}-trunk-a {f'master {lan}-a' if connected else 'nomaster'}" for lan in self._lans))
+
+    def inside(self, name: str) -> contextlib.AbstractContextManager[None]:
+        return self._namespaces.inside(name)
+
+    # -- the daemons -----------------------------------------------------------------------------------------------------
+
+    def _configuration(self, side: str) -> str:
+        setup, key = self.setup, self.directory / "key"
+        key.touch(0o600)
+        key.write_text("a key for this test and nothing else")
+        settings = [f"data_plane {setup.plane}", setup.sync]
+        settings += [f"lvs_sync_key file:{key}"] * setup.key
+        nodes = " ".join(self._address(FRONT, number) for number in SIDES.values())
+        settings += [f"directors {nodes}", f"directors_key file:{key}"] * setup.directors
+        addresses = [self._prefixed(FRONT, 9), *[f"{self._prefixed(BACK, 9)} dev back"] * ("back" in self._lans)]
+        instance = ["interface front", "virtual_router_id 51", f"priority {PRIORITIES[side]}", "version 3"]
+        instance += [f"advert_int {setup.advert_s}", *["use_vmac"] * setup.vmac]
+        instance += [*_block("virtual_ipaddress", addresses), *_block("track_file", ["change"])]
+        lines = [*_block("global_defs", settings), *_block("track_file change", [f"file {self.directory}/{side}.priority"])]
+        lines += _block("vrrp_instance V", instance)
+        for near in SIDES:
+            service = ["lb_algo rr", f"lb_kind {setup.forwarding}", "protocol TCP"]
+            for number in (1, 2):
+                service += _block(f"real_server {self._address(*self._server(near, number))} {_port(near)}", ["weight 1"])
+            lines += _block(f"virtual_server {self.vip} {_port(near)}", service)
+        return "\n".join([*lines, ""])
+
+    def start_daemon(self, side: str) -> None:
+        path = self.directory / side
+        Path(f"{path}.conf").write_text(self._configuration(side))
+        Path(f"{path}.priority").write_text("0\n")
+        options = ["-f", f"{path}.conf", "--run-dir", f"{path}.run", "--state-dir", f"{path}.state", "-l"]
+        with self._namespaces.inside(side), open(f"{path}.log", "ab") as log:
+            self._daemons[side] = subprocess.Popen(
+                [*self.setup.programs[SIDES[side] - 1], "run", *options], stdout=log, stderr=log
+            )
+
+    def start(self) -> None:
+        for side in SIDES:
+            self.start_daemon(side)
+        wait_until(lambda: self.sync_state("a") is not None and self.sync_state("b") is not None, "both nodes run")
+        self._await_master("a")
+        self._await_sync("b")
+
+    def logs(self) -> str:
+        return "\n".join(f"== {side}\n{(self.directory / f'{side}.log').read_text()[-4000:]}" for side in SIDES)
+
+    def sync_state(self, side: str) -> SyncState | None:
+        assert self._daemons[side].poll() is None, self.logs()
+        try:
+            return send_request(self.directory / f"{side}.run", schema.Status(), LIMIT_S).balancer.sync
+        except ControlError:  # it is starting
+            return None
+
+    def has_vip(self, side: str) -> bool:
+        with self._namespaces.inside(side):
+            sock = socket.socket(socket.AF_INET6 if self.setup.ipv6 else socket.AF_INET, socket.SOCK_DGRAM)
+        with sock, contextlib.suppress(OSError):
+            sock.bind((self.vip, 0))
+            return True
+        return False
+
+    def _await_master(self, side: str) -> None:
+        wait_until(lambda: self.has_vip(side) and not self.has_vip(_other(side)), f"only {side} has the VIP")
+
+    def _await_sync(self, side: str) -> None:
+        if self.setup.key:
+            wait_until(lambda: bool((state := self.sync_state(side)) and state.in_sync), f"{side} is in sync")
+
+    # -- changes of the master -------------------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def loaded(self, rate: int, held: int) -> Iterator[Result]:
+        """Run the clients during the context. The result is filled in at its end."""
+        result = Result()
+        self.load.start(rate, held)
+        yield result
+        vars(result).update(vars(self.load.stop()))
+
+    def fail_over(self) -> None:
+        """Run a planned failover on the current master."""
+        master = "a" if self.has_vip("a") else "b"
+        send_request(self.directory / f"{master}.run", schema.Failover("V"), LIMIT_S)
+        self._await_master(_other(master))
+        if master == "b":  # node b may preempt again
+            send_request(self.directory / "b.run", schema.Failover("V", back=True), LIMIT_S)
+
+    def stop_master(self) -> None:
+        self._daemons["a"].terminate()
+        self._daemons["a"].wait(LIMIT_S)
+        self._await_master("b")
+
+    def preempt_by_start(self) -> None:
+        """Start node ``a`` after ``stop_master``. It preempts without waiting for connection sync."""
+        self.start_daemon("a")
+        self._await_master("a")
+
+    def preempt_by_priority(self) -> None:
+        """Change the priority of node ``a``, so that the current backup preempts."""
+        backup = "b" if self.has_vip("a") else "a"
+        (self.directory / "a.priority").write_text("-100\n" if backup == "b" else "0\n")
+        self._await_master(backup)
+
+    def partition(self, seconds: float) -> float:
+        """Separate the sides until both nodes have been master for ``seconds``. Return the time of the separation."""
+        self._connect_sides(False)
+        cut_at = time.monotonic()
+        wait_until(lambda: self.has_vip("b"), "b takes over")
+        time.sleep(seconds)
+        self._connect_sides(True)
+        self._await_master("a")
+        return cut_at
+
+
+def is_cut_off(loss: Loss, cuts: list[float], unsynced_s: float) -> bool:
+    """Whether a partition separated a connection from its master before it was synced. That is a crash, as the client sees it."""
+    return loss.client == "client-b" and any(cut - unsynced_s < loss.opened_at < cut < loss.failed_at for cut in cuts)
+
+
+def _block(head: str, lines: list[str]) -> list[str]:
+    return [f"{head} {{", *(f"    {line}" for line in lines), "}"]
+
+
+def _port(side: str) -> int:
+    return 80 + SIDES[side]
+
+
+def _other(side: str) -> str:
+    return "b" if side == "a" else "a"
