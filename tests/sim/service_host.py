@@ -26,9 +26,10 @@ from relevo.model.service_table import (
 )
 from relevo.node.balancer.effects import CancelProbe, Effect, ReconcileTable, StartProbe
 from relevo.node.balancer.inputs import ProbeFinished, TableReconciled, UseConfiguration
+from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.plan.balancer import BalancerBefore, balancer_steps, dry_run_balancer
-from relevo.node.recorder.record_balancer import BalancerRecorder, BalancerStart
+from relevo.node.recorder.record_balancer import BalancerRecorder
 from relevo.node.recorder.ring_buffer import SIZE
 
 PROBE_S: Final = 0.02
@@ -47,7 +48,7 @@ class ServiceHost:
     def __init__(self, passes: CheckOutcome, draw: Callable[[], float] = lambda: 0.0, now: float = 0.0) -> None:
         self.now = now
         self.recording = bytearray(SIZE)
-        self.recorder = BalancerRecorder(BalancerStart(), self.recording, draw=draw, utc=lambda: self.now)
+        self.recorder = BalancerRecorder(BalancerState(), self.recording, now, draw=draw, utc=lambda: self.now)
         self.balancer = self.recorder.balancer
         self.effects: list[Effect] = []  # the balancer's outgoing messages, oldest first
         self.table: dict[object, ServiceState] = {}  # the data plane, by service key

@@ -174,6 +174,11 @@ class CheckMachine:
         self.timing = timing
         self._due = next_at if self._due is None else min(self._due, next_at)
 
+    def restore(self, result: Result, failures: int, now: float) -> None:
+        """Continue from another process's last result, and its failures since then. The first probe is not postponed."""
+        self.state = DOWN if not result.passed else RETRYING if failures else UP
+        self.failures, self.last, self.last_at, self.since = failures if result.passed else 1, result, now, now
+
     def receive(self, result: Result, now: float) -> list[Effect]:
         self.not_run_result = None if result.asked else result
         if not result.asked:

@@ -96,8 +96,6 @@ class PoolMachine:
         now: float,
         down: Iterable[tuple[Endpoint, CheckName, Reason]] = (),
         weights: Mapping[Endpoint, Mapping[CheckName, Weight]] = NO_WEIGHTS,
-        *,
-        had_quorum: bool = False,
     ) -> None:
         self.service = service
         self.servers = {
@@ -110,10 +108,8 @@ class PoolMachine:
                 self.servers[endpoint].awaits_first_result = True
         # Updated incrementally, not summed each time: ten thousand servers may fail one after the other.
         self._live_weight = sum(health.live_weight for health in self.servers.values())
-        self.state = State.DOWN
         # The hysteresis also applies at startup, as in keepalived.
-        if self._symbol() is Symbol.QUORUM_REACHED or (had_quorum and self._symbol() is Symbol.WITHIN_HYSTERESIS):
-            self.state = State.UP
+        self.state = State.UP if self._symbol() is Symbol.QUORUM_REACHED else State.DOWN
         self.since = now
         self._slow_starting: dict[Endpoint, ServerHealth] = {}
         self._last_step_at = now
@@ -216,6 +212,18 @@ class PoolMachine:
         return effects
 
     # -- reloads -----------------------------------------------------------------------------------------------
+
+    def restore(self, checked: Iterable[Endpoint], may_be_kept: Iterable[Endpoint], now: float, *, had_quorum: bool) -> None:
+        """Restore what depends on the history of a previous balancer. The ``checked`` servers have had a result."""
+        for endpoint in checked:
+            self.servers[endpoint].awaits_first_result = False
+        for endpoint in may_be_kept:
+            if self._removable() < 0:
+                self.servers[endpoint].kept_since, self._may_have_kept = now, True
+        self._live_weight, self._desired = sum(health.live_weight for health in self.servers.values()), None
+        symbol = self._symbol()
+        is_up = had_quorum if symbol is Symbol.WITHIN_HYSTERESIS else symbol is Symbol.QUORUM_REACHED
+        self.state = State.UP if is_up else State.DOWN
 
     def report_initial_state(self) -> list[Effect]:
         """Report the initial state. Like keepalived, report nothing for a pool that starts down and has no sorry server."""

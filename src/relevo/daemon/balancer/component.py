@@ -44,6 +44,7 @@ from relevo.model.checks import PingCheck
 from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.balancer.flood_protection import ShieldChanged
 from relevo.node.balancer.inputs import DrainRoutes, MasterInstances, PeerDigests, RestoredState, UseConfiguration, UseOverrides
+from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained
 from relevo.node.recorder.ring_buffer import SIZE
@@ -111,21 +112,19 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
 
     def entry_point(self) -> Callable[[socket.socket], None]:
         configuration, plane = self.daemon.configuration, self.daemon.plane
-        start = ipc_messages.Start(
-            configuration,
-            plane.reason,
+        state = BalancerState(
             local=self._local,
             masters=frozenset(self.daemon.find(VrrpComponent).masters),
             observed=self.daemon.find(TrackersComponent).observed(),
-            overrides=self.overrides.active,
-            withdrawn=self._withdrawn,
+            orders=self.overrides.active,
+            drained=self._withdrawn,
             removed=None if self._first else frozenset(self._removed),
             restored=RestoredState(tuple(self._results.items()), frozenset(self._with_quorum)) if self._had_worker else None,
         )
         self._first, self._had_worker = False, True
         # Create the data plane before the fork: importing it in the worker during an upgrade would mix two releases.
         data_plane = registry.make(plane.name, self.daemon.options.runtime, configuration)
-        return partial(worker.serve, start, data_plane, self.recording)
+        return partial(worker.serve, ipc_messages.Start(configuration, plane.reason, state), data_plane, self.recording)
 
     # -- configuration -----------------------------------------------------------------------------------------
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import msgspec
 
 from relevo.api.schema import Access, ConnectionList, Connections, Sync, Table, TableAnswer, Trace, TraceReport
@@ -13,7 +11,7 @@ from relevo.fsm.check import Result
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.reporting import Reportable
 from relevo.host.files.tls_files import TlsFiles
-from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model import Configuration
 from relevo.model.access_lists import AccessListSummary, AccessPart
 from relevo.model.checks import ProbeCheck
 from relevo.model.service_table import SyncState
@@ -22,13 +20,12 @@ from relevo.node.balancer.effects import ServerFound, ServiceFound
 from relevo.node.balancer.flood_protection import ShieldChanged
 from relevo.node.balancer.inputs import (
     DrainRoutes,
-    Input,
     MasterInstances,
     PeerDigests,
-    RestoredState,
     UseConfiguration,
     UseOverrides,
 )
+from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.balancer.select_bgp_routes import Drained, RouteChanged
 from relevo.node.vrrp.effects import LocalAddresses
@@ -37,34 +34,11 @@ from relevo.observe.snapshot import BalancerSnapshot
 
 
 class Start(msgspec.Struct, frozen=True):
-    """The initial state of a balancer process.
-
-    ``local`` holds the VIPs on this node (``None`` without VRRP), ``masters`` the instances in MASTER state, ``observed`` the
-    tracker values that checks use, and ``overrides`` the overrides. ``withdrawn`` is true if the routes were withdrawn on
-    request. ``removed`` holds the services that reloads have removed, and is ``None`` when the daemon starts.
-    """
+    """The arguments of a balancer process."""
 
     configuration: Configuration
     plane_reason: str = ""
-    local: frozenset[str] | None = None
-    masters: frozenset[str] = frozenset()
-    observed: tuple[Observation, ...] = ()
-    overrides: tuple[ServerOverride, ...] = ()
-    withdrawn: bool = False
-    removed: frozenset[ServiceKey] | None = None
-    restored: RestoredState | None = None
-
-    def inputs(self) -> Iterator[Input]:
-        """Yield the inputs that restore the previous worker's state. They must precede the first configuration."""
-        yield MasterInstances(self.masters)
-        yield from self.observed
-        yield UseOverrides(self.overrides)
-        if self.restored is not None:
-            yield self.restored
-        if self.local is not None:
-            yield LocalAddresses(self.local, frozenset())
-        if self.withdrawn:
-            yield DrainRoutes(gone=True)
+    state: BalancerState = msgspec.field(default_factory=BalancerState)
 
 
 # -- from the balancer ------------------------------------------------------------------------------------------------

@@ -30,6 +30,7 @@ from relevo.node.balancer.inputs import (
     UseConfiguration,
 )
 from relevo.node.balancer.plane_table import PlaneTable
+from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.select_bgp_routes import BgpRoutes, ServingState
 from relevo.node.balancer.service_pools import Services
 from relevo.node.component import Component
@@ -57,6 +58,14 @@ class Balancer:
         clone, services = copy(self), self.services.copy()
         clone._assemble(services, self.table.copy(services), self.consistency.copy(), self.routes.copy())
         return clone
+
+    def resume(self, state: BalancerState, now: float) -> None:
+        """Continue from another balancer's state, before the first configuration. That balancer has executed the effects."""
+        if state.removed is not None:
+            self.table.adopt(state.removed)
+        self.routes.states = dict(state.routes)
+        for observed in state.inputs():
+            self.receive(observed, now)
 
     @property
     def configuration(self) -> Configuration:

@@ -38,10 +38,14 @@ class UseOverrides(msgspec.Struct, frozen=True, tag="Orders"):
 
 
 class RestoredState(msgspec.Struct, frozen=True, tag="Recalled"):
-    """State from this daemon's previous balancer process: its ``Services.results``, and the services that had quorum."""
+    """The state of a previous balancer's checks and pools: its ``Services.results``, and the services that had quorum."""
 
     results: tuple[tuple[CheckKey, Result], ...]
     with_quorum: frozenset[str]
+    retries: tuple[tuple[CheckKey, int], ...] = ()
+    """The checks that are still up, with their consecutive failures."""
+    may_be_kept: tuple[CheckKey, ...] = ()
+    """The failing checks whose servers ``max_unavailable`` may have kept in service, the likeliest first."""
 
 
 class ProbeFinished(msgspec.Struct, frozen=True, tag="ProbeFinished"):

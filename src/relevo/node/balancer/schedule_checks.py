@@ -262,15 +262,11 @@ class Checks:
             runner.machine.receive(result, now)
             runner.weight = result.weight
 
-    def restore(self, key: CheckKey, result: Result, now: float) -> None:
-        """Initialise a check with a result from the previous balancer process. Its first probe is not postponed."""
-        runner = self.runners.get(key)
-        if runner is None or (first_at := runner.machine.deadline()) is None:
-            return
-        runner.machine.receive(result, now)
-        runner.machine.reconfigure(runner.check.timing, first_at)
-        runner.weight = result.weight
-        self._schedule(runner)
+    def restore(self, key: CheckKey, result: Result, failures: int, now: float) -> None:
+        """Initialise a check with its state in a previous balancer."""
+        if (runner := self.runners.get(key)) is not None:
+            runner.machine.restore(result, failures, now)
+            runner.weight, runner.has_result = result.weight, True
 
     def _first_at(self, check: Check, now: float) -> float:
         return now + min(FIRST_CHECK_S, check.timing.delay_loop_s) + self._draw() * check.timing.warmup_s

@@ -205,8 +205,10 @@ class Services:
         # Checks come first, because the pools are initialised from their status.
         statuses = self._server_status(services)
         effects: list[Effect] = [CancelProbe(key) for key in self.checks.configure(services, statuses, now)]
-        for key, result in self._restored.results if self._restored else ():
-            self.checks.restore(key, result, now)
+        if self._restored is not None:
+            retries = dict(self._restored.retries)
+            for key, result in self._restored.results:
+                self.checks.restore(key, result, retries.get(key, 0), now)
         suspended = self._suspend(now)
 
         for service in changes(previous.virtual_servers, services).removed:
@@ -248,12 +250,16 @@ class Services:
                 return []
             return self._forward_effects(pool, pool.reconfigure(service, down, now, check_weights))
         reasons = [(endpoint, name, reason) for endpoint, names in down.items() for name, reason in names.items()]
-        had_quorum = self._restored is not None and service.name in self._restored.with_quorum
-        pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights, had_quorum=had_quorum)
+        pool = self.pools[service.name] = PoolMachine(service, now, reasons, check_weights)
         if overrides := {override.server: override for override in self.overrides if override.service == service.name}:
             for endpoint in pool.servers:
                 if str(endpoint) in overrides:  # the effects are dropped: ``report_initial_state`` includes the overrides
                     pool.set_override(endpoint, overrides[str(endpoint)], now)
+        if (restored := self._restored) is not None:
+            runners = self.checks.runners
+            checked = [server for server, name, _ in reasons if runners[CheckKey(service.name, server, name)].has_result]
+            kept = [key.server for key in restored.may_be_kept if key.service == service.name]
+            pool.restore(checked, kept, now, had_quorum=service.name in restored.with_quorum)
         lines = [] if starting else [Log(f"Adding VS {service.name} on reload")]
         return [*lines, *self._forward_effects(pool, pool.report_initial_state())]
 

@@ -10,21 +10,22 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import get_args
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from relevo.fsm import check
 from relevo.fsm.check import CheckMachine, Result
 from relevo.fsm.events import QuorumChanged, ServerChanged
 from relevo.fsm.pool import State
-from relevo.model import Configuration, ServerOverride, ServiceKey
+from relevo.model import Configuration
 from relevo.model.checks import TrackerCheck
 from relevo.model.service_table import Desired, Operation, ServerState, ServiceState, Traffic
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.effects import Effect
 from relevo.node.balancer.inputs import DrainRoutes, Input, ProbeFinished, TableReconciled, UseConfiguration
 from relevo.node.balancer.reconcile_table import reconcile
+from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.schedule_checks import CheckKey, CheckRunner
-from relevo.node.balancer.select_bgp_routes import RouteChanged, RouteState
+from relevo.node.balancer.select_bgp_routes import RouteChanged
 from relevo.node.balancer.table_drift import key_of
 from relevo.node.recorder.recorder import Recorder
 from relevo.node.recorder.ring_buffer import Memory
@@ -49,24 +50,17 @@ class CheckSnapshot(msgspec.Struct, frozen=True):
     last: Result | None = None
 
 
-class BalancerStart(msgspec.Struct, frozen=True, kw_only=True, tag="BalancerStart"):
-    """The snapshot at the start of a segment. For a balancer that has just started, only ``removed`` is used.
+class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart"):
+    """The snapshot at the start of a segment.
 
-    For a running balancer (``resumed``), the other fields bring a new one to the same state: the last input of each kind, the
-    ``checks`` that are not simply up, the services without quorum, and the state of its BGP ``routes``.
+    That of a running balancer (``resumed``) has a compact form of ``restored``: the ``checks`` that are not simply up, and the
+    services without quorum.
     """
 
-    removed: frozenset[ServiceKey] | None = None
     resumed: bool = False
     configuration: Configuration = Configuration()
-    masters: frozenset[str] = frozenset()
-    local: frozenset[str] | None = None
-    orders: tuple[ServerOverride, ...] = ()
-    observed: tuple[Observation, ...] = ()
     checks: tuple[CheckSnapshot, ...] = ()
     without_quorum: frozenset[str] = frozenset()
-    drained: bool = False
-    routes: dict[str, RouteState] = {}
     slow_starts_end_at: float = 0.0
     """When the last running slow start ends. A replay uses the full weights from the beginning."""
 
@@ -76,15 +70,18 @@ class BalancerRecorder(Recorder):
 
     DECISIONS = frozenset(get_args(Decision))
 
-    def __init__(self, start: BalancerStart, memory: Memory, *, draw: Callable[[], float], utc: Callable[[], float]) -> None:
+    def __init__(
+        self, state: BalancerState, memory: Memory, now: float, *, draw: Callable[[], float], utc: Callable[[], float]
+    ) -> None:
         super().__init__(memory, utc)
-        self._start = start
+        self._start = BalancerStart(**asdict(state))
         self._has_run = False
         self.balancer = Balancer(self.recorded_source(draw))
-        if start.removed is not None:
-            self.balancer.table.adopt(start.removed)
+        self.balancer.resume(state, now)
         self._now = 0.0
-        self._draining = False  # while BGP routes are drained, decisions depend on the traffic counters, so they are recorded
+        self._draining = (
+            state.drained
+        )  # while BGP routes are drained, decisions depend on the traffic counters, so they are recorded
         self._configuration: Configuration | None = None  # at the last recorded ``TableRead``
         self._operations: list[Operation] = []  # likewise
 

@@ -1,8 +1,4 @@
-"""Builds a balancer from a recorded snapshot, and repeats the recorded calls on it.
-
-A snapshot of a running balancer has the states of its checks, but not their history. The new balancer is therefore configured at
-a time far in the past, and is fed synthetic results until each check is in its recorded state.
-"""
+"""Builds a balancer from a recorded snapshot, and repeats the recorded calls on it."""
 
 from __future__ import annotations
 
@@ -14,7 +10,8 @@ from msgspec.structs import replace
 
 from relevo.fsm.check import Failure, Result
 from relevo.fsm.check import State as CheckState
-from relevo.fsm.pool import State as PoolState
+from relevo.model.checks import TrackerCheck
+from relevo.model.reload_diff import check_names
 from relevo.model.service_table import (
     AddServer,
     AddService,
@@ -28,23 +25,18 @@ from relevo.model.service_table import (
 )
 from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.inputs import (
-    DrainRoutes,
-    Input,
-    MasterInstances,
     PeerDigests,
     ProbeFinished,
+    RestoredState,
     UseConfiguration,
-    UseOverrides,
 )
+from relevo.node.balancer.schedule_checks import CheckKey
 from relevo.node.recorder.record_balancer import BalancerStart, CheckSnapshot, TableRead, as_observed
-from relevo.node.vrrp.effects import LocalAddresses
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.node.vrrp.peer_table import PeerTable
 
 CATCH_UP_S: Final = 75.0
 """Seconds after which a resumed balancer has caught up with the recorded one: running probes and their retries have ended."""
-BACKDATE_S: Final = 100_000.0
-"""How long before the snapshot a resumed balancer is configured, so that every slow start is over."""
 
 
 class ReplayedBalancer:
@@ -54,50 +46,16 @@ class ReplayedBalancer:
         self.settled_at = -math.inf
         self._start = start
         self._balancer = Balancer(next_value)
-        if start.removed is not None:
-            self._balancer.table.adopt(start.removed)
         self._peers = PeerTable()  # for recordings of releases whose balancer received the hellos
 
     def begin(self, now: float) -> Sequence[Any]:
-        """Bring a resumed balancer to the state of the recorded one."""
-        if self._start.resumed:
-            self.settled_at = max(now, self._start.slow_starts_end_at) + CATCH_UP_S
-            self._resume(now - BACKDATE_S)
-            self._balancer.expire(now)
+        """Bring the balancer to the state of the recorded one."""
+        start = self._start
+        self._balancer.resume(replace(start, restored=_restored(start)) if start.resumed else start, now)
+        if start.resumed:
+            self.settled_at = max(now, start.slow_starts_end_at) + CATCH_UP_S
+            self._balancer.receive(UseConfiguration(start.configuration), now)
         return ()
-
-    def _resume(self, now: float) -> None:
-        start, balancer = self._start, self._balancer
-        inputs: list[Input] = [
-            MasterInstances(start.masters),
-            *start.observed,
-            UseOverrides(start.orders),
-        ]
-        if start.local is not None:
-            inputs.append(LocalAddresses(start.local, frozenset()))
-        if start.drained:
-            inputs.append(DrainRoutes(gone=True))
-        for observed in (*inputs, UseConfiguration(start.configuration)):
-            balancer.receive(observed, now)
-        balancer.routes.states.update(start.routes)
-        known = {check_state.key: check_state for check_state in start.checks}
-        for key in balancer.services.checks.runners:
-            self._restore_check(known.get(key) or CheckSnapshot(key, CheckState.UP), now)
-        for name, pool in balancer.pools.items():  # between its two thresholds, the quorum state depends only on history
-            pool.state = PoolState.DOWN if name in start.without_quorum else PoolState.UP
-
-    def _restore_check(self, check_state: CheckSnapshot, now: float) -> None:
-        """Feed results to a check until it is in its recorded state."""
-        last = check_state.last or Result()
-        passed, failed = (last, Result(Failure.LOCAL)) if last.passed else (Result(), last)
-        failures = 0
-        if check_state.state in (CheckState.UP, CheckState.RETRYING):
-            self._finish(ProbeFinished(check_state.key, passed), now)
-            failures = check_state.failures
-        elif check_state.state is CheckState.DOWN:
-            failures = self._balancer.services.checks.runners[check_state.key].machine.timing.retry + 1
-        for _ in range(failures):
-            self._finish(ProbeFinished(check_state.key, failed), now)
 
     def call(self, inputs: Sequence[Any], now: float) -> Sequence[Any]:
         """Pass an input to the balancer, or run its timers if there is none; return effects or table operations."""
@@ -127,6 +85,25 @@ class ReplayedBalancer:
         leader = runner.leader or runner
         leader.running = True
         return self._balancer.receive(replace(finished, key=leader.key), now)
+
+
+def _restored(start: BalancerStart) -> RestoredState:
+    """Expand the compact state of the checks and pools in a snapshot."""
+    services, known = start.configuration.virtual_servers, {snapshot.key: snapshot for snapshot in start.checks}
+    results, may_be_kept = [], []
+    for service, server in ((each, server) for each in services for server in each.real_servers):
+        for name, check in check_names(server):
+            key = CheckKey(service.name, server.endpoint, name)
+            snapshot = known.get(key) or CheckSnapshot(key, CheckState.UP)
+            last = snapshot.last or Result()
+            if snapshot.state is CheckState.DOWN:
+                results.append((key, Result(Failure.LOCAL) if last.passed else last))  # a reload may have carried it over
+                may_be_kept += [key] if service.max_unavailable and not check.timing.alpha else []
+            elif snapshot.state in (CheckState.UP, CheckState.RETRYING) and not isinstance(check, TrackerCheck):
+                results.append((key, last if last.passed else Result()))
+    retries = tuple((snapshot.key, snapshot.failures) for snapshot in start.checks if snapshot.state is CheckState.RETRYING)
+    with_quorum = frozenset(service.name for service in services) - start.without_quorum
+    return RestoredState(tuple(results), with_quorum, retries, tuple(reversed(may_be_kept)))
 
 
 def _apply_operations(table: Sequence[ServiceState], operations: Iterable[Operation]) -> list[ServiceState]:

@@ -78,9 +78,9 @@ def test_replacement_worker_gets_the_services_that_reloads_removed(tmp_path: Pat
     other = msgspec.structs.replace(SERVICE, endpoint=Endpoint("192.0.2.2", 80))
     for services in ((SERVICE, other), (SERVICE,), ()):
         component.configure(Configuration(virtual_servers=services))
-    assert cast(Any, component.entry_point()).args[0].removed == {*SERVICE.keys, *other.keys}
+    assert cast(Any, component.entry_point()).args[0].state.removed == {*SERVICE.keys, *other.keys}
     component.configure(Configuration(virtual_servers=(other,)))
-    assert cast(Any, component.entry_point()).args[0].removed == {*SERVICE.keys}
+    assert cast(Any, component.entry_point()).args[0].state.removed == {*SERVICE.keys}
 
 
 def test_replacement_worker_and_its_replay_restore_the_table(tmp_path: Path) -> None:
@@ -94,8 +94,7 @@ def test_replacement_worker_and_its_replay_restore_the_table(tmp_path: Path) -> 
         """Run a worker for some check rounds, each a set of failed servers. Return its table and the replayed quorum states."""
         start, process, plane, memory = cast(Any, component.entry_point()).args[0], FakeProcess(), MemoryPlane(), bytearray(SIZE)
         worker = BalancerWorker(start, cast(Any, process), plane, memory)
-        for observed in (*start.inputs(), UseConfiguration(start.configuration)):
-            worker._feed(observed)
+        worker._feed(UseConfiguration(start.configuration))
         for dead in rounds:
             probes = worker._recorder.expire(time.monotonic() + 60)  # they are not sent
             worker._finish_probes([(p.key, Result(Failure.REFUSED if p.key.server in dead else None)) for p in probes])

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from itertools import count
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
 from relevo.config import compile_text
+from relevo.fsm.events import ServerChanged
 from relevo.model import Configuration, GlobalDefs, TrackerKind, VirtualAddress, VrrpInstance
 from relevo.model.bfd import BfdSession
 from relevo.model.bgp import Announcement, Bgp, BgpRoute
@@ -21,12 +23,14 @@ from relevo.node.balancer.inputs import (
     TableReconciled,
     UseConfiguration,
 )
+from relevo.node.balancer.resume_state import BalancerState
 from relevo.node.balancer.select_bgp_routes import RouteChanged, WithholdReason
 from relevo.node.plan.vrrp import dry_run_vrrp
 from relevo.node.recorder.decode_calls import Segment
-from relevo.node.recorder.record_balancer import BalancerRecorder, BalancerStart
+from relevo.node.recorder.record_balancer import BalancerRecorder
 from relevo.node.recorder.record_vrrp import VrrpRecorder
 from relevo.node.recorder.recorder import PAUSE_S
+from relevo.node.recorder.recording_file import read
 from relevo.node.recorder.records import Gap
 from relevo.node.recorder.replay import Crashed, replay
 from relevo.node.recorder.ring_buffer import SIZE
@@ -51,6 +55,7 @@ from relevo.wire.vrrp import Advert, Envelope
 from relevo.wire.vrrp import encode as advert
 from tests import recordings
 from tests.sim.service_host import ServiceHost
+from tests.unit.node.balancer.test_balancer import Scenario, at, server, service
 
 NETWORK = NetworkState({"eth0": Link("eth0", 1, up=True)}, (ObservedAddress(InterfaceAddress(1, "10.0.0.1", 24)),))
 INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="10.0.0.100"),))
@@ -193,7 +198,7 @@ def test_idle_hellos_are_not_recorded_and_a_silent_peer_is_still_replayed() -> N
 
 def started_balancer(configuration: Configuration, utc=lambda: 1000.0) -> tuple[BalancerRecorder, bytearray]:
     memory = bytearray(SIZE)
-    node = BalancerRecorder(BalancerStart(), memory, draw=lambda: 0.5, utc=utc)
+    node = BalancerRecorder(BalancerState(), memory, 0.0, draw=lambda: 0.5, utc=utc)
     node.receive(UseConfiguration(configuration), 0.0)
     return node, memory
 
@@ -244,11 +249,11 @@ def test_routes_stay_withdrawn_when_a_replay_starts_after_a_drain() -> None:
 def test_flap_damping_is_restored_from_the_snapshot() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
 
-    def flap(at: float) -> None:
-        node.receive(TableReconciled(()), at)
-        node.receive(PlaneFailed("no answer"), at + 1.0)
-        node.receive(PlaneFailed("no answer"), at + 2.0)
-        node.receive(TableReconciled(()), at + 3.0)
+    def flap(now: float) -> None:
+        node.receive(TableReconciled(()), now)
+        node.receive(PlaneFailed("no answer"), now + 1.0)
+        node.receive(PlaneFailed("no answer"), now + 2.0)
+        node.receive(TableReconciled(()), now + 3.0)
 
     flap(10.0)
     node.begin(30.0)
@@ -258,8 +263,8 @@ def test_flap_damping_is_restored_from_the_snapshot() -> None:
 
 
 def test_slow_start_in_the_snapshot_causes_no_replay_difference() -> None:
-    server = "real_server 10.0.0.1 80 {\n weight 20\n slow_start 300\n TCP_CHECK {\n }\n }"
-    text = f"virtual_server 192.0.2.1 80 {{\n protocol TCP\n alpha\n {server}\n }}"
+    real = "real_server 10.0.0.1 80 {\n weight 20\n slow_start 300\n TCP_CHECK {\n }\n }"
+    text = f"virtual_server 192.0.2.1 80 {{\n protocol TCP\n alpha\n {real}\n }}"
     host = ServiceHost(lambda check: True)
     host.configure(compile_text(text, "a.conf").configuration)
     host.run(30.0)
@@ -267,3 +272,19 @@ def test_slow_start_in_the_snapshot_causes_no_replay_difference() -> None:
     host.run(400.0)
     *_, last = recordings.decisions(recordings.segments(balancer=host.recording)[1:], EditServer)
     assert last.server.weight == 20
+
+
+def test_servers_kept_by_max_unavailable_are_restored_from_the_snapshot() -> None:
+    scenario = Scenario(service(server(1), server(2), server(3), max_unavailable=34), dead=(at(1), at(2))).wait(30.0)
+    scenario.host.recorder.begin(30.0)
+    scenario.wait(100.0).dead = {at(2)}
+    scenario.wait(30.0)
+    changes = recordings.decisions(recordings.segments(balancer=scenario.host.recording)[1:], ServerChanged)
+    assert [(change.server, change.up) for change in changes] == [("[10.0.0.1]:tcp:80", True), ("[10.0.0.2]:tcp:80", False)]
+
+
+def test_recording_of_a_release_whose_balancer_received_the_hellos_is_replayed() -> None:
+    """Two peers outvote this node, until one of them goes silent."""
+    recording = read(Path(__file__).with_name("hellos-in-balancer.txt").read_bytes())
+    assert recordings.decisions(recording, PeerChanged) == [PeerChanged("10.0.0.3", "lb3", heard=False)]
+    assert WithholdReason.DIFFERENT in [change.why for change in recordings.decisions(recording, RouteChanged)]
