@@ -46,7 +46,7 @@ def test_script_timing_expired_arp_entry_and_address_flush_are_no_worse_than_wit
         [
             Scenario(Action.STOP, interval_s=0.5),
             Scenario(Action.CARRIER_LOSS, unicast=True, preemption="nopreempt"),
-            Scenario(Action.FLUSH, vip_link="eth1"),
+            Scenario(Action.FLUSH, interval_s=0.3, vip_link="eth1", pause_s=0.0),
         ]
     )
 

@@ -80,10 +80,11 @@ class Scenario:
 def scenario_of(seed: int) -> Scenario:
     rng = Random(f"side by side {seed}")
     action = rng.choice(tuple(Action))
-    loses_carrier = action is Action.CARRIER_LOSS  # only unicast adverts need a neighbour entry, and only fast ones miss it
+    # Only fast unicast adverts miss a neighbour entry, and only a skew time above the tolerance shows the lead of a script.
+    loses_carrier, runs_scripts = action is Action.CARRIER_LOSS, action in (Action.STOP, Action.FAILOVER)
     return Scenario(
         action,
-        interval_s=rng.choice((0.1, 0.1, 0.1 if loses_carrier else 0.5, 1.0)),
+        interval_s=rng.choice((0.1, 0.5 if runs_scripts else 0.1, 0.1 if loses_carrier else 0.5, 1.0)),
         unicast=rng.random() < (0.9 if loses_carrier else 0.6),
         ipv6=action not in (Action.FLUSH, Action.RENUMBER) and rng.random() < 0.3,  # only IPv4 has primary addresses
         preemption=rng.choice(("", "nopreempt", "preempt_delay 300")),
