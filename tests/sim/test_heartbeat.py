@@ -2,7 +2,10 @@
 crash.
 """
 
+from itertools import pairwise
+
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from relevo.config import compile_text
@@ -10,9 +13,9 @@ from relevo.fsm.vrrp import State
 from relevo.model.configuration import Directors
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.inputs import FailoverRequested, InterfaceAddress, NeighboursListed
+from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.sim.host import Host
 from relevo.sim.lan import Simulation
-from relevo.wire.heartbeat import Reachability
 from tests.recordings import decisions, segments
 
 VIP, ROUTER = "10.0.0.240", "10.0.0.254"
@@ -93,22 +96,28 @@ class Cluster:
         events = (event for host in self.hosts.values() for event in host.events)
         return sum(isinstance(event, InstanceChanged) and event.state == "MASTER" for event in events)
 
+    def machine(self, name):
+        return self.hosts[name].engine.routers["V"].machine
+
+    def snapshot(self, name):
+        return vrrp_snapshot(self.hosts[name].engine, 0.0, "").instances[0]
+
     def problems(self, name):
         return [(condition.kind, condition.why.kind) for condition in self.hosts[name].conditions()]
 
 
 @pytest.mark.parametrize("after_s", [0.0, 0.03, 0.06, 0.09])
 @pytest.mark.parametrize("more", [KEY, "", f"witness {ROUTER}\nno_quorum_policy yield"])
-def test_failover_after_crash_takes_at_most_400_ms(after_s, more):
+def test_failover_after_crash_takes_at_most_450_ms(after_s, more):
     cluster = Cluster(more=more)
     cluster.run(after_s)
     cluster.crash("a")
     assert cluster.run(1.0) == "b"
-    assert 0.28 <= cluster.none_s <= 0.41
+    assert 0.32 <= cluster.none_s <= 0.45
     assert cluster.hosts["b"].events[-1].reason.kind == "master_silent"
 
 
-@pytest.mark.parametrize(("cable", "within_s"), [(True, 0.12), (False, 0.41)])
+@pytest.mark.parametrize(("cable", "within_s"), [(True, 0.62), (False, 0.45)])
 def test_link_failure_of_master_is_detected_by_heartbeat_content_or_timeout(cable, within_s):
     cluster = Cluster(cable=cable)
     cluster.hosts["a"].kernel.set_up("eth0", False)
@@ -134,7 +143,7 @@ def test_only_highest_priority_backup_takes_over():
     cluster = Cluster((150, 99, 100))
     cluster.crash("a")
     assert (cluster.run(5.0), cluster.takeovers()) == ("c", 1)
-    assert cluster.none_s <= 0.41
+    assert cluster.none_s <= 0.45
 
 
 @pytest.mark.parametrize("name", ["a", "b"])
@@ -146,14 +155,14 @@ def test_pauses_of_250_ms_cause_no_failover(name):
     assert cluster.takeovers() == 0
 
 
-@pytest.mark.parametrize("seconds", [0.39, 0.4, 0.41, 5.0])
+@pytest.mark.parametrize("seconds", [0.43, 0.44, 0.45, 5.0])
 def test_paused_backup_does_not_take_over(seconds):
     cluster = Cluster()
     cluster.pause("b", seconds)
     assert (cluster.run(5.0), cluster.takeovers()) == ("a", 0)
 
 
-@pytest.mark.parametrize("seconds", [0.3, 0.33, 0.36, 0.39, 0.4, 0.41])
+@pytest.mark.parametrize("seconds", [0.34, 0.37, 0.4, 0.43, 0.44, 0.45])
 def test_master_paused_near_timeout_is_only_master_afterwards(seconds):
     cluster = Cluster()
     cluster.pause("a", seconds)
@@ -205,7 +214,7 @@ def test_failover_works_while_adverts_are_blocked(event):
         "lower priority": lambda: master.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], priority=50),))),
     }[event]()
     assert (cluster.run(12.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == ("b", 1, "b")
-    assert max(cluster.two_s, cluster.none_s) <= 0.41
+    assert max(cluster.two_s, cluster.none_s) <= 0.45
 
 
 @pytest.mark.parametrize("fault", ["cut", "cut_in", "cut_out", "slow", "another key", "no key", "no directors"])
@@ -229,12 +238,11 @@ def test_lost_heartbeats_fall_back_to_plain_vrrp(fault, name):
     assert cluster.none_s > 2.5
 
 
-def test_blocking_adverts_and_heartbeats_to_backup_causes_no_failover():
+def test_backup_that_receives_only_arp_waits_for_vrrp_timeout():
     cluster = Cluster()
     cluster.lan.vrrp_blocked, cluster.hosts["b"].heartbeats.filtered = {"b"}, True
-    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
-    cluster.pause("a", 5.0)
-    assert cluster.run(5.0) == "ab"  # the firewall may block clients too, so a must not step down
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    assert cluster.run(1.2) == "ab"
 
 
 def test_backup_with_adverts_but_no_heartbeats_still_preempts():
@@ -246,14 +254,12 @@ def test_backup_with_adverts_but_no_heartbeats_still_preempts():
     assert cluster.run(5.0) == "b"
 
 
-def test_master_that_cannot_send_steps_down_until_it_can():
-    cluster = Cluster()
+@pytest.mark.parametrize(("more", "holders"), [("", "ab"), (f"witness {ROUTER}\nno_quorum_policy yield", "b")])
+def test_master_that_cannot_send_is_replaced_until_it_can(more, holders):
+    cluster = Cluster(more=more)
     cluster.lan.cut_out = {"a"}
-    assert (cluster.run(5.0), cluster.takeovers()) == ("b", 1)
-    assert cluster.two_s <= 0.3
-    cluster.hosts["a"].heartbeats.filtered = True  # b's kernel stops sending when its ARP entry has expired
-    assert (cluster.run(8.0), cluster.takeovers(), cluster.problems("a")) == ("b", 1, [("adverts_cut", "deaf_master")])
-    cluster.lan.cut_out, cluster.hosts["a"].heartbeats.filtered = set(), False
+    assert (cluster.run(5.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (holders, 1, "b")
+    cluster.lan.cut_out = set()
     assert (cluster.run(5.0), cluster.lan.arp_cache[VIP]) == ("a", "a")
 
 
@@ -271,13 +277,15 @@ def test_master_does_not_step_down_for_peer_that_cannot_receive(how):
     assert not any(isinstance(event, InstanceChanged) for event in cluster.hosts["a"].events)
 
 
-@pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
+@pytest.mark.parametrize("how", ["gateway", "witness"])
 @pytest.mark.parametrize(("cut", "serves"), [("a", "b"), ("b", "a")])
 def test_node_with_client_connectivity_is_master_during_lan_partition(how, cut, serves):
     cluster = with_known_router(Cluster(cable=True, more=f"witness {ROUTER}" * (how == "witness")), how)
     cluster.lan.cut = {cut}
     assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (serves, int(serves == "b"), serves)
     assert cluster.two_s <= 0.3
+    assert str(cluster.machine(cut).reason).startswith("isolated on eth0")
+    assert cluster.snapshot(serves).no_successor.kind == "peer_not_ready"
     cluster.lan.cut = set()
     assert (cluster.run(14.0), cluster.lan.arp_cache[VIP], cluster.problems("a"), cluster.problems("b")) == ("a", "a", [], [])
 
@@ -305,7 +313,6 @@ def test_backup_without_arp_probes_takes_over_from_isolated_master():
     cluster = backup_without_lan_address()
     cluster.lan.cut = {"a"}
     assert "b" in cluster.run(5.0)
-    assert cluster.hosts["b"].engine.heartbeat_failover.prober.reach("eth0") is Reachability.NOT_PROBED
 
 
 def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
@@ -327,6 +334,7 @@ def test_both_nodes_stay_master_and_report_it_if_connectivity_is_unknown():
     cluster.lan.cut = {"a"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("ab", 1)
     assert cluster.problems("a") == cluster.problems("b") == [("adverts_cut", "both_serve")]
+    assert cluster.snapshot("a").no_successor.kind == "peer_cut_off"
 
 
 @pytest.mark.parametrize(
@@ -369,10 +377,11 @@ def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresse
     assert not b.engine.lifetimes
 
 
-def test_backup_trusts_third_node_that_receives_master(monkeypatch):
+def test_no_early_takeover_while_third_node_receives_master(monkeypatch):
     cluster = Cluster((150, 100, 50))
     monkeypatch.setattr(type(cluster.lan), "connects", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})
-    assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
+    assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
+    assert cluster.run(1.2) == "ab"
 
 
 def test_takeover_waits_until_fence_script_succeeds():
@@ -380,8 +389,9 @@ def test_takeover_waits_until_fence_script_succeeds():
     runs, results = [], iter(("exit status 1", ""))
     cluster.hosts["b"].fence = lambda address: runs.append(address) or next(results)
     cluster.crash("a")
+    assert (cluster.run(3.5), runs) == ("", [])
     assert (cluster.run(5.0), cluster.problems("b")) == ("", [("not_fenced", "text")])
-    assert (cluster.run(1.0), runs, cluster.problems("b")) == ("b", ["10.0.0.1"] * 2, [])
+    assert (cluster.run(0.2), runs, cluster.problems("b")) == ("b", ["10.0.0.1"] * 2, [])
 
 
 def with_fence_script(more="", **how):
@@ -444,8 +454,8 @@ def test_backup_isolated_from_clients_does_not_fence_for_its_other_instance(more
     assert (cluster.run(15.0), runs) == ("a", [])
 
 
-def test_fence_script_does_not_let_node_that_cannot_send_preempt():
-    cluster, runs = with_fence_script()
+def test_node_that_cannot_send_does_not_preempt_with_yield_policy():
+    cluster, runs = with_fence_script(f"witness {ROUTER}\nno_quorum_policy yield")
     a = cluster.hosts["a"]
     a.observe_source(FailoverRequested("V"))
     cluster.run(2.0)
@@ -471,7 +481,7 @@ def test_heartbeats_report_master_again_after_failed_planned_failover():
     b.observe()
     a.observe_source(FailoverRequested("V"))
     assert cluster.run(1.5) == "a"
-    assert b.engine.heartbeat_failover.peers.competing_master(b.engine.routers["V"]) is not None
+    assert [status.master for peer in b.engine.context.peers.heartbeats() for status in peer.stances] == [True]
 
 
 def test_vip_order_may_differ_between_nodes():
@@ -543,3 +553,137 @@ def test_recording_started_while_adverts_are_blocked_replays_same_decisions():
     cluster.crash("a")
     assert cluster.run(0.5) == "b"
     assert decisions(segments(director=backup.recording)[-1:], InstanceChanged) == backup.events
+
+
+# -- detection time -----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("more", "instance", "by", "expected_s"),
+    [
+        ("", "", "heartbeats", 0.44),
+        ("", "version 3\nadvert_int 1.25", "heartbeats", 0.5),
+        ("heartbeat_timeout 2", "", "heartbeats", 2.0),
+        ("heartbeat_timeout off", "", "vrrp", 3.61),
+        ("", "version 3\nadvert_int 0.1", "vrrp", 0.36),
+        ("fence_script /sbin/power-off", "", "fencing", 3.61),
+    ],
+)
+def test_both_nodes_predict_the_takeover_time_that_applies(more, instance, by, expected_s):
+    cluster = Cluster(more=more, instance=instance)
+    for snapshot in map(cluster.snapshot, "ab"):
+        assert (snapshot.takeover_by, round(snapshot.takeover_s, 2), snapshot.no_successor) == (by, expected_s, UNSET)
+    cluster.crash("a")
+    assert cluster.run(4.0) == "b"
+    assert expected_s - (1.0 if more.endswith("off") and by == "vrrp" else 0.11) <= cluster.none_s <= expected_s + 0.01
+
+
+def test_outage_shorter_than_heartbeat_timeout_moves_nothing():
+    cluster = Cluster(more="heartbeat_timeout 1")
+    for _ in range(3):
+        cluster.lan.cut = {"a"}
+        cluster.run(0.8)
+        cluster.lan.cut = set()
+        cluster.run(1.33)
+    assert cluster.takeovers() == 0
+
+
+def test_backup_whose_own_link_fails_does_not_take_over_early():
+    cluster = with_known_router(Cluster(), "gateway")
+    for outage_s in (0.5, 0.7, 0.9, 2.0):
+        cluster.lan.cut = {"b"}
+        cluster.run(outage_s)
+        cluster.lan.cut = set()
+        cluster.run(2.03)
+    assert cluster.takeovers() == 0
+
+
+# -- partitions ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("more", "serve"), [("", "ab"), (f"witness {ROUTER}\nno_quorum_policy yield", "a")])
+def test_nodes_that_reach_the_gateway_but_not_each_other_both_serve_unless_they_yield(more, serve):
+    cluster = with_known_router(Cluster(cable=True, more=more), "gateway")
+    cluster.lan.isolated = {"a", "b"}
+    assert cluster.run(10.0) == serve
+    cluster.lan.isolated = set()
+    assert (cluster.run(3.0), cluster.lan.arp_cache[VIP]) == ("a", "a")
+
+
+def test_arp_reply_on_behalf_of_dead_port_does_not_delay_takeover():
+    cluster = Cluster(cable=True)
+    cluster.router.answers_arp = lambda address: True
+    cluster.lan.cut = {"a"}
+    assert "b" in cluster.run(3.7)
+
+
+def test_blocked_adverts_keep_one_master_with_dedicated_link():
+    cluster = Cluster(cable=True)
+    cluster.lan.vrrp_blocked = {"b"}
+    received = cluster.snapshot("b").adverts_received
+    assert (cluster.run(12.0), cluster.takeovers(), cluster.snapshot("b").adverts_received) == ("a", 0, received)
+
+
+def test_sync_group_fails_over_each_time_its_master_is_isolated():
+    cluster = Cluster(file=FILE + INSIDE, cable=True, more=f"witness {ROUTER}")
+    for _ in range(3):
+        cluster.lan.cut = {"a"}
+        assert cluster.run(5.0) == "b"
+        cluster.lan.cut = set()
+        assert cluster.run(5.0) == "a"
+
+
+# -- witness and fencing ------------------------------------------------------------------------------------------------
+
+
+def test_silent_witness_is_reported_before_it_blocks_fencing():
+    cluster, runs = with_fence_script("witness 10.0.0.253")
+    assert cluster.problems("a") == cluster.problems("b") == [("witness_unreachable", "no_arp_reply")]
+    cluster.crash("a")
+    assert (cluster.run(4.0), runs) == ("", [])
+    assert ("not_fenced", "witness_silent") in cluster.problems("b")
+    cluster.router.kernel.add(InterfaceAddress(cluster.router.kernel.links["eth0"].index, "10.0.0.253", 24))
+    cluster.run(0.5)
+    assert (runs, cluster.problems("b")) == (["10.0.0.1"], [("not_fenced", "text")])
+
+
+def test_isolated_backup_uses_gateway_as_witness_for_fencing():
+    cluster, runs = with_fence_script()
+    with_known_router(cluster, "gateway").lan.cut = {"b"}
+    assert (cluster.run(10.0), runs) == ("a", [])
+
+
+def test_hanging_fence_script_is_reported_and_survives_a_reload():
+    cluster, _ = with_fence_script()
+    b = cluster.hosts["b"]
+    b.fence_s = 60.0
+    cluster.crash("a")
+    cluster.run(7.0)
+    b.reload(cluster.files["b"])
+    assert (cluster.run(5.0), cluster.problems("b")) == ("", [("not_fenced", "fence_script_running")])
+
+
+SECOND = """
+vrrp_instance W {{
+    interface eth0
+    virtual_router_id 52
+    priority 99
+    virtual_ipaddress {{
+        10.0.0.241/24
+    }}
+}}
+"""
+
+
+def test_two_active_nodes_never_run_their_fence_scripts_at_the_same_time():
+    cluster = Cluster(more="fence_script /sbin/power-off\nscript_timeout 5", file=FILE + SECOND)
+    ends = []
+    for name, host in cluster.hosts.items():
+        host.fence, host.fence_s = lambda _, name=name: ends.append((cluster.simulation.now, name)) or "timed out", 5.0
+    cluster.hosts["a"].observe_source(FailoverRequested("W"))  # a has started first, and is master of both
+    cluster.run(3.0)
+    assert cluster.snapshot("a").takeover_s == cluster.snapshot("b").takeover_s == 13.0
+    cluster.lan.isolated = {"a", "b"}
+    cluster.simulation.run(cluster.simulation.now + 80.0)
+    assert [name for _, name in ends] == ["a", "b"] * 3
+    assert min(later - earlier for (earlier, _), (later, _) in pairwise(ends)) > 5.0

@@ -18,6 +18,7 @@ A pair that is missing from the table is impossible, and raises an exception. A 
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
@@ -119,3 +120,16 @@ def diagram(table: Table[State, Symbol, Action], title: str) -> str:
                 arrows.setdefault((state.name, target.name), []).append(symbol.name.lower().replace("_", " "))
     lines = [f"    {state} --> {target}: {', '.join(symbols)}" for (state, target), symbols in arrows.items()]
     return "\n".join([f"---\ntitle: {title}\n---", "stateDiagram-v2", *lines]) + "\n"
+
+
+class NextUpdate:
+    """When a decision that is derived from the current state must be derived again: the earliest time that it waits for."""
+
+    def __init__(self) -> None:
+        self.at: float | None = None
+
+    def has_passed(self, time: float, now: float) -> bool:
+        """Return whether ``time`` has come; if not, request an update for then."""
+        if now < time < (math.inf if self.at is None else self.at):
+            self.at = time
+        return now >= time

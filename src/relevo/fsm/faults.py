@@ -43,6 +43,8 @@ class FaultKind(enum.StrEnum):
     """Adverts cannot be sent to any destination."""
     NO_QUORUM = "no_proof"
     """With ``no_quorum_policy yield``: this node has no quorum, so it may be the isolated side of a network partition."""
+    ISOLATED = "isolated"
+    """The node reaches neither its peer nor its gateway on the instance's link, and heartbeats show that the peer does."""
     SYNC_GROUP = "sync_group"
     """Another member of the sync group has a fault."""
 

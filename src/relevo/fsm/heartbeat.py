@@ -1,17 +1,18 @@
-"""Detects a failed peer within 0.4 s. All nodes exchange small signed datagrams (heartbeats) ten times a second.
+"""Detects a failed peer in about 0.4 s. All nodes exchange small signed datagrams (heartbeats) ten times a second.
 
 When a peer's heartbeat is overdue, this node sends it *polls*: heartbeats that request an immediate reply.
 
     last heartbeat  overdue    DOUBTED               LOST
     ├───────────────┼┬┬┬┬┬┬┬┬┬┬┼┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┬┤     a poll every 10 ms
-    0               0.12       0.2                   0.4 s
+    0               0.12       0.2                   0.44 s
 
 The state machine counts unanswered polls, not seconds, so a node that was paused does not declare its peers dead. Even with a
 third of all packets lost, the chance that all polls fail is one in ten million.
 
 For replay protection, each heartbeat carries the sender's clock and an *echo*: the sender's estimate of the receiver's clock. A
 heartbeat is accepted only if its echo is correct. Each clock has a random origin, which a peer can only have learnt from a
-heartbeat of the current run.
+heartbeat of the current run. A heartbeat with an old echo has waited in a queue. It is LATE: it proves that the peer is alive,
+but not that its content is still true.
 
 The VRRP process runs this state machine, and passes only the changes (``PeerLiveness``) to the node: twenty heartbeats a second
 would cost CPU time, and push everything else out of the flight recorder.
@@ -41,12 +42,16 @@ OVERDUE_S: Final = 0.12
 """Seconds after a peer's heartbeat at which its next one is overdue."""
 POLL_INTERVAL_S: Final = 0.01
 DOUBTED_AFTER: Final = 8
-LOST_AFTER: Final = 28
-"""Numbers of unanswered polls. A peer that pauses for 0.25 s, just before a heartbeat is due, leaves 23 unanswered."""
-SHORTEST_LOSS_S: Final = OVERDUE_S + LOST_AFTER * POLL_INTERVAL_S - HEARTBEAT_INTERVAL_S
+LOST_AFTER: Final = 32
+"""Numbers of unanswered polls. If a queue of 0.3 s fills at once and drops a heartbeat, the first poll's reply is in time."""
+DOUBTED_AFTER_S: Final = OVERDUE_S + DOUBTED_AFTER * POLL_INTERVAL_S
+LOST_AFTER_S: Final = OVERDUE_S + LOST_AFTER * POLL_INTERVAL_S
+SHORTEST_LOSS_S: Final = LOST_AFTER_S - HEARTBEAT_INTERVAL_S
 """The shortest pause after which a peer can be declared lost."""
 ECHO_TOLERANCE_S: Final = 0.2
-"""The tolerance for an echo, and so the longest round trip."""
+"""The tolerance for an echo, and so the longest round trip of a heartbeat that is on time."""
+MAX_LATE_S: Final = 10.0
+"""A heartbeat with an older echo is ignored, which limits how long delayed copies can make a dead peer seem alive."""
 DRIFT: Final = 0.001
 """The greatest relative drift of two clocks: NTP slews each by 500 ppm at most."""
 ORIGIN_RANGE_S: Final = 1e12
@@ -67,6 +72,7 @@ class Liveness(enum.StrEnum):
     """Whether a peer's heartbeats arrive."""
 
     HEARD = "heard"
+    LATE = "late"
     DOUBTED = "doubted"
     LOST = "lost"
 
@@ -77,7 +83,7 @@ class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard"):
     address: str
     hearing: Liveness
     hears_us: bool = False
-    """Whether the peer reports that it receives this node's heartbeats."""
+    """Whether the peer reports that it receives this node's heartbeats; false after late heartbeats have stopped."""
     stances: tuple[InstanceStatus, ...] = ()
     silent_since: float = 0.0
     """When its last heartbeat arrived; set once it is DOUBTED."""
@@ -85,8 +91,17 @@ class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard"):
     """Whether its host reports that the daemon's ports are closed."""
 
     @property
+    def is_alive(self) -> bool:
+        return self.hearing is Liveness.HEARD or self.hearing is Liveness.LATE
+
+    @property
     def is_bidirectional(self) -> bool:
         """Whether heartbeats pass in both directions."""
+        return self.is_alive and self.hears_us
+
+    @property
+    def is_on_time(self) -> bool:
+        """Whether heartbeats pass in both directions without delay, so that ``stances`` are up to date."""
         return self.hearing is Liveness.HEARD and self.hears_us
 
 
@@ -154,7 +169,7 @@ class HeartbeatMachine:
         previous = peer.status
         peer.poll_at = now + POLL_INTERVAL_S
         if peer.unanswered == DOUBTED_AFTER:
-            peer.status = replace(previous, hearing=Liveness.DOUBTED, silent_since=peer.accepted_at)
+            peer.status = replace(previous, hearing=Liveness.DOUBTED, hears_us=previous.is_on_time, silent_since=peer.accepted_at)
         elif peer.unanswered == LOST_AFTER:
             peer.status, peer.poll_at = replace(previous, hearing=Liveness.LOST), math.inf
         peer.unanswered += 1
@@ -169,7 +184,7 @@ class HeartbeatMachine:
             age_s, pause_s = now - peer.read_at, HEARTBEAT_INTERVAL_S + _LAG_S if peer.in_step else HEARTBEAT_INTERVAL_S
         peer.sent_at, peer.heartbeat_at, peer.in_step = now, now + pause_s, False
         self._clock = max(self._origin + now, self._clock + _TICK_S)
-        address, receives_peer = peer.status.address, peer.status.hearing is Liveness.HEARD
+        address, receives_peer = peer.status.address, peer.status.is_alive
         message = HeartbeatMessage(
             self._clock,
             echo=peer.read_clock + age_s,
@@ -191,12 +206,15 @@ class HeartbeatMachine:
         if message is None or 0 <= peer.accepted_clock - message.clock < _SAME_RUN_S:  # forged, duplicated or reordered
             return []
         previous = peer.status
-        is_first, was_alive = peer.read_at is None, previous.hearing is Liveness.HEARD
-        accepted = self._is_acceptable(message, previous, now)
+        is_first, was_alive = peer.read_at is None, previous.is_alive
+        liveness = self._liveness(message, previous, now)
+        if liveness is Liveness.LATE and was_alive and abs(message.clock - peer.accepted_clock) >= _SAME_RUN_S:
+            return []  # a replay from the peer's previous run
+        accepted = liveness is not None
         if accepted or not was_alive:  # while heartbeats work, a replay must not corrupt our echo
             peer.read_clock, peer.read_at = message.clock, now
-        if accepted:
-            self._accept(peer, message, now)
+        if liveness is not None:
+            self._accept(peer, message, liveness, now)
 
         if is_first or (accepted and (message.requests_reply or not was_alive)):
             reply_at = max(now, peer.sent_at + POLL_INTERVAL_S / 2)  # a flood of polls must not cause a flood of replies
@@ -205,18 +223,22 @@ class HeartbeatMachine:
             peer.heartbeat_at, peer.in_step = now, True  # sending right after receiving saves every other wake-up
         return [] if peer.status == previous else [peer.status]
 
-    def _is_acceptable(self, message: HeartbeatMessage, previous: PeerLiveness, now: float) -> bool:
-        """Whether a heartbeat echoes the clock of this run, and has valid instance statuses."""
+    def _liveness(self, message: HeartbeatMessage, previous: PeerLiveness, now: float) -> Liveness | None:
+        """Return HEARD or LATE; ``None`` unless the heartbeat echoes the clock of this run and has valid instance statuses."""
         # An older reading may have drifted further. The age is capped, or a sender could make any echo pass by claiming more.
-        age_s = min(message.echo_age_s, now - self._started_at)
-        is_fresh = abs(self._origin + now - message.echo) <= ECHO_TOLERANCE_S + DRIFT * age_s
-        return is_fresh and (message.statuses == previous.stances or heartbeat.are_valid(message.statuses))  # parse only changes
+        tolerance_s = ECHO_TOLERANCE_S + DRIFT * min(message.echo_age_s, now - self._started_at)
+        round_trip_s = self._origin + now - message.echo
+        if not -tolerance_s <= round_trip_s <= tolerance_s + MAX_LATE_S:
+            return None
+        if message.statuses != previous.stances and not heartbeat.are_valid(message.statuses):  # parse only changes
+            return None
+        return Liveness.HEARD if round_trip_s <= tolerance_s else Liveness.LATE
 
-    def _accept(self, peer: _Peer, message: HeartbeatMessage, now: float) -> None:
-        peer.status = PeerLiveness(peer.status.address, Liveness.HEARD, message.receives_peer, message.statuses)
+    def _accept(self, peer: _Peer, message: HeartbeatMessage, liveness: Liveness, now: float) -> None:
+        peer.status = PeerLiveness(peer.status.address, liveness, message.receives_peer, message.statuses)
         peer.accepted_clock, peer.accepted_at = message.clock, now
         peer.poll_at, peer.unanswered = now + OVERDUE_S, 0
-        if message.receives_peer:
+        if peer.status.is_on_time:
             peer.fails_since = None
 
     # -- other evidence about a peer ---------------------------------------------------------------------------
@@ -240,7 +262,7 @@ class HeartbeatMachine:
     def receive_hello(self, address: str, now: float) -> list[RaiseProblem]:
         """Record a hello from a peer that has heartbeats enabled; raise a problem if they have failed for ``BLOCKED_AFTER_S``."""
         peer = self._peers.get(address)
-        if peer is None or peer.status.is_bidirectional:
+        if peer is None or peer.status.is_on_time:
             return []
         if peer.fails_since is None or now - peer.hello_at > BLOCKED_AFTER_S:
             peer.fails_since = now
@@ -249,7 +271,7 @@ class HeartbeatMachine:
             return []
         if peer.status.hearing is Liveness.HEARD:
             why = Reason(Why.HEARTBEATS_NOT_DELIVERED)
-        # Heartbeats arrive with the right key, but are not accepted.
+        # Heartbeats arrive with the right key, but are late or not accepted.
         elif peer.read_at is not None and now - peer.read_at < BLOCKED_AFTER_S:
             why = Reason(Why.HEARTBEATS_LATE, (f"{ECHO_TOLERANCE_S:g} s",))
         else:

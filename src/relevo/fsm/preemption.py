@@ -55,11 +55,6 @@ class Preemption:
         """Restart the delays, because there is no lower-priority master any more."""
         self.waiting, self.lower_since, self._sync_since = None, None, None
 
-    def cancel_delay(self) -> None:
-        """Cancel a running ``preempt_delay``, because something else now blocks preemption. It restarts later."""
-        if self.waiting is PreemptionWait.DELAY:
-            self.reset()
-
     def evaluate(self, master: str, priority: int, now: float) -> PreemptionDecision:
         """Decide how to react to an advert of lower ``priority`` from ``master``."""
         before = self.waiting

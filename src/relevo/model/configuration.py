@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -109,6 +110,10 @@ class DumpFiles(msgspec.Struct, frozen=True, kw_only=True):
     json: str = ""
 
 
+HEARTBEAT_TIMEOUT_S: Final = 0.4
+"""The default and the minimum of ``heartbeat_timeout``."""
+
+
 class Directors(msgspec.Struct, frozen=True):
     """The nodes of the cluster, including this one. Their messages are signed with the key in ``key_file``."""
 
@@ -117,6 +122,14 @@ class Directors(msgspec.Struct, frozen=True):
     witnesses: tuple[str, ...] = ()
     yields_without_proof: bool = False
     fence: Script | None = None
+    heartbeat_timeout_s: float | None = None
+    """``None`` for the default, and 0 for ``off``."""
+
+    def detection_s(self, advert_interval_s: float) -> float:
+        """Return the silence after which a backup with this interval may take over early; infinite if it never does."""
+        if self.heartbeat_timeout_s is None:
+            return HEARTBEAT_TIMEOUT_S * max(1.0, advert_interval_s)
+        return self.heartbeat_timeout_s or math.inf
 
 
 class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):

@@ -105,10 +105,10 @@ class Kind(enum.StrEnum):
     """A firewall or switch drops VRRP adverts, the VRRP settings of the nodes differ, or another host uses the VIP."""
     ADVERTS_BLOCKED = (
         "adverts_cut",
-        "is losing VRRP adverts; the master is elected by heartbeats only",
-        "allow VRRP (IP protocol 112) between the nodes",
+        "is losing VRRP adverts, although heartbeats arrive",
+        "allow VRRP (IP protocol 112) between the nodes, or repair the network",
     )
-    """A firewall or switch drops VRRP adverts between the nodes, while heartbeats still arrive."""
+    """A firewall or switch drops VRRP adverts between the nodes, or the client network is partitioned."""
     HEARTBEATS_BLOCKED = (
         "beats_cut",
         "is running, but heartbeats are failing; failover relies on VRRP adverts only",
@@ -118,9 +118,15 @@ class Kind(enum.StrEnum):
     NOT_FENCED = (
         "not_fenced",
         "is unreachable and has not been fenced; this node will not take over",
-        "fix or remove fence_script and reload",
+        "fix the cause, or remove fence_script and reload",
     )
-    """The master became unreachable, and ``fence_script`` failed or timed out."""
+    """The master became unreachable, and ``fence_script`` has failed, is still running, or must not start yet."""
+    WITNESS_UNREACHABLE = (
+        "witness_unreachable",
+        "does not reply; quorum and fencing cannot rely on it",
+        "check the address and the network",
+    )
+    """The ``witness`` is mistyped, down or unreachable. With ``fence_script`` and no ``witness``, this is the default gateway."""
     ADDRESS_CONFLICT = (
         "address_taken",
         "is assigned to both this node and another host (address conflict)",

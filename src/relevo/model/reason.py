@@ -48,6 +48,7 @@ class Why(enum.StrEnum):
     """The last value of MASTER_TIMED_OUT and MASTER_STEPPED_DOWN is the best known cause (``observe.failover_cause``)."""
     MASTER_LOWER = "master_lower", "preempted {} (lower priority {})"
     MASTER_HIGHER = "master_higher", "preempted by {} (priority {})"
+    # The next four occur only in the events and hellos of older releases.
     BETTER_CONNECTIVITY = "reaches_more", "{} has better connectivity to the client network"
     WORSE_CONNECTIVITY = "reaches_less", "{} is unreachable on the VRRP link and has worse connectivity to the client network"
     CONNECTIVITY_UNKNOWN = "no_side_known", "{} is unreachable on the VRRP link and may have lost the client network"
@@ -79,10 +80,18 @@ class Why(enum.StrEnum):
     # -- loss of adverts or heartbeats between nodes
     ADVERTS_MISSING = "adverts_missing", "no adverts received from master {}"
     ADVERTS_NOT_DELIVERED = "adverts_not_taken", "{} receives no adverts from this node"
-    BOTH_SERVE = "both_serve", "{} is also master because neither node can reach a witness or a neighbour"
+    BOTH_SERVE = "both_serve", "{} is also master because the nodes do not reach each other on the client network"
     HEARTBEATS_MISSING = "beats_missing", "no heartbeats received from the peer"
     HEARTBEATS_NOT_DELIVERED = "beats_not_taken", "the peer receives no heartbeats from this node"
     HEARTBEATS_LATE = "beats_late", "the round-trip time exceeds {}, or heartbeats from this node are lost"
+    # -- why a takeover is not possible, or has to wait
+    NO_ARP_REPLY = "no_arp_reply", "no ARP or neighbour discovery reply on {}"
+    WITNESS_SILENT = "witness_silent", "witness {} does not reply, so this node may be the isolated one"
+    ADVERTS_ON_OTHER_LINK = "adverts_on_other_link", "its adverts still arrive on another network"
+    FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one script_timeout"
+    FENCE_SCRIPT_RUNNING = "fence_script_running", "fence_script is still running"
+    PEER_NOT_READY = "peer_not_ready", "peer {} is in FAULT state, starting or stopping"
+    PEER_CUT_OFF = "peer_cut_off", "peer {} is unreachable on {}"
     # -- impact of a configuration change (``observe.reload_impact``)
     IMPACT_UNKNOWN = "not_foreseen", "the client impact cannot be predicted"
     NO_IMPACT = "unnoticed", "clients are not affected"
@@ -218,6 +227,7 @@ SENTENCES: Final[dict[str, str]] = {
     "socket": "{}",
     "sending": "cannot send adverts: {}",
     "no_proof": "no cluster quorum: neither a majority of the nodes nor a witness is reachable",
+    "isolated": "isolated on {}: no reply from the gateway or witness, which a peer reaches",
     "sync_group": "another member of the sync group is in FAULT state",
     # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.
 }

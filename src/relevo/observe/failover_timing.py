@@ -8,13 +8,12 @@ Each formula names its keywords, so that the user can see which setting to chang
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
 
-from relevo.fsm.heartbeat import LOST_AFTER, OVERDUE_S, POLL_INTERVAL_S
+from relevo.fsm.heartbeat import LOST_AFTER_S
 from relevo.fsm.vrrp.timers import master_down_s, skew_s
 from relevo.model import Check, Configuration, VirtualServer, VrrpInstance
+from relevo.node.vrrp.heartbeat.peer_instances import covered_instances
 
 
 class Timer(msgspec.Struct, frozen=True):
@@ -23,13 +22,6 @@ class Timer(msgspec.Struct, frozen=True):
     what: str
     after_s: float
     sum: str
-
-
-_BY_HEARTBEATS: Final = Timer(
-    "crash detection by heartbeat",
-    OVERDUE_S + LOST_AFTER * POLL_INTERVAL_S,
-    f"heartbeat timeout {OVERDUE_S:g} + {LOST_AFTER} probes * {POLL_INTERVAL_S:g}",
-)
 
 
 class Timers(msgspec.Struct, frozen=True):
@@ -41,8 +33,13 @@ class Timers(msgspec.Struct, frozen=True):
 
 def timers(configuration: Configuration) -> list[Timers]:
     """Return the reaction times of each instance (as a backup with its own priority) and of each virtual server's checks."""
-    by_heartbeats = (_BY_HEARTBEATS,) if configuration.directors.addresses else ()
-    reactions = [Timers(f"vrrp_instance {i.name}", (*by_heartbeats, *_instance(i))) for i in configuration.vrrp_instances]
+    covered = covered_instances(configuration)
+    reactions = [
+        Timers(
+            f"vrrp_instance {each.name}", (*(_heartbeats(configuration, each) if each.name in covered else ()), *_instance(each))
+        )
+        for each in configuration.vrrp_instances
+    ]
     for service in configuration.virtual_servers:
         if slowest := _service(service):
             reactions.append(Timers(f"virtual_server {service.name}", slowest))
@@ -58,6 +55,17 @@ def _service(service: VirtualServer) -> tuple[Timer, ...]:
             if timer.what not in slowest or slowest[timer.what].after_s < timer.after_s:
                 slowest[timer.what] = timer
     return tuple(slowest.values())
+
+
+def _heartbeats(configuration: Configuration, instance: VrrpInstance) -> tuple[Timer, ...]:
+    """Return the early takeover, unless it is off, fencing replaces it, or VRRP is faster."""
+    declared, interval_s = configuration.directors, instance.advert_interval_s
+    detection_s = declared.detection_s(interval_s)
+    down_s = master_down_s(instance.version, instance.priority, interval_s, instance.down_timer_adverts)
+    if declared.fence is not None or max(detection_s, LOST_AFTER_S) >= down_s:
+        return ()
+    margin = f" + margin {LOST_AFTER_S - detection_s:.2f}" if detection_s < LOST_AFTER_S else ""
+    return (Timer("crash detection by heartbeat", max(detection_s, LOST_AFTER_S), f"heartbeat_timeout {detection_s:g}{margin}"),)
 
 
 def _instance(instance: VrrpInstance) -> tuple[Timer, ...]:

@@ -90,6 +90,12 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds between adverts."""
     master_down_s: float
     """Seconds without an advert after which the master is considered down."""
+    takeover_s: float | None = None
+    """Longest time from a crash of the master to the takeover or, with fencing, to the start of ``fence_script``."""
+    takeover_by: str = ""
+    """What determines ``takeover_s``: ``vrrp``, ``heartbeats`` or ``fencing``."""
+    no_successor: Reason | UnsetType = UNSET
+    """Why no peer can take over from this master, according to heartbeats; absent if one can, or if that is unknown."""
     addresses: tuple[str, ...]
     """Virtual IP addresses (VIPs) of the instance."""
     advertised: int

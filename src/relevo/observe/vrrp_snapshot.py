@@ -6,9 +6,12 @@ is added to every timestamp, but not to durations.
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from relevo.fsm.bfd import BfdMachine
 from relevo.fsm.tracker import tracker_effect
 from relevo.node.vrrp.engine import VrrpEngine
+from relevo.node.vrrp.heartbeat.outlook import outlook
 from relevo.node.vrrp.router import Router
 from relevo.observe.snapshot import (
     BfdSnapshot,
@@ -24,7 +27,7 @@ from relevo.observe.snapshot import (
 def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str) -> VrrpSnapshot:
     """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
     return VrrpSnapshot(
-        instances=tuple(_instance(router, _trackers(engine, router), offset) for router in engine.routers.values()),
+        instances=tuple(_instance(engine, router, offset) for router in engine.routers.values()),
         groups=tuple(
             GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
             for group in engine.virtual_routers.groups.machines.values()
@@ -52,9 +55,10 @@ def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
     )
 
 
-def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: float) -> InstanceSnapshot:
+def _instance(engine: VrrpEngine, router: Router, offset: float) -> InstanceSnapshot:
     instance, machine = router.instance, router.machine
     counters, dropped = machine.counters, router.dropped
+    takeover = outlook(router, engine.heartbeat_failover, engine.configuration.directors)
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,
@@ -69,6 +73,9 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         base_priority=instance.priority,
         advert_interval_s=instance.advert_interval_s,
         master_down_s=machine.master_down_s(),
+        takeover_s=takeover.takeover_s,
+        takeover_by=takeover.takeover_by,
+        no_successor=takeover.no_successor or UNSET,
         # Advertised addresses come first; ``advertised`` is the index of the first excluded one.
         addresses=tuple(map(str, instance.all_addresses)),
         advertised=len(instance.addresses),
@@ -77,7 +84,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         master_priority=machine.master_priority,
         master_hardware_address=machine.master_mac,
         faults=tuple(map(str, machine.faults)),
-        trackers=trackers,
+        trackers=_trackers(engine, router),
         adverts_sent=counters.adverts_sent,
         adverts_received=counters.adverts_received,
         became_master=counters.became_master,

@@ -217,7 +217,7 @@ class SimulatedCluster:
         if machine is None or self.has_fault(node, Fault.STOP):
             return False
         causes = [Fault.LINK_DOWN, Fault.CHECK_FAILS]
-        if self.cluster.nodes[node].configuration.directors.yields_without_proof:
+        if self.cluster.nodes[node].heartbeat_link():  # it may be isolated, or lack the quorum
             causes += (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, Fault.LOSS)
         return machine.state is not State.FAULT or not self.has_fault(node, *causes)
 

@@ -206,7 +206,7 @@ class Host(HostNetwork):
         if address not in self._watched:  # the filter of the worker's packet sockets
             return
         mac_address = sender.encode().ljust(6, b"\0")[:6]  # any value that is unique per host
-        for link in self.kernel.links.values():
+        for link in list(self.kernel.links.values()):  # copy: the engine may add links in response
             if link.up and self._segment(link) == segment:
                 self._send_input(inputs.AddressClaimed(address, link.name, mac_address, announced))
 
@@ -318,8 +318,8 @@ class Host(HostNetwork):
             case do.ProbeAddress(link=link, address=address):
                 if (segment := self._segment_at(link.name)) is not None:
                     self.simulation.send_arp_request(self, segment, address)
-            case do.WatchAddresses(addresses=addresses):
-                self._watched = addresses
+            case do.WatchAddresses(addresses=addresses, probed=probed):
+                self._watched = addresses | probed
 
     def _record(self, effect: do.Effect) -> None:
         """Record the messages that a worker would send to its supervisor."""

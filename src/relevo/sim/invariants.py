@@ -63,7 +63,7 @@ def two_masters(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
 def _are_joined_by_heartbeats(sim: SimulatedCluster, one: str, other: str, router: VirtualRouter) -> bool:
     if not (_heartbeats_cover(sim, one, router) and _heartbeats_cover(sim, other, router)):
         return False
-    # If neither master reaches the clients, both may stay master (``fsm.split_brain_arbitration``).
+    # If neither master reaches the clients, both may stay master (``node.vrrp.heartbeat.decision``).
     if not sim.reaches_clients(one, router):
         return False
     if sim.simulation.segment(router.segment).losses.get(one):  # packet loss makes its ARP probes unreliable
@@ -87,22 +87,21 @@ def no_master(sim: SimulatedCluster, router: VirtualRouter) -> Iterator[str]:
         if node in masters or not sim.is_candidate(node, router):
             continue
         members = sim.group(node, router)  # a group stays backup while any of its members has a master
+        if any(machine and machine.awaits_fencing for machine in (sim.state_machine(node, member) for member in members)):
+            continue
         if not any(_may_defer(sim, node, master, member) for member in members for master in sim.masters(member)):
             yield f"{node} does not take over {router.name} although it detects no master"
 
 
 def _may_defer(sim: SimulatedCluster, node: str, master: str, router: VirtualRouter) -> bool:
-    """Whether a node detects a master: by adverts or, unless that cuts off the clients, by gratuitous ARPs or heartbeats."""
+    """Whether a node detects a master: by adverts or, unless that cuts off the clients, by heartbeats."""
     if sim.adverts_reach(master, node, router, reliably=False):
         return True
     if not sim.cluster.nodes[node].heartbeat_link():
         return False
     if sim.reaches_clients(node, router) and not sim.reaches_clients(master, router):
         return False
-    receives_garp = sim.simulation.segment(router.segment).connects(master, node)
-    # Heartbeats from any peer are sufficient, because a third node reports the master that it detects.
-    receives_heartbeats = any(sim.heartbeats_reach(other, node, reliably=False) for other in router.instances if other != node)
-    return receives_garp or receives_heartbeats
+    return sim.heartbeats_reach(master, node, reliably=False)
 
 
 def split_group(sim: SimulatedCluster, node: str, router: VirtualRouter) -> Iterator[str]:
@@ -134,10 +133,5 @@ def _should_preempt(sim: SimulatedCluster, node: str, master: str, router: Virtu
     theirs = sim.state_machine(master, router) if master in router.instances else None
     if not ours or not theirs or ours.state is not State.BACKUP or sim.has_fault(node, Fault.HAND_OVER):
         return False
-    if sim.cluster.nodes[node].heartbeat_link():
-        if ours.preemption.suppressed and not sim.heartbeats_reach(master, node, reliably=True):
-            return False  # it has released its group, and only heartbeats can undo that
-        if not (sim.reaches_clients(node, router) and sim.reaches_clients(master, router)):
-            return False  # client connectivity takes precedence over priority
     replaces_failing = ours.instance.preempt_failing_master and theirs.priority == PRIORITY_LAST_RESORT
     return (ours.instance.preempt or replaces_failing) and ours.priority > theirs.priority

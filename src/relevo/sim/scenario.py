@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from relevo.fsm.preemption import PreemptionWait
-from relevo.fsm.vrrp import State, VrrpMachine
+from relevo.fsm.vrrp import State
 from relevo.node.vrrp.effects import AddAddress, Effect, InstanceChanged, RemoveAddress
 from relevo.node.vrrp.engine import VrrpEngine
 from relevo.sim.cluster_description import Cluster
@@ -256,7 +256,6 @@ class InstancePhase(NamedTuple):
     priority: int
     master_address: str
     waiting: PreemptionWait | None
-    confirmed_master: object  # the master that heartbeats confirm
     timer_s: float | None  # remaining time of its timer; ``None`` if no timer can change its state
     delayed_s: float | None  # elapsed part of ``preempt_delay``, while it waits for that
 
@@ -276,13 +275,15 @@ def garp_repeat_s(cluster: Cluster) -> float:
 
 
 def phase_of(sim: SimulatedCluster) -> Phase | None:
-    """Return the phase of the running daemons; ``None`` while ``interface_up_down_delays`` is delaying a link change."""
+    """Return the phase of the running daemons; ``None`` while a link change is delayed, or fencing is about to start."""
     phase: list[InstancePhase] = []
     for node, host in sim.hosts.items():
         engine = sim.engine(node)
         if engine is None:
             continue
         if any(link.up != host.kernel.links[name].up for name, link in engine.network.links.items()):
+            return None
+        if engine.heartbeat_failover.has_timer and any(router.machine.awaits_fencing for router in engine.routers.values()):
             return None
         phase += _instance_phases(engine, sim.simulation.now)
     return tuple(phase)
@@ -294,23 +295,8 @@ def _instance_phases(engine: VrrpEngine, now: float) -> Iterator[InstancePhase]:
     for name, router in engine.routers.items():
         machine, due = router.machine, router.deadline()
         timer_s = delayed_s = None
-        if (
-            due is not None
-            and machine.state is not State.MASTER
-            and name not in requesting
-            and not _is_held_by_heartbeats(machine)
-        ):
+        if due is not None and machine.state is not State.MASTER and name not in requesting and not machine.awaits_fencing:
             timer_s = round(due - now, _DIGITS)
         if machine.waiting is PreemptionWait.DELAY:  # with both a higher and a lower master, every advert restarts the delay
             delayed_s = round(now - (machine.preemption.lower_since or 0.0), _DIGITS)
-        yield InstancePhase(
-            machine.state, machine.priority, machine.master_address, machine.waiting, machine.confirmed_master, timer_s, delayed_s
-        )
-
-
-def _is_held_by_heartbeats(machine: VrrpMachine) -> bool:
-    """Whether heartbeats prevent a backup from taking over, however often its timer fires."""
-    master = machine.confirmed_master
-    if not machine.defers or master is None:
-        return False
-    return master.firm or master.priority >= machine.priority or bool(machine.waiting)
+        yield InstancePhase(machine.state, machine.priority, machine.master_address, machine.waiting, timer_s, delayed_s)

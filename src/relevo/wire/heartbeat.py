@@ -32,8 +32,9 @@ class Reachability(enum.IntEnum):
     """Which hosts a node can reach on the link of a virtual router. A higher value is better."""
 
     NONE = 0
+    """Neither the witness nor a neighbour replies."""
     NOT_PROBED = 1
-    """The node has no known host to probe on the link, or no source address for the probe."""
+    """The node has no witness that it can probe on the link, and no neighbour replies."""
     NEIGHBOUR = 2
     WITNESS = 3
     """The ``witness``, or the default gateway if none is configured."""
@@ -50,13 +51,13 @@ class InstanceStatus(msgspec.Struct, frozen=True, array_like=True):
     """The priority in its adverts; 0 if it would not take over."""
     master: bool = False
     misses_adverts: bool = False
-    """The master's adverts are missing, and only the master's heartbeats keep this router from taking over."""
+    """The adverts of a master whose heartbeats arrive have been missing for the master-down time."""
     master_source: str = ""
     """The ``source`` of the master, if the sender receives its heartbeats."""
     # The remaining fields are set only while a path between two nodes is down.
     reach: Reachability | None = None
     counterpart_reachable: bool | None = None
-    """Whether the ``counterpart`` replies to probes on the link of this router."""
+    """Whether the ``counterpart`` and the sender reach each other on the link of this router."""
     counterpart: str = ""
     """The ``source`` of the node at the other end of that path."""
 

@@ -9,7 +9,7 @@ from tests.sim.heartbeat_differential.generate import Scenario, generate
 from tests.sim.heartbeat_differential.measure import Result, measure
 
 TOLERANCE_S = 0.21
-"""Tolerance of an outage per fault: both runs are sampled, and their timers are not in the same phase."""
+"""Tolerance of an outage per fault: two samples."""
 
 
 class TradeOff(enum.StrEnum):
@@ -59,6 +59,7 @@ def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed:
     extra_moves = 2 * (early + diverged + any(isolated_s.values()))
     faults = len({event.at for event in scenario.events})
     extra_s = TOLERANCE_S * (faults + early) + diverged * scenario.master_down_s
+    extra_s += (faults - 1) * scenario.advert_int  # after the first fault, the adverts of the two runs are out of phase
     if TradeOff.FENCING in allowed and scenario.fence != "none":
         extra_s += faults * scenario.advert_int  # the wait begins at the last heartbeat instead of the last advert
 

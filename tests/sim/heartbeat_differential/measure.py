@@ -10,6 +10,7 @@ import msgspec
 
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Why
 from relevo.node.vrrp.effects import Fence, InstanceChanged
 from relevo.sim.fault_events import Fault
 from tests.sim.heartbeat_differential.generate import MoreFaults, Scenario
@@ -192,9 +193,10 @@ class _Run:
 
     def _check_step_down(self, node: str, change: InstanceChanged) -> None:
         is_preferred = self.scenario.priority(node, change.name) == 150
-        previous = [event for event in self.network.hosts[node].events if event.name == change.name][-2:-1]
+        changes = (event for event in self.network.hosts[node].events if isinstance(event, InstanceChanged))
+        previous = [event for event in changes if event.name == change.name][-2:-1]
         only_network = all(event.trouble in (Fault.CUT, MoreFaults.TRUNK) for event in self.scenario.events)
-        stepped_down = previous and previous[0].state == "MASTER"
+        stepped_down = previous and previous[0].state == "MASTER" and change.reason.kind != Why.STARTED
         if stepped_down and is_preferred and only_network and not self.network.active_faults and not self.scenario.yields:
             self.result.errors.append(f"{node} steps down although the network is whole again")
 

@@ -105,9 +105,34 @@ def test_heartbeats_are_accepted_while_return_path_is_blocked():
     assert (pair.problems(to_a=None), pair.changes[-1]) == (["beats_not_taken"], PeerLiveness(A, Liveness.HEARD, False, MASTER))
 
 
-def test_late_heartbeats_are_rejected_and_reported():
-    pair = Pair().run(1.0).run(0.5, to_b=0.3)
-    assert (pair.problems(to_b=0.3), pair.changes[-1].hearing) == (["beats_late"], Liveness.LOST)
+@pytest.mark.parametrize("phase_s", [0.0, 0.02, 0.04, 0.06, 0.08])
+@pytest.mark.parametrize("direction", ["to_a", "to_b"])
+def test_queue_of_300_ms_makes_peer_late_but_never_lost(direction, phase_s):
+    pair = Pair().run(1.0 + phase_s).run(1.0, **{direction: 0.31})
+    assert (pair.problems(**{direction: 0.31}), pair.changes[-1].hearing) == (["beats_late"], Liveness.LATE)
+    assert Liveness.LOST not in {change.hearing for change in pair.changes}
+    assert pair.run(1.0).changes[-1].is_on_time
+
+
+def test_silence_after_late_heartbeats_is_marked_as_unreliable():
+    pair = Pair().run(1.0).run(1.0, to_b=0.3).run(1.0, to_b=None)
+    assert (pair.changes[-1].hearing, pair.changes[-1].hears_us) == (Liveness.LOST, False)
+
+
+@pytest.mark.parametrize(("delay_s", "expected"), [(5.0, Liveness.LATE), (11.0, Liveness.LOST)])
+def test_very_late_heartbeat_is_ignored(delay_s, expected):
+    pair = Pair().run(1.0).run(0.2, to_b=None)
+    held_back = pair.sent_by_a[-1]
+    pair.run(delay_s, to_b=None)
+    pair.changes += pair.b.receive(A, held_back, pair.now)
+    assert pair.changes[-1].hearing is expected
+
+
+def test_replay_from_previous_run_of_live_peer_is_ignored():
+    pair = Pair().run(1.0)
+    old = pair.sent_by_a[-1]
+    pair.a = HeartbeatMachine(A, [B], KEY, 0.1, pair.now + 86_400)
+    assert pair.run(1.0).b.receive(A, old, pair.now) == []
 
 
 @pytest.mark.parametrize("key", [b"o" * 32, b""])

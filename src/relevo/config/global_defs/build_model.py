@@ -12,6 +12,7 @@ from relevo.config.global_defs.keywords import (
     DIRECTORS_KEY,
     ENABLE_SCRIPT_SECURITY,
     FENCE_SCRIPT,
+    HEARTBEAT_TIMEOUT,
     NO_QUORUM_POLICY,
     SCRIPT_USER,
     WITNESS,
@@ -60,9 +61,10 @@ def _directors(defaults: Fields) -> Directors:
         defaults.given(WITNESS, ()),
         defaults.given(NO_QUORUM_POLICY, False),
         defaults.given(FENCE_SCRIPT),
+        defaults.given(HEARTBEAT_TIMEOUT),
     )
     if not directors.addresses:
-        for keyword in (WITNESS, NO_QUORUM_POLICY, FENCE_SCRIPT):
+        for keyword in (WITNESS, NO_QUORUM_POLICY, FENCE_SCRIPT, HEARTBEAT_TIMEOUT):
             if defaults.given(keyword):
                 message = f"{keyword.key} has no effect without directors"
                 defaults.report(Severity.WARNING, keyword.key, message, "add 'directors' with the addresses of all nodes")

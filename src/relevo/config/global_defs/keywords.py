@@ -20,7 +20,18 @@ from typing import Any, Final
 from relevo.config.global_defs.data_plane import PLANE_KEYWORDS
 from relevo.config.global_defs.mail import MAIL_KEYWORDS
 from relevo.config.global_defs.process import KEYWORDS as PROCESS_KEYWORDS
-from relevo.config.language.argument_types import addresses, flag, interface, script, seconds, secret_file, text, user, words_for
+from relevo.config.language.argument_types import (
+    addresses,
+    flag,
+    interface,
+    script,
+    seconds,
+    seconds_or_off,
+    secret_file,
+    text,
+    user,
+    words_for,
+)
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
 from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat
@@ -29,7 +40,7 @@ from relevo.config.vrrp.advert_keywords import GLOBAL_KEYWORDS as ADVERT_KEYWORD
 from relevo.config.vrrp.garp import GLOBAL_KEYWORDS as GARP_KEYWORDS
 from relevo.config.vrrp.virtual_link_keywords import GLOBAL_KEYWORDS as LINK_KEYWORDS
 from relevo.model import GarpPolicy, GlobalDefs, Mail
-from relevo.model.configuration import DumpFiles, Firewall
+from relevo.model.configuration import HEARTBEAT_TIMEOUT_S, DumpFiles, Firewall
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.script import DEFAULT_USER
 
@@ -59,14 +70,23 @@ DIRECTORS_KEY: Final = Keyword(
     default_text="none",
     since=RELEVO_ONLY,
 )
+HEARTBEAT_TIMEOUT: Final = Keyword(
+    "heartbeat_timeout",
+    seconds_or_off(HEARTBEAT_TIMEOUT_S, 3600, "a timeout"),
+    "detection time of heartbeats: a backup takes over when every path from the master has been silent for this long, so a "
+    "longer outage moves the VIP; `off`: it always waits for VRRP's master-down time",
+    target=ASSEMBLED,
+    default_text="0.4, multiplied by an advert_int above 1",
+    since=RELEVO_ONLY,
+)
 WITNESS: Final = Keyword(
     "witness",
     addresses("a witness address"),
-    "host on the client network, such as its router, that breaks the tie in a network partition: the node that reaches "
-    "it by ARP serves",
+    "host on the client network, such as its router, that is probed by ARP; in a network partition, a node that "
+    "reaches neither the witness nor a neighbour leaves the VIP to a peer that reaches the witness",
     target=ASSEMBLED,
     repeat=Repeat.JOIN,
-    default_text="the default gateway, then any neighbour",
+    default_text="the default gateway",
     since=RELEVO_ONLY,
 )
 NO_QUORUM_POLICY: Final = Keyword(
@@ -81,8 +101,8 @@ NO_QUORUM_POLICY: Final = Keyword(
 FENCE_SCRIPT: Final = Keyword(
     "fence_script",
     script(),
-    "script that powers off a lost master, whose address is its argument; a backup takes over only after the script "
-    "has succeeded",
+    "script that powers off an unreachable master, whose address is its argument; it starts after the master-down time, and a "
+    "backup takes over only after it has succeeded",
     target=ASSEMBLED,
     default_text="none",
     since=RELEVO_ONLY,
@@ -98,6 +118,7 @@ GLOBAL_DEFS: Final = Block(
         DEFAULT_INTERFACE,
         DIRECTORS,
         DIRECTORS_KEY,
+        HEARTBEAT_TIMEOUT,
         WITNESS,
         NO_QUORUM_POLICY,
         Keyword("without_proof", NO_QUORUM_POLICY.argument, "old name of no_quorum_policy", sets=NO_QUORUM_POLICY.key, since=RELEVO_ONLY),

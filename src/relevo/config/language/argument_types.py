@@ -126,6 +126,15 @@ def seconds_or(default: float, low: float, high: float) -> Argument[float]:
     return Argument(read, "[N]", "s", _range(low, high))
 
 
+def seconds_or_off(low: float, high: float, expected: str) -> Argument[float]:
+    """A time in seconds, or the word ``off``, whose value is 0."""
+
+    def read(cursor: Cursor) -> float:
+        return 0.0 if cursor.accept("off") else cursor.seconds(low, high, expected)
+
+    return Argument(read, "N|off", "s", _range(low, high))
+
+
 def choice(allowed: Iterable[str], expected: str, *, any_case: bool = False) -> Argument[str]:
     """One word from a fixed list; case-sensitive unless ``any_case`` is set."""
     listed = tuple(allowed)

@@ -130,6 +130,7 @@ def _cluster_settings(first: Node, second: Node) -> Iterator[Diagnostic]:
             set(one.witnesses) != set(other.witnesses),
             "in a network partition, the nodes use different witnesses to determine the quorum",
         ),
+        ("heartbeat_timeout", one.heartbeat_timeout_s != other.heartbeat_timeout_s, "the failover time depends on the node"),
         ("no_quorum_policy", one.yields_without_proof != other.yields_without_proof, "a network partition may cause split brain"),
     ):
         if differs:

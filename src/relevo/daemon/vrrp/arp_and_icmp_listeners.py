@@ -51,12 +51,13 @@ class Listeners:
         problem = ""
         for ipv6 in (False, True):
             addresses = [address for address in effect.addresses if (":" in address) is ipv6]
+            probed = [address for address in effect.probed if (":" in address) is ipv6]
             try:
-                if ipv6 not in self._claims and addresses:
+                if ipv6 not in self._claims and (addresses or probed):
                     self._claims[ipv6] = ClaimListener(ipv6=ipv6)
                     self._epoll.register(self._claims[ipv6].fileno(), _ONCE)
                 if ipv6 in self._claims:
-                    self._claims[ipv6].listen_for(addresses)
+                    self._claims[ipv6].listen_for(addresses, probed)
                 if not ipv6:
                     self._listen_for_owners(effect.borrowed, effect.shared)
             except HostError as error:

@@ -10,7 +10,7 @@ the current state, because the table has done that. The sections follow the life
 These terms are not in the RFC (docs/design/vrrp.md gives the reasons):
 
     announce       send gratuitous ARP or unsolicited neighbour advertisements for the VIPs
-    heartbeats     signed datagrams between nodes (``fsm.heartbeat``), which show that a master is alive without adverts
+    heartbeats     signed datagrams between nodes, which may substitute for adverts (``node.vrrp.heartbeat``)
     stall          a period in which this node did not run, as in a paused virtual machine
     final advert   one more advert from the previous master, which makes the current master announce the VIPs again
 """
@@ -31,7 +31,6 @@ from relevo.fsm.vrrp.states_and_inputs import (
     AdvertReceived,
     Announce,
     BeginFailover,
-    ConfirmedMaster,
     Counters,
     EarlyTakeover,
     Effect,
@@ -39,7 +38,6 @@ from relevo.fsm.vrrp.states_and_inputs import (
     Handover,
     HeartbeatStatusChanged,
     LowerPriority,
-    PreferredMaster,
     Restart,
     SendAdvert,
     StallDetected,
@@ -113,8 +111,7 @@ class Actions:
         self._preempt_reason: Reason | None = None  # the master is alive, but has a lower priority
 
         # From heartbeats.
-        self.confirmed_master: ConfirmedMaster | None = None  # a master whose heartbeats arrive
-        self.defers = False  # no adverts arrive, and only ``confirmed_master`` keeps this backup from taking over
+        self.awaits_fencing = False  # no takeover until ``fence_script`` has succeeded
         self.stall_detected_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
 
         # As master.
@@ -253,7 +250,8 @@ class Actions:
         self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
         self._early_reason = None
         self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
-        return self._log_throttled("priority 0", "Backup received priority 0 advertisement", now)
+        packet = "heartbeat" if received.from_heartbeat else "advertisement"
+        return self._log_throttled("priority 0", f"Backup received priority 0 {packet}", now)
 
     def follow(self, received: AdvertReceived, now: float) -> list[Effect]:
         """On an advert of equal or higher priority: accept its sender as master."""
@@ -264,11 +262,8 @@ class Actions:
         return [*adapted, *self._stay_backup(received, now), *self._warn_of_tie(received)]
 
     def _stay_backup(self, received: AdvertReceived, now: float) -> list[Effect]:
-        self._adopt_master(received, now)
-        return [*self._set_defers(False), *self._restart_wait(now)]
-
-    def _restart_wait(self, now: float) -> list[Effect]:
         """Restart the master-down timer, and withdraw a request to the sync group."""
+        self._adopt_master(received, now)
         self._await_master(now)
         withdrawn: list[Effect] = [GroupRequest(requested=False)] if self._group_request_pending else []
         self._group_request_pending, self._early_reason = False, None
@@ -278,7 +273,7 @@ class Actions:
         """Extend the master-down timeout if this master's adverts were delayed almost long enough for a takeover."""
         # Half an interval less than the timeout, but at least 1.5 intervals, so that a punctual advert is never considered late.
         usual_s = (max(self.instance.down_timer_adverts, 2) - 0.5) * self.master_interval_s
-        silence_s = self._adaptive_timeout.record_advert(received.source, usual_s, now)
+        silence_s = 0.0 if received.from_heartbeat else self._adaptive_timeout.record_advert(received.source, usual_s, now)
         if not silence_s:
             return []
         detail = f"Advert from {received.source} arrived after a gap of {silence_s * 1000:.0f} ms"
@@ -306,11 +301,7 @@ class Actions:
         return [Incident(f"({self.instance.name}) WARNING - {detail}", kind=IncidentKind.ADVICE)]
 
     def consider_preemption(self, received: AdvertReceived, now: float) -> list[Effect]:
-        """On an advert of lower priority: preempt its sender, unless heartbeats or ``Preemption`` give a reason to wait."""
-        if self.confirmed_master is not None and self.confirmed_master.firm:
-            self._preempt_reason = None
-            self.preemption.cancel_delay()
-            return self._stay_backup(received, now)
+        """On an advert of lower priority: preempt its sender, unless ``Preemption`` gives a reason to wait."""
         decision = self.preemption.evaluate(received.source, received.advert.priority, now)
         if decision.waiting is not None:
             self._preempt_reason = None
@@ -319,9 +310,9 @@ class Actions:
         # To preempt is to ignore the advert (RFC 9568 §6.4.2): the master-down timer is not restarted, and fires soon.
         self._resigned_master = ""
         self._preempt_reason = Reason(Why.MASTER_LOWER, (received.source, str(received.advert.priority)))
-        effects = self._set_defers(False)
+        effects: list[Effect] = []
         if self._throttle.is_new_source(received.source):
-            detail = f"received lower priority ({received.advert.priority}) advert from {received.source} - discarding"
+            detail = f"received lower priority ({received.advert.priority}) {received.kind} from {received.source} - discarding"
             effects.append(Log(f"({self.instance.name}) {detail}"))
         return effects
 
@@ -332,7 +323,9 @@ class Actions:
     def listen_after_stall(self, stall: StallDetected, now: float) -> list[Effect]:
         """Give the master time for one more advert: its adverts may have been lost while this node was stalled."""
         due = self._master_down_at
-        later = min(due + stall.seconds, now + LISTEN_INTERVALS * self.master_interval_s)
+        later = now + LISTEN_INTERVALS * self.master_interval_s
+        if stall.seconds < self.master_interval_s:
+            later = min(later, due + stall.seconds)
         # A master that has resigned waits only one second for the new master.
         if later <= due or self._stalls >= MAX_STALLS or self._resigned_master:
             return []
@@ -349,58 +342,18 @@ class Actions:
         self._group_request_pending = self._group_request_pending and self.grouped
         return []
 
-    # -- heartbeat decisions while adverts are missing ---------------------------------------------------------
-
-    def _set_defers(self, defers: bool) -> list[Effect]:
-        changed, self.defers = defers != self.defers, defers
-        return [HeartbeatStatusChanged()] if changed else []
-
-    def _must_defer_to(self, master: ConfirmedMaster, now: float) -> bool:
-        """Decide whether a master confirmed by heartbeats keeps this backup from taking over, using the rules for adverts."""
-        if self._resigned_master == master.source:  # its priority 0 advert is newer than its heartbeat
-            return False
-        if master.firm or master.priority >= self.priority:
-            self.preemption.cancel_delay()
-            return True
-        if self._preempt_reason:
-            return False
-        if not self.defers:  # wait once more: only a deferral makes the nodes probe which of them reaches the clients
-            return True
-        if self.preemption.evaluate(master.source, master.priority, now).waiting is not None:
-            return True
-        self._preempt_reason = Reason(Why.MASTER_LOWER, (master.source, str(master.priority)))
-        return False
-
-    def _defer(self, source: str, priority: int, now: float) -> list[Effect]:
-        """Stay backup to a master that is known from its heartbeats; ``priority`` is 0 if it is unknown."""
-        receives_adverts = self._preempt_reason is not None
-        self._preempt_reason = None
-        self.master_address, self.master_priority = source, priority or self.master_priority
-        return [*self._set_defers(not receives_adverts), *self._restart_wait(now)]
-
-    def cancel_early_takeover(self, _: object, now: float) -> list[Effect]:
-        """Undo ``take_over_early`` if heartbeats show that a master is alive after all."""
-        return self._restart_wait(now) if self.confirmed_master is not None and self._early_reason else []
-
-    def take_over_early(self, event: EarlyTakeover, now: float) -> list[Effect]:
-        """Shorten the wait. After priority 0 the skew time is kept, because it also ranks backups without heartbeats."""
-        if not self._resigned_master:
-            self._early_reason = event.reason
-            self._shorten_wait(event.after_s, now)
-        return []
-
-    def step_down_by_heartbeat(self, master: PreferredMaster, now: float) -> list[Effect]:
-        """Step down for a master that has precedence according to heartbeats. This also completes a planned failover."""
-        self.preemption.suppressed = self.state is State.HANDING_OVER
-        text = f"({self.instance.name}) Stepping down, heartbeats report a preferred master: {master.reason}"
-        effects: list[Effect] = [Log(text), *self._become_backup(now, master.reason)]
-        return effects + self._defer(master.source, master.priority, now)
-
     # -- taking over -------------------------------------------------------------------------------------------
 
+    def take_over_early(self, event: EarlyTakeover, now: float) -> list[Effect]:
+        """End the wait. After priority 0 the skew time is kept, because the previous master's notify scripts need it."""
+        if not self._resigned_master:
+            self._early_reason = event.reason
+            self._shorten_wait(0.0, now)
+        return []
+
     def take_over(self, _: object, now: float) -> list[Effect]:
-        if self.confirmed_master is not None and self._must_defer_to(self.confirmed_master, now):
-            return self._defer(self.confirmed_master.source, self.confirmed_master.priority, now)
+        if self.awaits_fencing:
+            return self.wait_again(None, now)
         if self.grouped:  # the group decides: its other members may still be receiving adverts
             self._await_master(now)
             self._group_request_pending = True
@@ -518,7 +471,7 @@ class Actions:
         """Send an advert so that a lower-priority master steps down, and announce the VIPs to correct the ARP caches."""
         garp = self.instance.garp
         detail = f"with lower priority {received.advert.priority}, ours {self.priority}, forcing new election"
-        effects = self._log_throttled("lower priority", f"Received advert from {received.source} {detail}", now)
+        effects = self._log_throttled("lower priority", f"Received {received.kind} from {received.source} {detail}", now)
         if not self._throttle.may_reply(now, self.instance.advert_interval_s):
             self.counters.unanswered += 1
             return effects
@@ -539,7 +492,7 @@ class Actions:
         comparison = f"higher priority {priority}, ours {self.priority}"
         if priority == self.priority:
             comparison = f"same priority {priority} but higher IP address than ours"
-        text = f"({self.instance.name}) Master received advert from {source} with {comparison}"
+        text = f"({self.instance.name}) Master received {received.kind} from {source} with {comparison}"
         effects: list[Effect] = [Log(text)]
         if self.instance.higher_prio_send_advert:  # so that the winner detects the split brain
             effects += self._send_advert(self.priority)
@@ -709,7 +662,7 @@ class Actions:
         self.preemption.reset()
         self._resigned_master = self._unreported_claim = ""
         self._early_reason = self._preempt_reason = None
-        self._group_request_pending = self.defers = False
+        self._group_request_pending = False
         self.master_address, self.master_priority, self.master_mac = "", 0, ""
         self.master_interval_s = self.instance.advert_interval_s
 

@@ -42,10 +42,8 @@ from relevo.fsm.vrrp.states_and_inputs import (
     Effect,
     GroupCommand,
     Input,
-    PreferredMaster,
     Reconfigure,
     Restart,
-    SetConfirmedMaster,
     SetFaults,
     SetPlaneReady,
     SetPriority,
@@ -65,7 +63,6 @@ _SYMBOL_BY_TYPE: Final = {
     VipClaimed: Symbol.CLAIM,
     StallDetected: Symbol.STALL,
     EarlyTakeover: Symbol.EARLY_TAKEOVER,
-    PreferredMaster: Symbol.PREFERRED_MASTER,
     BeginFailover: Symbol.PLANNED_FAILOVER,
     AllowPreemption: Symbol.ALLOW_PREEMPTION,
     Restart: Symbol.RESTART,
@@ -73,7 +70,6 @@ _SYMBOL_BY_TYPE: Final = {
 """The inputs whose symbol depends only on their type."""
 _ADVERTS: Final = (Symbol.ADVERT_ZERO, Symbol.ADVERT_HIGHER, Symbol.ADVERT_LOWER)
 _GROUP: Final = (Symbol.GROUP_MASTER, Symbol.GROUP_BACKUP)
-_HEARTBEATS: Final = (Symbol.MASTER_CONFIRMED, Symbol.EARLY_TAKEOVER, Symbol.PREFERRED_MASTER)
 
 INIT, BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER = State
 
@@ -98,7 +94,13 @@ class VrrpMachine(Actions):
         (INIT, Symbol.START): Rule(Actions.start, (BACKUP, MASTER, FAULT)),
         **ignored(INIT, Symbol.STOP, Symbol.FAIL, Symbol.RECOVER, Symbol.CLAIM, Symbol.PLANE_READY, *_ADVERTS, *_GROUP),
         **ignored(
-            INIT, Symbol.PLANNED_FAILOVER, Symbol.ALLOW_PREEMPTION, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.STALL, *_HEARTBEATS
+            INIT,
+            Symbol.PLANNED_FAILOVER,
+            Symbol.ALLOW_PREEMPTION,
+            Symbol.RECONFIGURE,
+            Symbol.RESTART,
+            Symbol.STALL,
+            Symbol.EARLY_TAKEOVER,
         ),
         # BACKUP: receives adverts; takes over when the master-down timer fires (RFC 9568 §6.4.2).
         (BACKUP, Symbol.STOP): Rule(Actions.stop, (INIT,)),
@@ -115,10 +117,8 @@ class VrrpMachine(Actions):
         (BACKUP, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
         (BACKUP, Symbol.PLANE_READY): Rule(Actions.on_plane_ready, (BACKUP,)),
         (BACKUP, Symbol.STALL): Rule(Actions.listen_after_stall, (BACKUP,)),
-        (BACKUP, Symbol.MASTER_CONFIRMED): Rule(Actions.cancel_early_takeover, (BACKUP,)),
         (BACKUP, Symbol.EARLY_TAKEOVER): Rule(Actions.take_over_early, (BACKUP,)),
-        **ignored(BACKUP, Symbol.PREFERRED_MASTER),
-        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: held by its group or heartbeats
+        (BACKUP, Symbol.MASTER_DOWN_TIMER): Rule(Actions.take_over, (MASTER, BACKUP)),  # BACKUP: held by its group or by fencing
         (BACKUP, Symbol.FINAL_ADVERT_TIMER): Rule(Actions.send_final_advert, (BACKUP,)),
         # MASTER: sends adverts; steps down only for a higher priority (RFC 9568 §6.4.3).
         (MASTER, Symbol.STOP): Rule(Actions.leave, (LEAVING,)),
@@ -126,7 +126,6 @@ class VrrpMachine(Actions):
         (MASTER, Symbol.ADVERT_ZERO): Rule(Actions.reply_to_priority_zero, (MASTER,)),
         (MASTER, Symbol.ADVERT_HIGHER): Rule(Actions.step_down, (BACKUP,)),
         (MASTER, Symbol.ADVERT_LOWER): Rule(Actions.force_election, (MASTER,)),
-        (MASTER, Symbol.PREFERRED_MASTER): Rule(Actions.step_down_by_heartbeat, (BACKUP,)),
         (MASTER, Symbol.CLAIM): Rule(Actions.on_address_claim, (MASTER,)),
         (MASTER, Symbol.GROUP_BACKUP): Rule(Actions.step_down_with_group, (BACKUP,)),
         (MASTER, Symbol.PLANNED_FAILOVER): Rule(Actions.begin_failover, (HANDING_OVER,)),
@@ -143,7 +142,6 @@ class VrrpMachine(Actions):
             Symbol.GROUP_MASTER,
             Symbol.ALLOW_PREEMPTION,
             Symbol.PLANE_READY,
-            Symbol.MASTER_CONFIRMED,
             Symbol.EARLY_TAKEOVER,
         ),
         # FAULT: no adverts until it recovers.
@@ -161,17 +159,14 @@ class VrrpMachine(Actions):
             *_ADVERTS,
             *_GROUP,
         ),
-        **ignored(FAULT, *_HEARTBEATS),
+        **ignored(FAULT, Symbol.EARLY_TAKEOVER),
         # LEAVING: keeps the VIPs until the new master's first advert of any priority, the leave timer, or a second stop.
         (LEAVING, Symbol.STOP): Rule(Actions.release, (INIT,)),
         (LEAVING, Symbol.FAIL): Rule(Actions.release, (INIT,)),
         (LEAVING, Symbol.ADVERT_HIGHER): Rule(Actions.release_to_new_master, (LEAVING, INIT)),
         (LEAVING, Symbol.ADVERT_LOWER): Rule(Actions.release_to_new_master, (LEAVING, INIT)),
         (LEAVING, Symbol.LEAVE_TIMER): Rule(Actions.release, (INIT,)),
-        (LEAVING, Symbol.PREFERRED_MASTER): Rule(Actions.release, (INIT,)),
-        **ignored(
-            LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE_READY, Symbol.MASTER_CONFIRMED, Symbol.EARLY_TAKEOVER, *_GROUP
-        ),
+        **ignored(LEAVING, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.PLANE_READY, Symbol.EARLY_TAKEOVER, *_GROUP),
         **ignored(LEAVING, Symbol.PLANNED_FAILOVER, Symbol.ALLOW_PREEMPTION, Symbol.RECONFIGURE, Symbol.RESTART, Symbol.STALL),
         # HANDING_OVER: the same for a planned failover. If no router takes over before the timer fires, this one stays master.
         (HANDING_OVER, Symbol.STOP): Rule(Actions.leave_during_failover, (LEAVING,)),
@@ -182,10 +177,7 @@ class VrrpMachine(Actions):
         (HANDING_OVER, Symbol.ALLOW_PREEMPTION): Rule(Actions.abort_failover, (MASTER,)),
         (HANDING_OVER, Symbol.RESTART): Rule(Actions.restart_as_backup, (BACKUP,)),
         (HANDING_OVER, Symbol.LEAVE_TIMER): Rule(Actions.abort_failover, (MASTER,)),
-        (HANDING_OVER, Symbol.PREFERRED_MASTER): Rule(Actions.step_down_by_heartbeat, (BACKUP,)),
-        **ignored(
-            HANDING_OVER, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.GROUP_MASTER, Symbol.MASTER_CONFIRMED, Symbol.EARLY_TAKEOVER
-        ),
+        **ignored(HANDING_OVER, Symbol.ADVERT_ZERO, Symbol.CLAIM, Symbol.GROUP_MASTER, Symbol.EARLY_TAKEOVER),
         **ignored(HANDING_OVER, Symbol.PLANNED_FAILOVER, Symbol.RECONFIGURE, Symbol.PLANE_READY, Symbol.STALL),
     }
     """(state, symbol) → action and possible next states. Leaving a state cancels its timers."""
@@ -232,9 +224,6 @@ class VrrpMachine(Actions):
             case SetSynced(synced=synced):
                 self.preemption.synced = synced
                 return None
-            case SetConfirmedMaster(master=master):
-                self.confirmed_master = master
-                return Symbol.MASTER_CONFIRMED
             case SetPlaneReady(ready=ready):
                 self.preemption.plane_ready = ready
                 return Symbol.PLANE_READY
@@ -256,6 +245,7 @@ class VrrpMachine(Actions):
         return Symbol.FAIL if faults else Symbol.RECOVER
 
     def _classify_advert(self, received: AdvertReceived) -> Symbol:
-        self.counters.adverts_received += 1
-        self.counters.priority_zero_received += received.advert.priority == PRIORITY_STOP
+        if not received.from_heartbeat:
+            self.counters.adverts_received += 1
+            self.counters.priority_zero_received += received.advert.priority == PRIORITY_STOP
         return classify_advert(received, self.state, self.priority, self.own_address)

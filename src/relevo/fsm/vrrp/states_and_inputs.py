@@ -45,9 +45,7 @@ class Symbol(enum.StrEnum):
     RESTART = "restart"
     PLANE_READY = "plane_ready"
     STALL = "stall"
-    MASTER_CONFIRMED = "master_confirmed"
     EARLY_TAKEOVER = "early_takeover"
-    PREFERRED_MASTER = "preferred_master"
     MASTER_DOWN_TIMER = "master_down_timer"
     ADVERT_TIMER = "advert_timer"
     GARP_TIMER = "garp_timer"
@@ -84,10 +82,15 @@ class SetPriority(msgspec.Struct, frozen=True):
 
 
 class AdvertReceived(msgspec.Struct, frozen=True):
-    """An advert from ``source`` that passed the checks of RFC 9568 §7.1."""
+    """An advert from ``source`` that passed the checks of RFC 9568 §7.1, or a heartbeat that substitutes for one."""
 
     advert: Advert
     source: str
+    from_heartbeat: bool = False
+
+    @property
+    def kind(self) -> str:
+        return "heartbeat" if self.from_heartbeat else "advert"
 
 
 class VipClaimed(msgspec.Struct, frozen=True):
@@ -104,32 +107,9 @@ class StallDetected(msgspec.Struct, frozen=True):
     seconds: float
 
 
-class ConfirmedMaster(msgspec.Struct, frozen=True):
-    """A master that heartbeats confirm to be alive. A ``firm`` one is not preempted, regardless of its priority."""
-
-    source: str
-    priority: int
-    firm: bool = False
-
-
-class SetConfirmedMaster(msgspec.Struct, frozen=True):
-    """The master that is known to be alive, even if its adverts do not arrive; ``None`` if there is none."""
-
-    master: ConfirmedMaster | None
-
-
 class EarlyTakeover(msgspec.Struct, frozen=True):
-    """A backup may take over after ``after_s``, without waiting for the full master-down timeout."""
+    """Heartbeats show that the master is gone, so a backup need not wait for its master-down timer."""
 
-    after_s: float
-    reason: Reason
-
-
-class PreferredMaster(msgspec.Struct, frozen=True):
-    """Heartbeats report another master that has precedence, and adverts have not resolved the conflict."""
-
-    source: str
-    priority: int
     reason: Reason
 
 
@@ -185,9 +165,7 @@ Input = (
     | AdvertReceived
     | VipClaimed
     | StallDetected
-    | SetConfirmedMaster
     | EarlyTakeover
-    | PreferredMaster
     | GroupCommand
     | BeginFailover
     | AllowPreemption
@@ -247,7 +225,7 @@ class VipConflict(msgspec.Struct, frozen=True):
 
 
 class HeartbeatStatusChanged(msgspec.Struct, frozen=True):
-    """The status sent in heartbeats changed without a transition: ``defers`` changed, or a planned failover failed."""
+    """The status sent in heartbeats changed without a transition, because a planned failover failed."""
 
 
 Effect = HeartbeatStatusChanged | SendAdvert | Announce | Transition | Handover | GroupRequest | LowerPriority | VipConflict | Log

@@ -69,10 +69,12 @@ class ClaimListener(_Listener):
         super().__init__(_ETH_P_ALL if ipv6 else arp.ETHERTYPE)
         self._ipv6 = ipv6
 
-    def listen_for(self, addresses: Collection[str]) -> None:
-        """Set the addresses whose claims are received. Raises ``HostError`` on failure."""
-        accept = accept_advertisements if self._ipv6 else accept_claims
-        self._filter(accept(sorted(addresses)))
+    def listen_for(self, addresses: Collection[str], probed: Collection[str] = ()) -> None:
+        """Set the addresses whose claims are received, and those whose replies are. Raises ``HostError`` on failure."""
+        if self._ipv6:
+            self._filter(accept_advertisements(sorted({*addresses, *probed})))
+        else:
+            self._filter(accept_claims(sorted(addresses), sorted(probed)))
 
     def receive(self) -> list[tuple[str, arp.Claim]]:
         """Return the pending claims, each with the name of its interface."""

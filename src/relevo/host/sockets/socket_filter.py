@@ -53,6 +53,7 @@ _TTL_IN_IPV4: Final = 8
 _PROTOCOL_IN_IPV4: Final = 9
 _SOURCE_IN_IPV4: Final = 12
 _PRIORITY_IN_ADVERT: Final = 20 + 2
+_OPERATION_IN_ARP, _ARP_REPLY = 6, 2
 _SENDER_IN_ARP: Final = 14
 _PROTOCOL_IN_IPV6: Final = 6
 _TYPE_IN_ICMPV6: Final = 40
@@ -93,11 +94,16 @@ def accept_senders(senders: Sequence[str], sample: int, *, ipv6: bool = False) -
     ]
 
 
-def accept_claims(addresses: Sequence[str]) -> list[Instruction]:
-    """Return a filter that passes incoming ARP packets whose sender address is one of ``addresses``."""
+def accept_claims(addresses: Sequence[str], probed: Sequence[str] = ()) -> list[Instruction]:
+    """Return a filter that passes incoming ARP packets from ``addresses``, and replies from ``probed``."""
+    incoming = _reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING)
+    if len(addresses) + len(probed) > MAX_ADDRESSES:
+        return [*incoming, _ACCEPT]
     return [
-        *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
-        *_accept_only(addresses, _SENDER_IN_ARP),
+        *incoming,
+        *_accept_addresses(addresses, _SENDER_IN_ARP),
+        *_require(_LOAD_HALF, _NETWORK_HEADER + _OPERATION_IN_ARP, _ARP_REPLY),
+        *_accept_only(probed, _SENDER_IN_ARP),
     ]
 
 

@@ -19,15 +19,16 @@ from relevo.fsm.reporting import ClearProblem, RaiseProblem
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
-from relevo.node.vrrp.effects import Effect, ProbeAddress
+from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
+from relevo.node.vrrp.effects import Effect
 from relevo.node.vrrp.inputs import AddressClaimed
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
 
 CONFIRM_S: Final = 1.5
 """A conflict is reported if it persists for this many seconds. A previous master releases its VIPs within one second."""
-PROBE_INTERVAL_S: Final = 1.0
-"""Seconds between probes for a conflicting address. Several must go unanswered within ``EXPIRY_S``."""
+PROBES: Final = Schedule(interval_s=1.0, retry_s=1.0, tries=1, for_vips=True)
+"""The probes for a conflicting address. Several must go unanswered within ``EXPIRY_S``."""
 EXPIRY_S: Final = 5.0
 """Seconds without a packet after which a conflict expires; longer if the other master has a long advert interval."""
 
@@ -35,16 +36,16 @@ EXPIRY_S: Final = 5.0
 class _Conflict(msgspec.Struct):
     first_at: float  # when it was first detected
     expires_at: float = 0.0  # extended by each packet
-    claim: AddressClaimed | None = None  # its last claim: the address to probe, and the interface
-    probe_at: float | None = None
+    host: Host | None = None  # of its last claim
     reported: Reason | None = None  # ``None`` while it is only suspected
 
 
 class AddressConflicts:
     """The suspected and confirmed conflicts, by the kind and subject of the problem that reports them."""
 
-    def __init__(self, context: VrrpContext) -> None:
+    def __init__(self, context: VrrpContext, prober: ArpProber) -> None:
         self._context = context
+        self._probes = prober.add(PROBES)
         self._conflicts: dict[tuple[Kind, str], _Conflict] = {}
 
     def record_advert(self, router: Router, source: str, interval_s: float, now: float) -> list[Effect]:
@@ -56,8 +57,8 @@ class AddressConflicts:
         """Record that another host uses a master's VIP, or this node's own address."""
         reason = Reason(Why.ADDRESS_IN_USE, (claim.hardware_address.hex(":"), claim.address))
         effects = self._record(kind, subject, reason, now, expiry_s=EXPIRY_S)
-        conflict = self._conflicts[kind, subject]
-        conflict.claim, conflict.probe_at = claim, conflict.probe_at or now + PROBE_INTERVAL_S
+        self._conflicts[kind, subject].host = claim.interface, claim.address
+        self._update_probes(now + PROBES.interval_s)
         return effects
 
     def _record(self, kind: Kind, subject: str, reason: Reason, now: float, *, expiry_s: float) -> list[Effect]:
@@ -80,19 +81,17 @@ class AddressConflicts:
         return [effect for name in demoted for effect in self._forget(Kind.TWO_MASTERS, name)]
 
     def deadline(self) -> float | None:
-        return earliest(due for conflict in self._conflicts.values() for due in (conflict.expires_at, conflict.probe_at))
+        return earliest(conflict.expires_at for conflict in self._conflicts.values())
 
     def expire(self, now: float) -> list[Effect]:
-        """Probe the conflicting addresses, and expire the conflicts whose hosts have stopped replying."""
-        effects: list[Effect] = []
-        for (kind, subject), conflict in list(self._conflicts.items()):
-            if conflict.expires_at <= now:
-                effects += self._forget(kind, subject)
-            elif conflict.claim is not None and conflict.probe_at is not None and conflict.probe_at <= now:
-                conflict.probe_at = now + PROBE_INTERVAL_S
-                if (link := self._context.network.links.get(conflict.claim.interface)) is not None:
-                    effects.append(ProbeAddress(link, conflict.claim.address))
-        return effects
+        """Expire the conflicts whose hosts have stopped replying."""
+        ended = [key for key, conflict in self._conflicts.items() if conflict.expires_at <= now]
+        return [effect for key in ended for effect in self._forget(*key)]
 
     def _forget(self, kind: Kind, subject: str) -> list[Effect]:
-        return [ClearProblem(kind, subject)] if self._conflicts.pop((kind, subject)).reported else []
+        conflict = self._conflicts.pop((kind, subject))
+        self._update_probes(0.0)
+        return [ClearProblem(kind, subject)] if conflict.reported else []
+
+    def _update_probes(self, first_at: float) -> None:
+        self._probes.set_hosts((conflict.host for conflict in self._conflicts.values() if conflict.host), first_at)

@@ -23,6 +23,7 @@ from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.node.flood_guard import SAMPLE, FloodGuard
 from relevo.node.vrrp import inputs
 from relevo.node.vrrp.address_conflicts import AddressConflicts
+from relevo.node.vrrp.arp_prober import ArpProber
 from relevo.node.vrrp.effects import Effect, LimitSenders, WatchAddresses
 from relevo.node.vrrp.inputs import PacketReceived
 from relevo.node.vrrp.reconcile_addresses import virtual_addresses
@@ -41,10 +42,10 @@ class PacketReceiver:
 
     INPUTS: ClassVar[tuple[type, ...]] = (inputs.PacketReceived, inputs.AddressClaimed, inputs.SocketOpened)
 
-    def __init__(self, context: VrrpContext, virtual_routers: VirtualRouters) -> None:
+    def __init__(self, context: VrrpContext, virtual_routers: VirtualRouters, prober: ArpProber) -> None:
         self.unknown: Counter[str] = Counter()
         self.floods = AdvertFloodGuards()
-        self.conflicts = AddressConflicts(context)
+        self.conflicts = AddressConflicts(context, prober)
         self._context = context
         self._routers = virtual_routers
         self._watched = WatchAddresses(frozenset())  # as last requested from the driver
@@ -92,9 +93,7 @@ class PacketReceiver:
 
     def _accept(self, router: Router, advert: wire.Advert, source: str, now: float) -> list[Effect]:
         sender_is_master = advert.priority != wire.PRIORITY_STOP
-        router.highest_received_priority = max(router.highest_received_priority, advert.priority)
-        if sender_is_master:
-            router.advert_source, router.advert_at = source, now
+        router.record_advert(source, advert.priority, now)
         effects = self._routers.feed(router, vrrp.AdvertReceived(advert, source), now)
         effects += self._context.peers.record_advert(source)
         if router.instance.unicast_peers and source not in router.instance.unicast_peers and not router.saw_unlisted_peer:
@@ -160,8 +159,8 @@ class PacketReceiver:
                     effects += self.conflicts.record_claim(Kind.TWO_MASTERS, router.instance.name, claim, now)
         return effects
 
-    def update_watched_addresses(self, probed: frozenset[str]) -> list[Effect]:
-        """Make the driver report claims to the VIPs, to the source addresses of adverts, and to the ``probed`` addresses."""
+    def update_watched_addresses(self, peers: frozenset[str], probed: frozenset[str]) -> list[Effect]:
+        """Make the driver report claims to the VIPs, to the sources of adverts and to ``peers``, and replies from ``probed``."""
         routers = self._context.routers.values()
         on_lan = [router.instance for router in routers if not router.instance.transport.udp_port]
         addresses = frozenset(virtual.address for instance in on_lan for virtual in virtual_addresses(instance))
@@ -171,7 +170,10 @@ class PacketReceiver:
         borrowed = frozenset(virtual.address for instance in interim_masters for virtual in instance.addresses)
         masters = (router for router in routers if router.machine.has_addresses)
         shared = frozenset(router.instance.source_address for router in masters if router.shares_source)
-        previous, self._watched = self._watched, WatchAddresses(addresses | probed, borrowed & addresses, shared & addresses)
+        previous, self._watched = (
+            self._watched,
+            WatchAddresses(addresses | peers, borrowed & addresses, shared & addresses, probed - addresses),
+        )
         return [] if self._watched == previous else [self._watched]
 
     # -- time --------------------------------------------------------------------------------------------------

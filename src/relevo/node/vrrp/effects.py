@@ -61,6 +61,8 @@ class WatchAddresses(msgspec.Struct, frozen=True):
     """Local addresses that another router may own. The kernel drops its adverts before the usual socket; report them too."""
     shared: frozenset[str] = frozenset()
     """Local addresses from which other routers send adverts of any priority. Report those too."""
+    probed: frozenset[str] = frozenset()
+    """Report only the replies of these hosts: a busy router sends many requests."""
 
 
 class SendPacket(msgspec.Struct, frozen=True):

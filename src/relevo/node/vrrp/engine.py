@@ -72,21 +72,19 @@ class VrrpEngine:
         self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
         self.sessions = BfdSessions(self.context, draw)
         self._peer_probes = PeerProbes(self.context, self._prober)
-        self.receiver = PacketReceiver(self.context, self.virtual_routers)
-        self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements)
+        self.receiver = PacketReceiver(self.context, self.virtual_routers, self._prober)
+        self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements, self._prober)
         # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
         self._components: tuple[Component[Effect], ...] = (
             self._announcements,
+            self.heartbeat_failover,  # before the routers: a master-down timer that is due must see its decision
             self.virtual_routers,
             self._interfaces,
             self.sessions,
             self.receiver,
             self._peer_probes,
             self.context.peers,
-            self.heartbeat_failover,
-            self.heartbeat_failover.fast_adverts,
-            self.heartbeat_failover.prober,
-            self.heartbeat_failover.quorum,
+            self.heartbeat_failover.network,
             self._prober,  # last, so that it sends the first request for a host in the step in which the host was added
         )
         self._effects = EffectBuffer()
@@ -121,7 +119,7 @@ class VrrpEngine:
     @property
     def lifetimes(self) -> dict[InterfaceAddress, int]:
         """The addresses that expire unless they are renewed, with their lifetimes in seconds."""
-        return lifetimes(self.context) if self.heartbeat_failover.quorum.requires_quorum and not self.finished else {}
+        return lifetimes(self.context) if self.heartbeat_failover.quorum.is_required and not self.finished else {}
 
     # -- state machine interface -------------------------------------------------------------------------------
 
@@ -192,12 +190,11 @@ class VrrpEngine:
         if self.context.needs_reconcile:
             # The order matters: each line depends on the results of those above it.
             self._effects.add(self._evaluator.reconcile_sockets())
-            self._effects.add(self.heartbeat_failover.quorum.evaluate())  # may give all routers a fault
             self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
             self._effects.add(self.heartbeat_failover.evaluate(now))  # may demote a master; selects the hosts to probe by ARP
             self._effects.add(self._peer_probes.evaluate(now))
             self._effects.add(
-                self.receiver.update_watched_addresses(self.heartbeat_failover.prober.addresses | self._prober.addresses)
+                self.receiver.update_watched_addresses(self.heartbeat_failover.network.announcing_peers, self._prober.addresses)
             )
             self._effects.add(self.receiver.conflicts.drop_non_masters())
             self._effects.add(self._interfaces.reconcile_links())  # addresses are set on them

@@ -69,7 +69,7 @@ class Peer(msgspec.Struct):
 
 
 class PeerTable:
-    """The engine passes each input to this component before the heartbeat components."""
+    """``rows`` has the peers by address."""
 
     INPUTS: ClassVar[tuple[type, ...]] = (PeerLiveness, PeersConfigured, HelloReceived, HellosMissed, PeersUnreachable)
 

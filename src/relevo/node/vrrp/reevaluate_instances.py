@@ -50,7 +50,7 @@ class InstanceEvaluator:
         context = self._context
         network, virtual = with_static_last(context.network, context.configuration.static), context.vips()
         states = {
-            name: router.evaluate(network, virtual, context.tracker_values, context.links, context.faults)
+            name: router.evaluate(network, virtual, context.tracker_values, context.links, context.faults.get(name, ()))
             for name, router in context.routers.items()
         }
         failed = self._routers.groups.failed(states)

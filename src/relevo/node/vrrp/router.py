@@ -10,7 +10,6 @@ each of which is retried::
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Final
 
@@ -37,6 +36,8 @@ from relevo.wire.vrrp import AdvertDropReason
 
 MAX_DROP_INTERVAL_S: Final = 60.0
 """Rejected adverts that are more than this many seconds apart are stray packets, not the adverts of one master."""
+MAX_SOURCES: Final = 16
+"""Sources whose last advert is remembered. Any host can send adverts."""
 MAX_FAILED_ADVERTS: Final = 3
 """Consecutive failed adverts after which sending is a fault: backups take over after three intervals."""
 RETRY_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0)
@@ -96,7 +97,7 @@ class Router:
         self.send_backoff = Backoff(FaultKind.SENDING)
         self.sending_trial = False  # whether a trial advert is in flight, to test whether sending works again
         # Receiving:
-        self.advert_source, self.advert_at = "", -math.inf  # of the last advert of a master
+        self.last_adverts: dict[str, tuple[float, int]] = {}  # time and priority, by source
         self.highest_received_priority = 0  # the highest priority in the adverts of other routers
         self.saw_unlisted_peer = False  # whether an advert was accepted from a source that is not a ``unicast_peer``
         self.dropped: DroppedAdvert | None = None
@@ -136,12 +137,12 @@ class Router:
         virtual: frozenset[str],
         tracker_values: TrackerValues,
         links: VirtualLinks,
-        node_faults: tuple[Fault, ...],
+        heartbeat_faults: tuple[Fault, ...],
     ) -> TrackingResult:
         """Return the faults and the effective priority. ``virtual`` are the node's VIPs, which cannot be source addresses."""
         instance = self.instance
         tracked = evaluate(instance.priority, instance.tracked, tracker_values.lookup(network))
-        faults = [*self._interface_faults(network), *links.faults(instance, network), *tracked.faults, *node_faults]
+        faults = [*self._interface_faults(network), *links.faults(instance, network), *tracked.faults, *heartbeat_faults]
         if not any(fault.kind is FaultKind.INTERFACE_MISSING for fault in faults) and not self._source(network, virtual):
             faults.append(self._no_source())
         if instance.unicast_fault_no_peer and not instance.unicast_peers:
@@ -275,6 +276,12 @@ class Router:
         self.address_failures.retry_now(now)
 
     # -- adverts ------------------------------------------------------------------------------------------------
+
+    def record_advert(self, source: str, priority: int, now: float) -> None:
+        self.highest_received_priority = max(self.highest_received_priority, priority)
+        if source not in self.last_adverts and len(self.last_adverts) >= MAX_SOURCES:
+            del self.last_adverts[min(self.last_adverts, key=self.last_adverts.__getitem__)]
+        self.last_adverts[source] = now, priority
 
     def send(self, priority: int) -> list[SendPacket]:
         """Return the packets of one advert, one for each destination."""

@@ -52,8 +52,8 @@ class VrrpContext:
         self.peers = PeerTable()
         self.addresses = OwnedAddresses(placed)
         self.links = VirtualLinks()
-        self.faults: tuple[Fault, ...] = ()
-        """The node-wide faults, which apply to every router."""
+        self.faults: dict[str, tuple[Fault, ...]] = {}
+        """The faults that follow from heartbeats, by instance."""
         self.stopping = False
         self.needs_reconcile = False
         """Whether something has changed on which faults, sockets or addresses depend.

@@ -51,7 +51,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     Mail: _all(no_impact, "recipients sender server connect_timeout_s helo_name security user password_file webhook"),
     DumpFiles: _all(no_impact, "state stats json"),
     ReloadSettings: _all(no_impact, "time_file repeat marker"),
-    Directors: _all(directors, "addresses key_file witnesses yields_without_proof fence"),
+    Directors: _all(directors, "addresses key_file witnesses yields_without_proof fence heartbeat_timeout_s"),
     Web: _all(web, "listen sockets certificate key read_token write_token host_names keepalived_metrics"),
     # -- VRRP
     VrrpInstance: {

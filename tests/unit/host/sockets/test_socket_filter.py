@@ -71,6 +71,13 @@ def test_incoming_arp_for_own_addresses_passes() -> None:
     assert not passes(program, another)
 
 
+def test_only_replies_of_probed_hosts_pass() -> None:
+    request, other_request = (gratuitous_arp(MAC_ADDRESS, address)[14:] for address in ("10.0.0.254", "10.0.0.3"))
+    reply, other_reply = (message[:7] + b"\2" + message[8:] for message in (request, other_request))
+    program = accept_claims(["10.0.0.1"], probed=["10.0.0.254"])
+    assert [passes(program, message) for message in (reply, request, other_reply)] == [True, False, False]
+
+
 def test_incoming_neighbour_advertisements_for_own_addresses_pass() -> None:
     ours, another = (neighbour_advertisement(MAC_ADDRESS, address)[14:] for address in ("fd00::2", "fd00::3"))
     program = accept_advertisements(["fd00::1", "fd00::2"])

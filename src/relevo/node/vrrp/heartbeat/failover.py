@@ -1,225 +1,233 @@
-"""Controls the virtual routers using the heartbeats that nodes exchange in addition to VRRP adverts (``fsm.heartbeat``).
+"""Applies the heartbeat decision to the instances: gathers the evidence, and executes the action of ``decision.decide``.
 
-With adverts alone, a backup cannot distinguish a dead master from filtered adverts. Heartbeats are a second channel:
-
-    adverts   heartbeats   master's host (ARP)   a backup
-    arrive    any          any                   follows VRRP
-    none      arrive       any                   stays or takes over, as ``fsm.split_brain_arbitration`` decides on both sides
-    none      none         no reply              takes over immediately
-    none      none         replies               waits as in VRRP: the daemon may be stalled while its kernel forwards
-
-This module decides the second row, and ``fast_takeover`` the last two. Inputs only update the known state. ``evaluate`` derives
-every decision from that state again, and passes one of three inputs to a router's state machine:
-
-    SetConfirmedMaster    this master is alive: wait for it, even without adverts (the state machine then *defers*)
-    EarlyTakeover         stop waiting
-    PreferredMaster       step down in favour of another master
-
-A state machine that gets none of them follows VRRP, so missing information gives the same behaviour as without heartbeats.
+``evaluate`` derives everything from the current state again, whenever the engine reconciles. A state machine that gets no input
+from here follows VRRP, so missing information gives the same behaviour as without heartbeats.
 """
 
 from __future__ import annotations
 
 import math
-from typing import ClassVar, Final
+from typing import ClassVar
+
+from msgspec.structs import replace
 
 from relevo.fsm import vrrp
-from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, HEARTBEAT_INTERVAL_S, SHORTEST_LOSS_S, PeerLiveness
-from relevo.fsm.split_brain_arbitration import Precedence, outranks
+from relevo.fsm.base import NextUpdate, earliest
+from relevo.fsm.faults import Fault, FaultKind
+from relevo.fsm.heartbeat import SHORTEST_LOSS_S, Liveness, PeerLiveness
+from relevo.fsm.reporting import set_problems
 from relevo.fsm.vrrp import State
-from relevo.model.problem_kinds import IncidentKind
+from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, Why
-from relevo.node.vrrp.effects import Effect
+from relevo.node.vrrp.arp_prober import ArpProber
+from relevo.node.vrrp.effects import Effect, PublishInstanceStatus
 from relevo.node.vrrp.garp import GarpScheduler
+from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
+from relevo.node.vrrp.heartbeat.decision import Action, decide
+from relevo.node.vrrp.heartbeat.evidence import EvidenceCollector
 from relevo.node.vrrp.heartbeat.fast_adverts import FastAdverts
-from relevo.node.vrrp.heartbeat.fast_takeover import FastTakeover
-from relevo.node.vrrp.heartbeat.partition_status import PartitionStatus
-from relevo.node.vrrp.heartbeat.peers import HeartbeatPeers, PeerInstance
-from relevo.node.vrrp.heartbeat.quorum_and_fencing import QuorumAndFencing
-from relevo.node.vrrp.heartbeat.reachability_probe import ReachabilityProber
-from relevo.node.vrrp.heartbeat.sync_group_failover import SyncGroupFailover
-from relevo.node.vrrp.router import Router
+from relevo.node.vrrp.heartbeat.fencing import Fencing
+from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance, covered_instances
+from relevo.node.vrrp.heartbeat.quorum import Quorum
+from relevo.node.vrrp.inputs import Fenced
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
-from relevo.wire.heartbeat import MAX_INSTANCES
-
-GRACE_S: Final = ECHO_TOLERANCE_S + 0.05
-"""Time for adverts to resolve two masters: in each takeover the previous master's last heartbeat may still be in flight."""
-TAKEOVER_STAGGER_S: Final = 0.1
-"""Delay per preferred backup. The skew time would not order the backups, as each loses the master at a different time."""
+from relevo.wire.heartbeat import MAX_INSTANCES, InstanceStatus
+from relevo.wire.vrrp import PRIORITY_STOP, Advert
 
 
 class HeartbeatFailover:
-    """The component that acts on heartbeats. A router's competing master is the best peer that reports itself as its master."""
+    INPUTS: ClassVar[tuple[type, ...]] = (PeerLiveness, Fenced)
 
-    INPUTS: ClassVar[tuple[type, ...]] = (PeerLiveness,)
-
-    def __init__(self, context: VrrpContext, routers: VirtualRouters, announcements: GarpScheduler) -> None:
+    def __init__(self, context: VrrpContext, routers: VirtualRouters, announcements: GarpScheduler, prober: ArpProber) -> None:
         self._context = context
         self._routers = routers
         self._announcements = announcements
-        self._grace_ends_at: dict[str, float] = {}  # by master that has a competing master
-        self._wake_at: set[float] = set()  # when a grace period or a wait ends, and ``evaluate`` must run again
-
-        self.peers = HeartbeatPeers()  # the state that the peers report
-        self.prober = ReachabilityProber(context)  # which hosts reply to ARP
-        self.quorum = QuorumAndFencing(context, self.prober, self.peers.by_address)  # behaviour after losing the peers
-        self.fast_adverts = FastAdverts(context, routers, announcements, self.peers)  # liveness packets when heartbeats fail
-        self._status = PartitionStatus(context, self.peers, self.prober, self.quorum)  # the state that this node reports
-        self._takeover = FastTakeover(context, self.peers, self.prober, self.quorum, self._wake_at)
-        self._group_failover = SyncGroupFailover(context, routers, self.peers, self._status)
+        self._update = NextUpdate()
+        self.network = ClientNetwork(context, prober)
+        self.quorum = Quorum(context, self.network, self._update)
+        self.fencing = Fencing(context, self.network, self._update)
+        self.evidence = EvidenceCollector(context, routers.groups, self.network, self._update)
+        self._fast_adverts = FastAdverts(context)
+        self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
+        self._bidirectional: set[str] = set()  # peers
+        # From the last evaluation, by ``PeerInstance.key``:
+        self._is_enabled = False
+        self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
+        self._followed: dict[tuple[str, str], tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
+        self._masters: set[tuple[str, str]] = set()
+        self._possible_masters: set[tuple[str, str]] = set()  # those that may hold the VIPs of a local master
+        self._published: tuple[InstanceStatus, ...] = ()
+        self._problems: dict[str, Reason] = {}
 
     def configure(self, now: float) -> list[Effect]:
-        """Apply the current configuration, and warn about the routers that heartbeats do not cover."""
+        """Apply the current configuration, and warn about the instances that heartbeats do not cover."""
         configuration = self._context.configuration
-        self.peers.configure(configuration)
+        self._numbers = covered_instances(configuration)
         self.quorum.configure(now)
-        covered = self.peers.numbers
-        self._grace_ends_at = {name: at for name, at in self._grace_ends_at.items() if name in covered}
-        uncovered = []
         for name, router in self._context.routers.items():
-            if name in covered:
-                router.machine.stall_detected_after_s = SHORTEST_LOSS_S
-            else:
-                router.machine.stall_detected_after_s = math.inf
-                router.machine.confirmed_master = None  # ``evaluate`` skips it: it must not wait for a dead master for ever
-                uncovered.append(name)
-        return self._warn_of_uncovered(uncovered) if configuration.directors.addresses and uncovered else []
-
-    def _warn_of_uncovered(self, routers: list[str]) -> list[Effect]:
-        names = f"{routers[0]} and {len(routers) - 1} more" if len(routers) > 1 else routers[0]
+            router.machine.stall_detected_after_s = SHORTEST_LOSS_S if name in self._numbers else math.inf
+            router.machine.awaits_fencing = False  # ``evaluate`` sets it again for the covered instances
+        uncovered = [name for name in self._context.routers if name not in self._numbers]
+        if not (configuration.directors.addresses and uncovered):
+            return []
+        names = f"{uncovered[0]} and {len(uncovered) - 1} more" if len(uncovered) > 1 else uncovered[0]
         limits = f"at most {MAX_INSTANCES} instances with a unique VRID and address, and signed instances only with directors_key"
         text = f"The master of {names} is elected by VRRP adverts only: heartbeats cover {limits}"
-        return self._context.warn_once(("beats", ""), text, IncidentKind.ADVICE)
+        return self._context.warn_once(("heartbeats", ""), text, IncidentKind.ADVICE)
 
-    def receive(self, observed: PeerLiveness, now: float) -> list[Effect]:
-        """Record an update about a peer. The next ``evaluate`` acts on it."""
-        previous = self.peers.receive(observed)
-        if previous is not None and previous.is_bidirectional and not observed.is_bidirectional:
-            self.fast_adverts.start(now)  # the peer is about to lose this node
-            self.prober.reprobe(now)
+    def receive(self, observed: PeerLiveness | Fenced, now: float) -> list[Effect]:
+        if isinstance(observed, Fenced):
+            self.fencing.record_result(observed, now)
+        elif observed.is_bidirectional:
+            self._bidirectional.add(observed.address)
+        elif observed.address in self._bidirectional:
+            self._bidirectional.remove(observed.address)
+            self._fast_adverts.start(self._numbers, now)
+            self.network.probes.restart(now)
         return []
+
+    @property
+    def has_timer(self) -> bool:
+        """Whether the passage of time alone may change a decision."""
+        return self._update.at is not None
 
     def deadline(self) -> float | None:
-        return min(self._wake_at, default=None)
+        overdue = (other.overdue_at for other in self._advertising)
+        return earliest((self._update.at, self._fast_adverts.send_at, *overdue, *(at for _, at in self._followed.values())))
 
     def expire(self, now: float) -> list[Effect]:
-        """Make the engine call ``evaluate`` if a grace period or a wait is over."""
-        if over := {at for at in self._wake_at if at <= now}:
-            self._wake_at -= over
+        effects = self._fast_adverts.expire(now)
+        is_due = self._update.at is not None and self._update.at <= now
+        adverts_ended = any(other.overdue_at <= now for other in self._advertising)
+        if is_due or adverts_ended or any(now < other.overdue_at for other, _ in self._followed.values()):
             self._context.needs_reconcile = True
-        return []
+            return effects + self.evaluate(now)
+        return effects + self._send_substitute_adverts(now)
 
     def evaluate(self, now: float) -> list[Effect]:
-        """Evaluate every router against the current state; then probe for missing information, and update the heartbeats."""
-        if not self.peers.numbers and not self._status.has_published:
+        self._update.at = None
+        was_enabled, self._is_enabled = self._is_enabled, bool(self._context.configuration.directors.addresses)
+        if not (self._is_enabled or was_enabled):  # one more evaluation withdraws everything
             return []
-        routers = [self._context.routers[name] for name in self.peers.numbers]
+        others = self.evidence.update(self._numbers, now)
+        fences = self._context.configuration.directors.fence is not None
+        needs_witness = self.quorum.lacks_majority or (fences and bool(self.evidence.silent))
+        effects = self.network.investigate(self.evidence.partitioned, self.evidence.silent, now, needs_witness=needs_witness)
+        chosen: dict[Action, list[PeerInstance]] = {action: [] for action in Action}
+        for other in others:
+            is_fenced = self.fencing.is_fenced([each for each in others if each.peer is other.peer])
+            chosen[decide(self.evidence.about(other, now, is_fenced=is_fenced))].append(other)
+
+        self._set_faults(chosen[Action.STEP_DOWN], now)
+        self._followed = {
+            other.key: (other, at if followed is not None and followed.status == other.status else now)
+            for other in chosen[Action.FOLLOW]
+            for followed, at in [self._followed.get(other.key, (None, now))]
+        }
+        effects += self._send_substitute_adverts(now) + self._pass_on_resignations(others, now)
+        fenced_first = {other.router.instance.name for other in chosen[Action.FENCE]}
+        for name in self._numbers:
+            self._context.routers[name].machine.awaits_fencing = name in fenced_first
+        effects += self.fencing.update([other for other in chosen[Action.FENCE] if other in self.evidence.silent], others, now)
+        for other in chosen[Action.TAKE_OVER]:
+            silence = f"{now - other.peer.silent_since:.3g} s"
+            why = Reason(Why.MASTER_TIMED_OUT, (other.status.source, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
+            effects += self._routers.feed(other.router, vrrp.EarlyTakeover(why), now)
+
+        self._advertising = [other for other in others if other.is_master and now < other.overdue_at]
+        self._correct_arp_caches(others, now)
+        return effects + self._publish(others, now)
+
+    def _set_faults(self, isolated_from: list[PeerInstance], now: float) -> None:
+        self.evidence.isolated = {other.router.instance.name for other in isolated_from}
+        faults = dict.fromkeys(self._context.routers, self.quorum.faults) if self.quorum.evaluate(now) else {}
+        for other in isolated_from:
+            faults.setdefault(other.router.instance.name, (Fault(FaultKind.ISOLATED, other.router.instance.interface),))
+        if faults != self._context.faults:
+            self._context.faults = faults
+            self._update.at = now  # the routers get their faults in the next step
+
+    def _send_substitute_adverts(self, now: float) -> list[Effect]:
+        """Pass the followed masters' heartbeats to the state machines, at the interval of the missing adverts."""
         effects: list[Effect] = []
-        for router in routers:
-            self._takeover.update_lost(router, now)
-            effects += self._group_failover.finish(router, now)
-            if router.machine.has_addresses:
-                effects += self._evaluate_master(router, now)
-            if not router.machine.has_addresses:  # no ``else``: it may have just stepped down
-                self._grace_ends_at.pop(router.instance.name, None)
-            effects += self._evaluate_backup(router, now)
-        effects += self._group_failover.begin(now)
-        self._status.update_probes(routers, now)
-        self.fast_adverts.schedule_announcement(now)
-        return effects + self._status.publish(routers)
-
-    # -- master: decide whether to step down -------------------------------------------------------------------
-
-    def _evaluate_master(self, router: Router, now: float) -> list[Effect]:
-        """Compare a master with its competing master, if their adverts have not resolved the conflict within ``GRACE_S``."""
-        name, competitor = router.instance.name, self.peers.competing_master(router)
-        if competitor is None:
-            had_two_masters = self._grace_ends_at.pop(name, math.inf) <= now
-            if had_two_masters:  # the neighbours may have received the other master's announcement last
-                self._announcements.announce_all(router, router.instance.garp.repeat, now)
-            return []
-        if name not in self._grace_ends_at:
-            self._grace_ends_at[name] = now + GRACE_S
-            self._wake_at.add(now + GRACE_S)
-        if now < self._grace_ends_at[name]:
-            return []
-        return self._step_down_if_outranked(router, competitor, now)
-
-    def _step_down_if_outranked(self, router: Router, competitor: PeerInstance, now: float) -> list[Effect]:
-        winner, source = self._status.arbitrate(router, competitor), competitor.status.source
-        if router.machine.state is not State.MASTER:  # it has stepped down, and is waiting for the new master's advert
-            why = Reason(Why.HANDED_OVER, (source,))
-        elif winner is Precedence.THEIRS:
-            why = Reason(Why.BETTER_CONNECTIVITY if competitor.peer.hears_us else Why.ONE_WAY_MASTER, (source,))
-        elif winner is Precedence.BY_PRIORITY and outranks(competitor.status, self._status.status_of(router)):
-            why = Reason(Why.MASTER_HIGHER, (source, str(competitor.status.priority)))
-        else:
-            return []
-        if winner is Precedence.THEIRS:
-            self._status.yielded_by_reach.add(router.instance.name)
-        return self._routers.feed(router, vrrp.PreferredMaster(source, competitor.status.priority, why), now)
-
-    # -- backup: decide whether to wait or to take over --------------------------------------------------------
-
-    def _evaluate_backup(self, router: Router, now: float) -> list[Effect]:
-        """Pass the live master to a router. This runs in every state: the router may become backup before the next update."""
-        name, machine, competitor = router.instance.name, router.machine, self.peers.competing_master(router)
-        master, why_take_over = self._master_to_wait_for(router, competitor)
-        if master is None or not master.firm or machine.state is not State.BACKUP:
-            self._status.yielded_by_reach.discard(name)
-        needs_heartbeats = machine.defers or name in self._status.yielded_by_reach or self.quorum.fencing_enabled
-        if router.instance.advert_interval_s < HEARTBEAT_INTERVAL_S and not needs_heartbeats:
-            master = None  # such adverts reveal a crash sooner than heartbeats, and the takeover must not wait for those
-        has_no_master = master is None and competitor is None
-        if has_no_master and name in self.peers.lost:
-            return self._handle_lost_master(router, now)
-
-        effects = self._set_live_master(router, master, now)
-        if why_take_over is not None and machine.defers:
-            self.prober.expect_clients(now)
-            effects += self._allow_takeover(router, why_take_over, now)
-        elif has_no_master and self._master_has_stepped_down(router):
-            why = Reason(Why.MASTER_STEPPED_DOWN, (machine.master_address, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
-            # Delay by one step: if the master's advert with priority 0 still arrives, that advert decides.
-            effects += self._allow_takeover(router, why, now, delay_s=TAKEOVER_STAGGER_S)
+        for key, (other, at) in self._followed.items():
+            if at <= now:
+                self._followed[key] = other, now + other.router.machine.master_interval_s
+                effects += self._substitute_advert(other, other.status.priority, now)
         return effects
 
-    def _master_to_wait_for(
-        self, router: Router, competitor: PeerInstance | None
-    ) -> tuple[vrrp.ConfirmedMaster | None, Reason | None]:
-        """Return the live master to wait for, or else the reason to take over although a master is alive."""
-        if competitor is None:
-            followed = self.peers.master_of_third_node(router)  # a third node reports its master's source, but not the priority
-            return (vrrp.ConfirmedMaster(followed, 0, firm=router.machine.defers) if followed else None), None
-        winner, source = self._status.arbitrate(router, competitor), competitor.status.source
-        if winner is Precedence.OURS:
-            return None, Reason(Why.WORSE_CONNECTIVITY, (source,))
-        if winner is Precedence.BOTH:
-            return None, Reason(Why.CONNECTIVITY_UNKNOWN, (source,))
-        # Firm also while it is PENDING: a higher priority must not preempt until it is known which node reaches the clients.
-        return vrrp.ConfirmedMaster(source, competitor.status.priority, firm=winner is not Precedence.BY_PRIORITY), None
-
-    def _master_has_stepped_down(self, router: Router) -> bool:
-        """Whether the last master's heartbeats report that it has stepped down; its final advert may have been lost."""
-        machine = router.machine
-        statuses = (peer.status for peer in self.peers.instances_of(router) if peer.status.source == machine.master_address)
-        return any(machine.defers or not status.priority for status in statuses)
-
-    def _handle_lost_master(self, router: Router, now: float) -> list[Effect]:
-        """Make a router whose master is lost wait or take over."""
-        decision = self._takeover.decide(router, now)
-        effects = [*decision.fence, *self._set_live_master(router, decision.wait_for, now)]
-        if decision.take_over is not None:
-            effects += self._allow_takeover(router, decision.take_over, now)
+    def _pass_on_resignations(self, others: list[PeerInstance], now: float) -> list[Effect]:
+        """Substitute the advert with priority 0 of a master that has stepped down: its link may be the reason."""
+        were_master, self._masters = self._masters, {other.key for other in others if other.peer.is_alive and other.is_master}
+        effects: list[Effect] = []
+        for other in others:
+            has_resigned = other.key in were_master and other.peer.is_on_time and other.status.priority == PRIORITY_STOP
+            is_known = other.has_resigned and now < other.overdue_at
+            if has_resigned and not is_known and other.router.machine.state is State.BACKUP:
+                effects += self._substitute_advert(other, PRIORITY_STOP, now)
         return effects
 
-    def _set_live_master(self, router: Router, master: vrrp.ConfirmedMaster | None, now: float) -> list[Effect]:
-        unchanged = master == router.machine.confirmed_master
-        return [] if unchanged else self._routers.feed(router, vrrp.SetConfirmedMaster(master), now)
+    def _substitute_advert(self, other: PeerInstance, priority: int, now: float) -> list[Effect]:
+        router, instance = other.router, other.router.instance
+        if router.ignores_adverts:
+            return []
+        addresses = tuple(virtual.address for virtual in instance.addresses)
+        advert = Advert(instance.version, instance.virtual_router_id, priority, router.machine.master_interval_s, addresses)
+        return self._routers.feed(router, vrrp.AdvertReceived(advert, other.status.source, from_heartbeat=True), now)
 
-    def _allow_takeover(self, router: Router, why: Reason, now: float, delay_s: float = 0.0) -> list[Effect]:
-        """Let a backup take over, after a delay for each preferred backup."""
-        ours = self._status.status_of(router)
-        better_backups = sum(not peer.status.master and outranks(peer.status, ours) for peer in self.peers.instances_of(router))
-        return self._routers.feed(router, vrrp.EarlyTakeover(TAKEOVER_STAGGER_S * better_backups + delay_s, why), now)
+    def _correct_arp_caches(self, others: list[PeerInstance], now: float) -> None:
+        """Announce the VIPs when a peer that may have taken over is no longer master. Its adverts may never have arrived."""
+        previous, self._possible_masters = self._possible_masters, set()
+        for other in others:
+            if other.router.machine.state is not State.MASTER:
+                continue
+            if not other.peer.is_alive:
+                is_possible = other.peer.hearing is Liveness.LOST or other.key in previous
+            else:
+                is_possible = other.status.master and (other.key in previous or other.overdue_at <= now)
+            if is_possible:
+                self._possible_masters.add(other.key)
+            elif other.key in previous:
+                self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
+
+    # -- reports to the peers and to the operator --------------------------------------------------------------
+
+    def _publish(self, others: list[PeerInstance], now: float) -> list[Effect]:
+        """Update the status in the heartbeats, and raise a problem for missing adverts, which are otherwise invisible."""
+        statuses, problems = [], {}
+        for name, number in self._numbers.items():
+            machine = self._context.routers[name].machine
+            alive = [other for other in others if other.router.machine is machine and other.peer.is_alive]
+            missed = [other for other in alive if self.evidence.has_timed_out(other, now)]
+            status = InstanceStatus(
+                number,
+                machine.own_address,
+                machine.priority if machine.state in (State.MASTER, State.BACKUP) else PRIORITY_STOP,
+                master=machine.state is State.MASTER,
+                misses_adverts=bool(missed),
+                master_source=next((other.status.source for other in alive if other.is_master), ""),
+            )
+            if counterpart := next((other for other in (*missed, *alive) if other in self.evidence.partitioned), None):
+                reach, connected = self.network.reach(machine.instance.interface), self.evidence.is_connected(counterpart, now)
+                status = replace(status, counterpart=counterpart.status.source, reach=reach, counterpart_reachable=connected)
+            if machine.own_address:
+                statuses.append(status)
+            if why := _problem(machine.state, missed, [other for other in alive if other.status.misses_adverts]):
+                problems[name] = why
+        effects: list[Effect] = []
+        if tuple(statuses) != self._published:
+            self._published = tuple(statuses)
+            effects.append(PublishInstanceStatus(self._published))
+        if problems != self._problems:
+            self._problems = problems
+            effects += set_problems(Kind.ADVERTS_BLOCKED, problems)
+        return effects
+
+
+def _problem(state: State, missed: list[PeerInstance], missing_ours: list[PeerInstance]) -> Reason | None:
+    if state is State.BACKUP and missed:
+        return Reason(Why.ADVERTS_MISSING, (missed[0].status.source,))
+    if state is State.MASTER and (other := next(iter(missed + missing_ours), None)):
+        return Reason(Why.BOTH_SERVE if other.is_master else Why.ADVERTS_NOT_DELIVERED, (other.status.source,))
+    return None

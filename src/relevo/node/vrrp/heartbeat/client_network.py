@@ -1,0 +1,210 @@
+"""Collects evidence about the client networks (the links of the instances) by ARP or neighbour discovery.
+
+    connected_until(other)   whether this node and a peer reach each other there
+    host_replies(others)     whether the host of a silent peer is still there
+    reach(interface)         whether the witness, or else any neighbour, replies
+
+The witness is the configured one, or else the default gateway. An ARP reply alone never shows that a peer is connected, because a
+switch or a router may reply for a dead port. A master therefore announces its own address, which nothing does on its behalf.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable
+from typing import ClassVar, Final
+
+from relevo.fsm.reporting import raise_or_clear, set_problems
+from relevo.model.problem_kinds import Kind
+from relevo.model.reason import Reason, Why
+from relevo.model.vrrp import PRIORITY_OWNER
+from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
+from relevo.node.vrrp.effects import Effect, ListNeighbours, SendGarp
+from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.inputs import AddressClaimed, NeighboursListed, Stalled
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.wire.heartbeat import Reachability
+
+DURING_FAULT: Final = Schedule(interval_s=0.3, retry_s=0.02, tries=10)
+"""The probes begin when a peer is doubted, and have a result before it is lost."""
+MONITORING: Final = Schedule(interval_s=5.0, retry_s=0.5, tries=3)
+ANNOUNCEMENT_VALID_S: Final = 1.5
+"""Older releases announce nothing, but send an ARP request every second, which serves the same purpose."""
+LIST_DURING_FAULT_S, LIST_WHEN_MONITORING_S = 1.0, 30.0
+"""Seconds between reads of the default route and the neighbour table."""
+MAX_NEIGHBOURS: Final = 4
+"""Neighbours that are probed per interface. Each request goes to the whole LAN, and one reply is enough."""
+
+
+class ClientNetwork:
+    """Apart from the monitoring of the witness, nothing is sent until ``investigate`` is called with a fault."""
+
+    INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed, NeighboursListed, Stalled)
+
+    def __init__(self, context: VrrpContext, prober: ArpProber) -> None:
+        self._context = context
+        self._prober = prober
+        self.probes = prober.add(DURING_FAULT)
+        self._monitor = prober.add(MONITORING)
+        self._interfaces: Collection[str] = ()  # those with a fault
+        self._listed: dict[str, NeighboursListed] = {}  # by interface
+        self._list_at: dict[str, float] = {}
+        self._announced_at: dict[Host, float] = {}  # the last announcement of each peer from which one is expected
+        self._own_hosts: list[Host] = []  # the addresses that this node announces
+        self._announce_at = math.inf
+        self._silent: dict[str, Reason] = {}  # the witnesses' problems as last reported
+        self._unusable = ""
+
+    @property
+    def announcing_peers(self) -> frozenset[str]:
+        return frozenset(address for _, address in self._announced_at)
+
+    def investigate(
+        self, partitioned: list[PeerInstance], silent: list[PeerInstance], now: float, *, needs_witness: bool
+    ) -> list[Effect]:
+        """Probe from now on for the peers that miss adverts or whose adverts are missing, and for the silent masters."""
+        partitioned = [other for other in partitioned if not self._shares_link(other)]
+        others = [*partitioned, *silent]
+        interfaces = dict.fromkeys(other.router.instance.interface for other in others)
+        declared = self._context.configuration.directors
+        monitored = self._all_interfaces() if declared.fence is not None and not declared.witnesses else ()
+        for interface in interfaces.keys() - self._interfaces:
+            self._listed.pop(interface, None)
+            self._list_at[interface] = now
+        self._interfaces = interfaces
+        self._list_at = {name: self._list_at.get(name, now) for name in (*interfaces, *monitored)}
+        self._listed = {name: listed for name, listed in self._listed.items() if name in self._list_at}
+
+        hosts = [_host(other) for other in others if self.can_probe(other)]
+        for interface in interfaces:
+            hosts += self._witnesses_on(interface)
+            if self.probes.any_replies(self._witnesses_on(interface)) is False:
+                hosts += self._neighbours_on(interface)
+        self.probes.set_hosts([*hosts, *(self.witnesses() if needs_witness else ())], now)
+        self._announced_at = {host: self._announced_at.get(host, -math.inf) for host in map(_host, partitioned)}
+        self._schedule_announcements(partitioned, now)
+        return self._monitor_witnesses(now)
+
+    def _schedule_announcements(self, partitioned: list[PeerInstance], now: float) -> None:
+        vips, previous = self._context.vips(), self._own_hosts
+        masters = (other.router for other in partitioned if other.router.machine.has_addresses and self.can_probe(other))
+        own = (each for each in masters if each.local_source not in vips or each.instance.priority == PRIORITY_OWNER)
+        self._own_hosts = list(dict.fromkeys((each.instance.interface, each.local_source) for each in own if each.local_source))
+        if self._own_hosts != previous:
+            self._announce_at = now if self._own_hosts else math.inf
+
+    # -- peers -------------------------------------------------------------------------------------------------
+
+    def can_probe(self, other: PeerInstance) -> bool:
+        return not other.router.instance.transport.udp_port and self._prober.can_probe(*_host(other))
+
+    def _shares_link(self, other: PeerInstance) -> bool:
+        """Whether heartbeats take the same path as adverts, so that they are evidence enough."""
+        address = other.peer.address
+        return address == other.status.source or self._prober.is_in_subnet(other.router.instance.interface, address)
+
+    def connected_until(self, other: PeerInstance) -> float:
+        """Return until when the evidence is valid that this node and a peer, whose heartbeats arrive, reach each other."""
+        if self._shares_link(other):
+            return math.inf
+        announced_at = self._announced_at.get(_host(other), -math.inf)
+        return announced_at + ANNOUNCEMENT_VALID_S if self.host_replies([other]) else -math.inf
+
+    def host_replies(self, others: Iterable[PeerInstance]) -> bool | None:
+        return self.probes.any_replies(map(_host, others))
+
+    # -- witnesses and neighbours ------------------------------------------------------------------------------
+
+    def reach(self, interface: str) -> Reachability | None:
+        """Return the best kind of host that replies on an interface that has a fault; ``None`` while that is unknown."""
+        if interface not in self._listed:
+            return None if interface in self._context.network.links else Reachability.NOT_PROBED
+        witnesses, neighbours = self._witnesses_on(interface), self._neighbours_on(interface)
+        for hosts, reach in ((witnesses, Reachability.WITNESS), (neighbours, Reachability.NEIGHBOUR)):
+            if (replies := self.probes.any_replies(hosts)) is not False:
+                return reach if replies else None
+        return Reachability.NONE if witnesses else Reachability.NOT_PROBED  # the neighbours may have left long ago
+
+    def witnesses(self) -> list[Host]:
+        """Return the witnesses of the whole node, for quorum and fencing. The gateway is a witness only for fencing."""
+        declared = self._context.configuration.directors
+        on_interface = self._gateways_on if declared.fence is not None and not declared.witnesses else self._configured_on
+        return [host for interface in self._all_interfaces() for host in on_interface(interface)]
+
+    def _all_interfaces(self) -> Collection[str]:
+        return dict.fromkeys(instance.interface for instance in self._context.configuration.vrrp_instances)
+
+    def _witnesses_on(self, interface: str) -> list[Host]:
+        return self._configured_on(interface) or self._gateways_on(interface)
+
+    def _configured_on(self, interface: str) -> list[Host]:
+        declared = self._context.configuration.directors.witnesses
+        return [(interface, address) for address in declared if self._prober.can_probe(interface, address)]
+
+    def _gateways_on(self, interface: str) -> list[Host]:
+        return self._usable(interface, self._listed[interface].gateways) if interface in self._listed else []
+
+    def _neighbours_on(self, interface: str) -> list[Host]:
+        return self._usable(interface, self._listed[interface].hosts)[:MAX_NEIGHBOURS] if interface in self._listed else []
+
+    def _usable(self, interface: str, addresses: Iterable[str]) -> list[Host]:
+        """Omit the cluster's own addresses: a reply from one of them does not show that clients are reachable."""
+        context = self._context
+        sources = (status.source for peer in context.peers.heartbeats() for status in peer.stances)
+        cluster = context.vips().union(context.configuration.directors.addresses, sources)
+        hosts = ((interface, address) for address in addresses if address not in cluster)
+        return [host for host in hosts if self._prober.can_probe(*host, is_neighbour=True)]
+
+    def _monitor_witnesses(self, now: float) -> list[Effect]:
+        """Report a witness that is silent or cannot be probed, before a failover depends on it."""
+        witnesses = self.witnesses()
+        self._monitor.set_hosts(witnesses, now)
+        silent = [host for host in witnesses if self._monitor.any_replies([host]) is False]
+        usable = {address for _, address in witnesses}
+        unusable = " ".join(address for address in self._context.configuration.directors.witnesses if address not in usable)
+        text = f"{unusable} must be another host in the subnet of a non-virtual address on an instance's interface"
+        reports: list[Effect] = []
+        if (reasons := {f"witness {address}": Reason(Why.NO_ARP_REPLY, (link,)) for link, address in silent}) != self._silent:
+            self._silent = reasons
+            reports += set_problems(Kind.WITNESS_UNREACHABLE, reasons)
+        if unusable != self._unusable:
+            self._unusable = unusable
+            reports.append(raise_or_clear(Kind.NOT_IN_EFFECT, "witness", text if unusable else ""))
+        return reports
+
+    # -- inputs and time ---------------------------------------------------------------------------------------
+
+    def receive(self, observed: AddressClaimed | NeighboursListed | Stalled, now: float) -> list[Effect]:
+        match observed:
+            case NeighboursListed(interface=interface):
+                self._listed[interface] = observed
+            case Stalled():
+                self.probes.restart(now)
+            case AddressClaimed(interface=interface, address=address) if (interface, address) in self._announced_at:
+                if observed.announced or observed.asks:
+                    self._context.needs_reconcile |= now >= self._announced_at[interface, address] + ANNOUNCEMENT_VALID_S
+                    self._announced_at[interface, address] = now
+        return []
+
+    def deadline(self) -> float | None:
+        return min(self._announce_at, *self._list_at.values()) if self._list_at else None
+
+    def expire(self, now: float) -> list[Effect]:
+        configuration, links = self._context.configuration, self._context.network.links
+        effects: list[Effect] = []
+        if self._announce_at <= now:
+            self._announce_at = now + DURING_FAULT.interval_s
+            effects += (SendGarp(links[name], address) for name, address in self._own_hosts if self._context.network.is_up(name))
+        for interface, due in self._list_at.items():
+            if due > now:
+                continue
+            has_fault = interface in self._interfaces and self.reach(interface) is not Reachability.WITNESS
+            self._list_at[interface] = now + (LIST_DURING_FAULT_S if has_fault else LIST_WHEN_MONITORING_S)
+            if interface in links:
+                instances = (instance for instance in configuration.vrrp_instances if instance.interface == interface)
+                effects.append(ListNeighbours(links[interface], ipv6=all(instance.is_ipv6 for instance in instances)))
+        return effects
+
+
+def _host(other: PeerInstance) -> Host:
+    return other.router.instance.interface, other.status.source

@@ -1,0 +1,155 @@
+"""Derives the inputs of the heartbeat decision (``decision.Evidence``) from heartbeats, adverts and ARP probes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relevo.fsm.base import NextUpdate
+from relevo.fsm.heartbeat import DOUBTED_AFTER_S, Liveness
+from relevo.fsm.vrrp import State
+from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
+from relevo.node.vrrp.heartbeat.decision import NONE, WITNESS, Evidence, has_worse_reach
+from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.shared_context import VrrpContext
+from relevo.node.vrrp.sync_groups import SyncGroups
+
+CRASH_UNNOTICED_S: Final = DOUBTED_AFTER_S + 0.05
+"""For this long after its last advert, a master may have crashed although its heartbeats still count as arriving."""
+ISOLATED_AFTER_S: Final = 1.0
+"""Seconds for which the probes must show that this node is isolated: a full queue or a short outage must not suffice."""
+
+
+class EvidenceCollector:
+    """``update`` reads the peer table; the other methods refer to that state."""
+
+    def __init__(self, context: VrrpContext, groups: SyncGroups, network: ClientNetwork, update: NextUpdate) -> None:
+        self._context = context
+        self._groups = groups
+        self._network = network
+        self._update = update
+        self.others: list[PeerInstance] = []
+        self.partitioned: list[PeerInstance] = []
+        """The instances of live peers between which and the local one adverts are missing."""
+        self.silent: list[PeerInstance] = []
+        """The masters of local backups from which neither heartbeats nor adverts arrive."""
+        self.isolated: set[str] = set()
+        """The local instances that have stepped down."""
+        # By ``PeerInstance.key``:
+        self._master_since: dict[tuple[str, str], float] = {}
+        self._worse_since: dict[tuple[str, str], float] = {}
+        self._not_silent: set[tuple[str, str]] = set()  # the probes have not confirmed the current silence
+
+    def update(self, numbers: dict[str, int], now: float) -> list[PeerInstance]:
+        """Return the peers' instances, given the ``numbers`` of the local ones."""
+        routers = {number: self._context.routers[name] for name, number in numbers.items()}
+        self.others = [
+            PeerInstance(routers[status.router], peer, status)
+            for peer in self._context.peers.heartbeats()
+            for status in peer.stances
+            if status.router in routers
+        ]
+        self._master_since = {other.key: self._master_since.get(other.key, now) for other in self.others if other.is_master}
+        self.partitioned = [other for other in self.others if other.peer.is_alive and self._is_partitioned(other, now)]
+        silent = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
+        self.silent = [other for other in silent if other.router.machine.state is State.BACKUP]
+        self._not_silent &= {other.key for other in self.silent}
+        self._worse_since = {key: at for key, at in self._worse_since.items() if any(key == o.key for o in self.partitioned)}
+        return self.others
+
+    def _is_master_without_adverts(self, other: PeerInstance, now: float) -> bool:
+        return other.is_master and (other.overdue_at <= now or not (other.peer.is_alive or other.advertised_in_silence))
+
+    def _is_partitioned(self, other: PeerInstance, now: float) -> bool:
+        machine = other.router.machine
+        if machine.instance.name in self.isolated:
+            return True
+        if machine.state is not State.BACKUP and not machine.has_addresses:
+            return False
+        # The peer needs this node's probe results if it misses this master's adverts, or has stepped down as isolated.
+        is_needed = bool(other.status.counterpart) and (machine.has_addresses or not other.status.priority)
+        return is_needed or self._is_master_without_adverts(other, now)
+
+    def has_timed_out(self, other: PeerInstance, now: float, *, early_s: float = 0.0) -> bool:
+        """Whether a master's adverts have been missing for the master-down time, less ``early_s``."""
+        if other not in self.partitioned or not self._is_master_without_adverts(other, now):
+            return False
+        since = max(other.advert_at, self._master_since[other.key])
+        return self._update.has_passed(since + other.router.machine.master_down_s() - early_s, now)
+
+    def is_connected(self, other: PeerInstance, now: float) -> bool:
+        return other in self.partitioned and not self._update.has_passed(self._network.connected_until(other), now)
+
+    def about(self, other: PeerInstance, now: float, *, is_fenced: bool) -> Evidence:
+        declared = self._context.configuration.directors
+        without_adverts = self._is_master_without_adverts(other, now)
+        is_alive = other.peer.is_alive and (
+            not without_adverts or self._update.has_passed(other.advert_at + CRASH_UNNOTICED_S, now)
+        )
+        is_cut_off = other in self.partitioned and not self.is_connected(other, now)
+        worse, peer_is_worse = self._compare_reach(other, now) if is_cut_off else (False, None)
+        return Evidence(
+            on_time=is_alive and other.peer.is_on_time,
+            isolated=self._is_isolated(other, now, worse=worse),
+            master_without_adverts=without_adverts,
+            connected=self.is_connected(other, now),
+            yields_to_peer=declared.yields_without_proof and peer_is_worse is False,
+            must_fence=declared.fence is not None and not is_alive and not is_fenced,
+            all_paths_silent=other in self.silent and (is_fenced or self._is_gone(other, now)) and self._is_next_master(other),
+        )
+
+    # -- a live peer behind a partition ------------------------------------------------------------------------
+
+    def _compare_reach(self, other: PeerInstance, now: float) -> tuple[bool, bool | None]:
+        """Return whether this node has the worse reachability for its sync group, and whether the peer has, if that is known."""
+        name, yields = other.router.instance.name, self._context.configuration.directors.yields_without_proof
+        members = self._groups.members_with(name)
+        in_group = (each for each in self.partitioned if each.peer is other.peer and each.router.instance.name in members)
+        cut_off = [each for each in in_group if not self.is_connected(each, now)]
+        ours = [self._network.reach(each.router.instance.interface) for each in cut_off]
+        theirs = [each.status.reach for each in cut_off]
+        is_pending = None in ours or None in theirs
+        # A result that is pending again does not end the isolation.
+        at_worst = [NONE if reach is None else reach for reach in ours]
+        at_best = [WITNESS if reach is None else reach for reach in theirs]
+        worse = has_worse_reach(at_worst, at_best, yields=yields) and (name in self.isolated or not is_pending)
+        return worse, None if is_pending else has_worse_reach(at_best, at_worst, yields=yields)
+
+    def _is_isolated(self, other: PeerInstance, now: float, *, worse: bool) -> bool:
+        if not (worse and other.status.priority):
+            self._worse_since.pop(other.key, None)
+            return False
+        machine = other.router.machine
+        if machine.instance.name in self.isolated:
+            return True
+        if not self._update.has_passed(self._worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now):
+            return False
+        if machine.has_addresses:  # only when the peer has taken over, or would have if it were not in a sync group
+            return other.status.master or other.status.misses_adverts
+        return self.has_timed_out(other, now, early_s=machine.skew_s())
+
+    # -- a silent master ---------------------------------------------------------------------------------------
+
+    def _is_gone(self, other: PeerInstance, now: float) -> bool:
+        """Whether every path from a master has been silent for the detection time, although this node's own link works."""
+        peer, machine = other.peer, other.router.machine
+        hosts = [each for each in self.silent if each.peer is peer and self._network.can_probe(each)]
+        replies, reach = self._network.host_replies(hosts), self._network.reach(machine.instance.interface)
+        if replies or reach is NONE:  # this lasts: when an outage ends, the replies and the heartbeats return in any order
+            self._not_silent.add(other.key)
+        host_is_down = other in hosts and replies is False and reach is not None and other.key not in self._not_silent
+        # A master that stopped receiving this node's heartbeats sent its fast adverts long ago, so their absence means nothing.
+        if not (peer.hearing is Liveness.LOST and peer.hears_us and machine.since <= peer.silent_since):
+            return False
+        advertises = any(each.peer is peer and each.advertised_in_silence for each in self.others)
+        seen_by_third_node = any(each.status.master_source == other.status.source for each in self._alive_peers(other))
+        if advertises or seen_by_third_node or not (peer.refused or host_is_down):
+            return False
+        detection_s = self._context.configuration.directors.detection_s(machine.instance.advert_interval_s)
+        return self._update.has_passed(peer.silent_since + detection_s, now)
+
+    def _is_next_master(self, other: PeerInstance) -> bool:
+        """Only the preferred backup takes over early. The skew time orders the others as usual."""
+        return not any(each.status.master or each.is_preferred for each in self._alive_peers(other))
+
+    def _alive_peers(self, other: PeerInstance) -> list[PeerInstance]:
+        return [each for each in self.others if each.router is other.router and each.peer.is_alive]

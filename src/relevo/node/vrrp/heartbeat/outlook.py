@@ -1,0 +1,66 @@
+"""Predicts the next failover of an instance for ``relevo explain``, ``relevo failover`` and the dashboard."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from relevo.fsm.heartbeat import LOST_AFTER_S
+from relevo.fsm.vrrp import timers
+from relevo.model.configuration import Directors
+from relevo.model.reason import Reason, Why
+from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
+from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.router import Router
+
+
+class Outlook(NamedTuple):
+    takeover_s: float
+    """The longest time from a crash of the master to the takeover or, with fencing, to the start of the script."""
+    takeover_by: str
+    """``vrrp``, ``heartbeats`` or ``fencing``."""
+    no_successor: Reason | None = None
+    """Why no peer can take over from this master; ``None`` if one can, or if that is unknown."""
+
+
+def outlook(router: Router, failover: HeartbeatFailover, declared: Directors) -> Outlook:
+    machine, instance = router.machine, router.instance
+    others = [other for other in failover.evidence.others if other.router is router]
+    down_s, obstacles = machine.master_down_s(), [why for other in others if (why := _obstacle(other))]
+    no_successor = obstacles[0] if machine.has_addresses and obstacles and len(obstacles) == len(declared.addresses) - 1 else None
+    if machine.has_addresses:
+        backups = (other for other in others if other.peer.is_alive and other.status.priority)
+        other = max(backups, key=lambda backup: backup.status.priority, default=None)
+        if other is not None:
+            adverts = instance.down_timer_adverts
+            down_s = timers.master_down_s(instance.version, other.status.priority, instance.advert_interval_s, adverts)
+    else:
+        other = next((other for other in others if other.is_master), None)
+    if other is None:
+        return Outlook(down_s, "vrrp", no_successor)
+    if declared.fence is not None:
+        return Outlook(max(down_s, _turn_begins_s(other, failover, declared)), "fencing", no_successor)
+    detection_s = max(LOST_AFTER_S, declared.detection_s(instance.advert_interval_s))
+    if other.peer.is_on_time and failover.network.can_probe(other) and detection_s < down_s:
+        return Outlook(detection_s, "heartbeats", no_successor)
+    return Outlook(down_s, "vrrp", no_successor)
+
+
+def _turn_begins_s(other: PeerInstance, failover: HeartbeatFailover, declared: Directors) -> float:
+    """Return the wait for the turn to fence, which applies only if both nodes are master of an instance."""
+    others = failover.evidence.others
+    shared = [each for each in others if each.peer is other.peer]
+    if not (any(each.is_master for each in shared) and any(each.router.machine.has_addresses for each in shared)):
+        return 0.0
+    possibly_own = set(declared.addresses) - {each.peer.address for each in others}
+    return max(map(failover.fencing.turn_begins_s, [other.peer.address] if other.is_master else possibly_own), default=0.0)
+
+
+def _obstacle(other: PeerInstance) -> Reason | None:
+    """Return why a peer cannot serve, according to its heartbeats."""
+    if not other.peer.is_alive:
+        return None
+    if not other.status.priority:
+        return Reason(Why.PEER_NOT_READY, (other.peer.address,))
+    if other.status.misses_adverts and not other.status.counterpart_reachable:
+        return Reason(Why.PEER_CUT_OFF, (other.peer.address, other.router.instance.interface))
+    return None
