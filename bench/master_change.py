@@ -63,7 +63,7 @@ def measure(rig: Rig, change: str, rounds: int, rate: int, held: int) -> int:
 
 
 def run(setup: Setup, changes: Sequence[str], rounds: int, rate: int, held: int) -> int:
-    extras = [name for name in ("key", "directors", "vmac", "ipv6") if getattr(setup, name)]
+    extras = [name for name in ("key", "directors", "vmac", "ipv6", "fwmark") if getattr(setup, name)]
     print(", ".join([setup.plane, setup.forwarding, *extras]), flush=True)
     with contextlib.closing(Rig(setup)) as rig:
         rig.start()
@@ -89,7 +89,7 @@ def _command_line() -> int:
     parser.add_argument("changes", nargs="*", metavar="CHANGE", help=f"any of {', '.join(CHANGES)}; default: all")
     parser.add_argument("--plane", choices=("ebpf", "ipvs"), default="ebpf")
     parser.add_argument("--forwarding", choices=("NAT", "DR"), default="NAT")
-    for flag in ("--no-key", "--directors", "--vmac", "--ipv6", "--user-mode"):
+    for flag in ("--no-key", "--directors", "--vmac", "--ipv6", "--fwmark", "--user-mode"):
         parser.add_argument(flag, action="store_true")
     parser.add_argument("--rounds", type=int, default=20, help="changes of each kind; half as many partitions")
     parser.add_argument("--rate", type=int, default=1000, help="new connections per second")
@@ -109,6 +109,7 @@ def _command_line() -> int:
         directors=options.directors,
         vmac=options.vmac,
         ipv6=options.ipv6,
+        fwmark=options.fwmark,
         advert_s=options.advert_int,
         programs=(first, second),
     )

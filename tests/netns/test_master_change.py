@@ -11,6 +11,7 @@ import pytest
 
 from relevo.planes import ebpf
 from relevo.planes.ipvs import kernel
+from tests.conftest import program
 from tests.netns.master_change.rig import UNSYNCED_S, Rig, Setup, is_cut_off
 
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
@@ -26,6 +27,7 @@ SETUPS = {
     "ebpf-nat-no-instance": Setup(key=False, sync="lvs_sync_daemon front id 7"),
     "ebpf-dr-key-directors-vmac": Setup(forwarding="DR", directors=True, vmac=True),
     "ebpf-nat-key-ipv6": Setup(ipv6=True),
+    "ebpf-nat-key-fwmark": Setup(fwmark=True),
     "ipvs-nat": Setup(plane="ipvs", key=False, advert_s=0.5),
     "ipvs-dr": Setup(plane="ipvs", key=False, advert_s=0.5, forwarding="DR"),
 }
@@ -38,6 +40,8 @@ def rig(request: pytest.FixtureRequest, namespace_refusal: str) -> Iterator[Rig]
     setup = SETUPS[request.param]
     if reason := namespace_refusal or (kernel if setup.plane == "ipvs" else ebpf).unavailable_reason():
         pytest.skip(f"{setup.plane}: {reason}")
+    if setup.fwmark:
+        program("nft")
     with contextlib.closing(Rig(setup)) as created:
         created.start()
         yield created

@@ -38,6 +38,12 @@ LIMIT_S: Final = 90.0
 """The limit for each step. A daemon takes many seconds to start in a user-mode kernel."""
 UNSYNCED_S: Final = {"ebpf": 1.7, "ipvs": 4.7}
 """The age up to which a connection may not be synced: its first request is due after 1.5 s, and IPVS buffers for up to 3 s."""
+MARK_RULES: Final = """table inet marks {
+    chain prerouting {
+        type filter hook prerouting priority mangle
+        fib daddr type local meta mark set tcp dport map { 81 : 81, 82 : 82 }
+    }
+}"""
 RELEVO: Final = (sys.executable, "-m", "relevo")
 
 
@@ -49,6 +55,7 @@ class Setup:
     directors: bool = False
     vmac: bool = False
     ipv6: bool = False
+    fwmark: bool = False
     advert_s: float = 0.2
     sync: str = "lvs_sync_daemon front V"
     programs: tuple[tuple[str, ...], tuple[str, ...]] = (RELEVO, RELEVO)
@@ -133,6 +140,9 @@ class Rig:
         for side, number in SIDES.items():
             addresses = {lan: self._prefixed(network, number) for lan, network in self._lans.items()}
             self._add_host(side, side, addresses, {"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+            if self.setup.fwmark:
+                with self._namespaces.inside(side):
+                    subprocess.run(["nft", MARK_RULES], check=True, timeout=LIMIT_S)
             # The ports are reused within seconds, so that the nodes have outdated entries for new connections.
             client = {"front": self._prefixed(FRONT, 50 + number)}
             self._add_host(f"client-{side}", side, client, {"ipv4/tcp_tw_reuse": 1}, f"route add default via {self.vip}")
@@ -170,7 +180,7 @@ class Rig:
             service = ["lb_algo rr", f"lb_kind {setup.forwarding}", "protocol TCP"]
             for number in (1, 2):
                 service += _block(f"real_server {self._address(*self._server(near, number))} {_port(near)}", ["weight 1"])
-            lines += _block(f"virtual_server {self.vip} {_port(near)}", service)
+            lines += _block(f"virtual_server {'fwmark' if setup.fwmark else self.vip} {_port(near)}", service)
         return "\n".join([*lines, ""])
 
     def start_daemon(self, side: str) -> None:

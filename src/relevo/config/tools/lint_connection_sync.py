@@ -50,10 +50,6 @@ def _reasons(configuration: Configuration, plane: str, instance: VrrpInstance) -
     if plane == "ipvs" and Sysctl("backup_only", (1,)) in configuration.global_defs.lvs_sysctls:
         message = "with backup_only, a master cannot receive connections: those that open during a failover are reset"
         yield message, "remove backup_only from lvs_sysctls, or use data_plane ebpf"
-    marked = [service for service in services if any(key.mark for key in service.keys)]
-    if plane == "ebpf" and marked:
-        message = f"{marked[0].name}: connections of a firewall-mark service can be reset at the moment when the master changes"
-        yield message, "to keep them, declare the virtual_server by address and port instead of fwmark"
 
 
 def _uses_fullnat(service: VirtualServer) -> bool:

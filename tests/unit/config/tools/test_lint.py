@@ -120,7 +120,6 @@ KEYED = f"data_plane ebpf\n{SYNC}\nlvs_sync_key file:/etc/relevo/sync.key"
         (SYNC, SERVED, ["lvs_sync_key"]),
         ("data_plane proxy", SERVED, ["data_plane ebpf or ipvs"]),
         (KEYED, SERVICE % (80, "FULLNAT", 80, ""), ["lb_kind NAT"]),
-        (KEYED, "virtual_server fwmark 7 {\nlb_kind DR\nreal_server 10.0.0.1 80 {\n}\n}\n", ["instead of fwmark"]),
         (f"data_plane ipvs\n{SYNC}\nlvs_sysctls {{\nbackup_only 1\n}}", SERVED, ["lvs_sync_key", "remove backup_only"]),
     ],
 )

@@ -8,6 +8,7 @@
  */
 #define RELEVO_FILTERS
 #include "netfilter_admit.h"
+#include "sync_grace.h"
 #include "connection_create.h"
 
 #pragma clang attribute push(__attribute__((preserve_access_index)), apply_to = record)
@@ -181,6 +182,12 @@ INLINE int first_packet_verdict(struct sk_buff *skb, const struct packet *p, str
 	struct service *service = service_at(service_of(p));
 	int one_packet;
 
+	/* TC does not know the firewall mark, so it has not applied the grace period to a service with one. */
+	if (service && service->family && p->flags & SETTING_SYNC_GRACE && may_open(p, service) == PASS_NO_CONNECTION &&
+	    has_grace(p, TO_SERVER)) {
+		count(DROP_AWAITING_SYNC);
+		return NF_DROP;
+	}
 	if (!service || may_open(p, service) != GO_ON) {
 		if (admission)
 			admission->origin = FINISHED; /* host traffic that the firewall accepted: TC ignores the copy */

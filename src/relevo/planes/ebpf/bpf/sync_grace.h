@@ -33,24 +33,31 @@ INLINE int is_outdated(const struct settings *s, const struct packet *p, const s
 	return is_closed(e) && p->flags & SETTING_SYNC_GRACE && (is_idle(s, e, p->now) || is_unused_import(s, e));
 }
 
-#ifndef RELEVO_XDP
+/* Whether a packet comes from a real server that uses NAT. A server with port 0 serves all ports. */
+INLINE int is_from_nat_server(const struct packet *p, struct endpoint_key *key)
+{
+	fill_endpoint_key(key, &p->source, p->source_port);
+	if (bpf_map_lookup_elem(&nat_servers, key))
+		return 1;
+	key->port = 0;
+	return !!bpf_map_lookup_elem(&nat_servers, key);
+}
 
-/* Whether to drop the current packet, which has no connection. `direction` is an enum direction. */
-GLOBAL int awaits_sync(__u32 direction)
+/* Whether to drop a packet that has no connection. */
+INLINE int has_grace(const struct packet *p, enum direction direction)
 {
 	__u32 zero = 0, began, *first;
 	struct sync_grace *grace = bpf_map_lookup_elem(&sync_grace, &zero);
-	struct packet *p = get_packet();
 	struct endpoint_key key;
 
-	if (!p || !grace || p->protocol != IPPROTO_TCP || p->quoted || p->fragment || (p->tcp_flags & (TCP_ACK | TCP_RST)) != TCP_ACK)
+	if (!grace || p->protocol != IPPROTO_TCP || p->quoted || p->fragment || (p->tcp_flags & (TCP_ACK | TCP_RST)) != TCP_ACK)
 		return 0;
-	fill_endpoint_key(&key, &p->source, p->source_port);
-	if (direction == TO_CLIENT) {
-		if (!bpf_map_lookup_elem(&nat_servers, &key))
-			return 0;
+	if (direction == TO_SERVER)
+		fill_endpoint_key(&key, &p->source, p->source_port);
+	else if (is_from_nat_server(p, &key))
 		fill_endpoint_key(&key, &p->destination, p->destination_port);
-	}
+	else
+		return 0;
 	first = bpf_map_lookup_elem(&unknown_clients, &key);
 	if (first && !(p->tcp_flags & TCP_SYN))
 		return p->now - *first + 1 <= grace->jiffies; /* another CPU's clock may be one jiffy ahead */
@@ -58,6 +65,16 @@ GLOBAL int awaits_sync(__u32 direction)
 	began = p->tcp_flags & TCP_SYN ? p->now - LONG_AGO : p->now;
 	bpf_map_update_elem(&unknown_clients, &key, &began, BPF_ANY);
 	return !(p->tcp_flags & TCP_SYN);
+}
+
+#if !defined(RELEVO_XDP) && !defined(RELEVO_FILTERS)
+
+/* Whether to drop the current packet, which has no connection. `direction` is an enum direction. */
+GLOBAL int awaits_sync(__u32 direction)
+{
+	struct packet *p = get_packet();
+
+	return p && has_grace(p, direction);
 }
 
 #endif
