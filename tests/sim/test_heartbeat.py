@@ -100,7 +100,7 @@ class Cluster:
         return self.hosts[name].engine.routers["V"].machine
 
     def snapshot(self, name):
-        return vrrp_snapshot(self.hosts[name].engine, 0.0, "").instances[0]
+        return vrrp_snapshot(self.hosts[name].engine, 0.0, "", self.simulation.now).instances[0]
 
     def problems(self, name):
         return [(condition.kind, condition.why.kind) for condition in self.hosts[name].conditions()]

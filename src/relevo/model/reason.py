@@ -91,6 +91,7 @@ class Why(enum.StrEnum):
     FENCING_TURN = "fencing_turn", "the peer may be fencing this node; waiting for one script_timeout"
     FENCE_SCRIPT_RUNNING = "fence_script_running", "fence_script is still running"
     PEER_NOT_READY = "peer_not_ready", "peer {} is in FAULT state, starting or stopping"
+    PEER_ABSENT = "peer_absent", "peer {} is down: {}"
     PEER_CUT_OFF = "peer_cut_off", "peer {} is unreachable on {}"
     # -- impact of a configuration change (``observe.reload_impact``)
     IMPACT_UNKNOWN = "not_foreseen", "the client impact cannot be predicted"

@@ -95,7 +95,7 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     takeover_by: str = ""
     """What determines ``takeover_s``: ``vrrp``, ``heartbeats`` or ``fencing``."""
     no_successor: Reason | UnsetType = UNSET
-    """Why no peer can take over from this master, according to heartbeats; absent if one can, or if that is unknown."""
+    """Why no peer can take over from this master; absent if one can, or if that is unknown."""
     addresses: tuple[str, ...]
     """Virtual IP addresses (VIPs) of the instance."""
     advertised: int

@@ -24,10 +24,10 @@ from relevo.observe.snapshot import (
 )
 
 
-def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str) -> VrrpSnapshot:
+def vrrp_snapshot(engine: VrrpEngine, offset: float, realtime: str, now: float) -> VrrpSnapshot:
     """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
     return VrrpSnapshot(
-        instances=tuple(_instance(engine, router, offset) for router in engine.routers.values()),
+        instances=tuple(_instance(engine, router, offset, now) for router in engine.routers.values()),
         groups=tuple(
             GroupSnapshot(name=group.name, state=group.state.value, members=group.members)
             for group in engine.virtual_routers.groups.machines.values()
@@ -55,10 +55,10 @@ def _session(machine: BfdMachine, offset: float) -> BfdSnapshot:
     )
 
 
-def _instance(engine: VrrpEngine, router: Router, offset: float) -> InstanceSnapshot:
+def _instance(engine: VrrpEngine, router: Router, offset: float, now: float) -> InstanceSnapshot:
     instance, machine = router.instance, router.machine
     counters, dropped = machine.counters, router.dropped
-    takeover = outlook(router, engine.heartbeat_failover, engine.configuration.directors)
+    takeover = outlook(router, engine.heartbeat_failover, engine.configuration.directors, engine.peer_probes, now)
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,

@@ -96,8 +96,7 @@ class Page(msgspec.Struct, frozen=True):
 
 def routers(snapshot: Snapshot) -> list[InstanceRow]:
     """Return every VRRP instance. The first sentence is omitted, because the table has columns for it."""
-    now = snapshot.taken_at
-    return [InstanceRow(router, list(explain.instance(router, now))[1:]) for router in snapshot.director.instances]
+    return [InstanceRow(router, list(explain.instance(router, snapshot))[1:]) for router in snapshot.director.instances]
 
 
 def directors(snapshot: Snapshot, health: NodeHealth) -> list[NodeRow]:

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from relevo.model.reason import Reason, Why
 from relevo.model.service_table import ShieldState
 from relevo.observe.explain import explain, override_text
 from relevo.observe.explain import server as explain_server
@@ -12,6 +13,7 @@ from relevo.observe.snapshot import (
     BgpRouteSnapshot,
     BgpSnapshot,
     DroppedSnapshot,
+    SilentDirectorSnapshot,
     TrackerSnapshot,
     VrrpSnapshot,
 )
@@ -91,6 +93,11 @@ def test_flood_protection_is_explained(shield, said):
     assert said in map(str, sentences)
 
 
+BY_HEARTBEATS = {"takeover_s": 0.44, "takeover_by": "heartbeats"}
+IN_FAULT = Reason(Why.PEER_NOT_READY, ("192.0.2.2",))
+SILENT = SilentDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW)
+
+
 def explain_instance(**changes):
     return explain(node(director=VrrpSnapshot(instances=(instance(**changes),))), "VI_1")
 
@@ -122,6 +129,14 @@ def script(**changes):
         (explain_backup(master_priority=149), explain_backup(master_priority=150), "will take over shortly"),
         (explain_backup(master_priority=149), explain_backup(master_priority=149, waiting="nopreempt"), "will take over shortly"),
         (explain_backup(master_priority=200), explain_instance(), "The master is 192.0.2.2, with priority 200."),
+        (explain_backup(**BY_HEARTBEATS), explain_backup(), "by heartbeats and takes over within 0.44 s."),
+        (explain_backup(), explain_backup(**BY_HEARTBEATS), "takes over 3.6 s after the last advert."),
+        (explain_backup(takeover_s=3.6, takeover_by="fencing"), explain_backup(), "runs fence_script within 3.6 s"),
+        (explain_instance(**BY_HEARTBEATS), explain_instance(), "by heartbeats and takes over within 0.44 s."),
+        (explain_instance(takeover_s=3.8, takeover_by="vrrp"), explain_instance(), "highest priority takes over after 3.8 s."),
+        (explain_instance(no_successor=IN_FAULT), explain_instance(), "No peer can take over now: peer 192.0.2.2 is in FAULT"),
+        (explain_instance(), explain_instance(no_successor=IN_FAULT), "takes over"),
+        (explain_instance(), explain(node(balancer={"silent_directors": (SILENT,)}), "VI_1"), "takes over"),
         (explain_instance(state="BACKUP", master_address=""), explain_backup(), "No master has been detected yet"),
         (explain_instance(state="FAULT", reason="no carrier"), explain_backup(), "when the fault clears: no carrier."),
         (explain_instance(priority=140, trackers=script(value=0, contribution=-10)), explain_instance(), "140 = 150 "),

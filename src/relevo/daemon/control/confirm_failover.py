@@ -30,6 +30,16 @@ def members_with(snapshot: Snapshot, instance: str) -> list[InstanceSnapshot]:
     return [member for member in vrrp.instances if member.name in names]
 
 
+def require_successor(snapshot: Snapshot, instance: str) -> None:
+    """Raise ``ControlError`` if no peer can take over a member. An attempt would run the notify scripts, or move the VIPs to a
+    node that no client reaches.
+    """
+    for member in members_with(snapshot, instance):
+        if member.no_successor:
+            hint = "this node is still master; check its peers with relevo status"
+            raise ControlError(f"cannot fail over {member.name}: {member.no_successor}", hint=hint)
+
+
 async def confirm_moved(daemon: Daemon, instance: str) -> tuple[MovedInstance, ...]:
     """Return the instances that have moved, with their new master. Raise ``ControlError`` unless all have."""
     started = time.monotonic()

@@ -21,7 +21,7 @@ from relevo.api.schema import Request
 from relevo.api.server import display_user
 from relevo.daemon.balancer.component import BalancerComponent
 from relevo.daemon.component import Daemon
-from relevo.daemon.control.confirm_failover import confirm_moved
+from relevo.daemon.control.confirm_failover import confirm_moved, require_successor
 from relevo.daemon.mail.component import AlertsComponent
 from relevo.daemon.vrrp.component import VrrpComponent
 from relevo.errors import ControlError, NoResponse, RelevoError, UnknownName
@@ -207,6 +207,7 @@ async def _failover(request: schema.Failover, daemon: Daemon) -> schema.Failover
         return schema.FailoverResult(False)
     if instance not in vrrp.masters:
         raise ControlError(f"{instance} is not master on this node: run the command on the master")
+    require_successor(await daemon.snapshot(), instance)
     await balancer.complete_sync()  # first: the new master must have the connections before their packets arrive
     await vrrp.fail_over(instance, _requester(request))
     return schema.FailoverResult(True, await confirm_moved(daemon, instance))

@@ -250,7 +250,7 @@ class VrrpWorker:
 
     def _snapshot(self, number: int) -> SnapshotResponse:
         now, offset, table = time.monotonic(), self._clock.offset, self.engine.context.peers
-        snapshot = vrrp_snapshot(self.engine, offset, self.scheduling)
+        snapshot = vrrp_snapshot(self.engine, offset, self.scheduling, now)
         if not self.engine.configuration.directors.addresses:
             return SnapshotResponse(number, snapshot)
         nodes = members(self.peers.sender, table, now, offset)

@@ -502,6 +502,7 @@ class Actions:
         return effects
 
     def step_down_with_group(self, _: object, now: float) -> list[Effect]:
+        self.preemption.suppressed |= self.state is State.HANDING_OVER  # another member has seen the new master first
         return self._become_backup(now, Reason(Why.WITH_GROUP))
 
     def _become_backup(self, now: float, reason: Reason, received: AdvertReceived | None = None) -> list[Effect]:

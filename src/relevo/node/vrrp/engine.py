@@ -71,7 +71,7 @@ class VrrpEngine:
         self._evaluator = InstanceEvaluator(self.context, self.virtual_routers)
         self._interfaces = NetworkReconciler(self.context, self.virtual_routers, self._announcements)
         self.sessions = BfdSessions(self.context, draw)
-        self._peer_probes = PeerProbes(self.context, self._prober)
+        self.peer_probes = PeerProbes(self.context, self._prober)
         self.receiver = PacketReceiver(self.context, self.virtual_routers, self._prober)
         self.heartbeat_failover = HeartbeatFailover(self.context, self.virtual_routers, self._announcements, self._prober)
         # Announcements first: those that other components queue must be sent in a later step than the one that adds the address.
@@ -82,7 +82,7 @@ class VrrpEngine:
             self._interfaces,
             self.sessions,
             self.receiver,
-            self._peer_probes,
+            self.peer_probes,
             self.context.peers,
             self.heartbeat_failover.network,
             self._prober,  # last, so that it sends the first request for a host in the step in which the host was added
@@ -192,7 +192,7 @@ class VrrpEngine:
             self._effects.add(self._evaluator.reconcile_sockets())
             self._effects.add(self._evaluator.evaluate(now))  # decides which routers are master
             self._effects.add(self.heartbeat_failover.evaluate(now))  # may demote a master; selects the hosts to probe by ARP
-            self._effects.add(self._peer_probes.evaluate(now))
+            self._effects.add(self.peer_probes.evaluate(now))
             self._effects.add(
                 self.receiver.update_watched_addresses(self.heartbeat_failover.network.announcing_peers, self._prober.addresses)
             )

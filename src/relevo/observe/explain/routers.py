@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from relevo.observe.explain.sentence import RECENT_S, Sentence, format_duration
-from relevo.observe.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, TrackerSnapshot
+from relevo.observe.snapshot import BgpRouteSnapshot, DroppedSnapshot, InstanceSnapshot, Snapshot, TrackerSnapshot
 
 WAITING: Final = {
     "nopreempt": "It does not preempt the lower-priority master because nopreempt is set.",
@@ -26,8 +26,9 @@ WAITING: Final = {
 """Why a backup does not preempt a master of lower priority, by ``InstanceSnapshot.waiting``."""
 
 
-def instance(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
+def instance(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]:
     """Explain the state of a virtual router. The state and its reason are always the first sentence."""
+    now = snapshot.taken_at
     yield Sentence(
         "{state} for {time}: {reason}.",
         state=router.state,
@@ -39,7 +40,7 @@ def instance(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:
             "It last took over {time} ago: {reason}.", time=format_duration(now - router.took_over_at), reason=router.took_over
         )
     yield _priority(router)
-    yield from _next_transition(router)
+    yield from _next_transition(router, snapshot)
     yield from _dropped(router, now)
     yield from (_tracked(tracker) for tracker in router.trackers if tracker.fault or tracker.value is None)
 
@@ -54,13 +55,12 @@ def _priority(router: InstanceSnapshot) -> Sentence:
     return Sentence("Its priority is {priority} = {sum}.", priority=router.priority, sum=total)
 
 
-def _next_transition(router: InstanceSnapshot) -> Iterator[Sentence]:
+def _next_transition(router: InstanceSnapshot, snapshot: Snapshot) -> Iterator[Sentence]:
     """Describe the conditions for the instance's next state change."""
-    down = f"{router.master_down_s:.3g} s"
     match router.state:
         case "MASTER":
             yield Sentence("It stays master until it fails or receives an advert with a higher priority.")
-            yield Sentence("If it stops advertising, a backup with the same settings takes over after {time}.", time=down)
+            yield _takeover_by_a_peer(router, snapshot)
         case "BACKUP" if router.master_address:
             master, priority = router.master_address, router.master_priority
             yield Sentence("The master is {master}, with priority {priority}.", master=master, priority=priority)
@@ -68,11 +68,48 @@ def _next_transition(router: InstanceSnapshot) -> Iterator[Sentence]:
                 yield Sentence(WAITING[router.waiting], name=router.name)
             elif router.priority > router.master_priority:  # its adverts no longer reset the timer (RFC 9568 §6.4.2)
                 yield Sentence("This node will take over shortly because its priority is higher.")
-            yield Sentence("If the master stops advertising, this node takes over {time} after the last advert.", time=down)
+            yield from _takeover_by_this_node(router)
         case "BACKUP":
+            down = _seconds(router.master_down_s)
             yield Sentence("No master has been detected yet; this node takes over after {time} without an advert.", time=down)
         case "FAULT":
             yield Sentence("It rejoins the election when the fault clears: {faults}.", faults=router.why or router.reason)
+
+
+def _seconds(seconds: float) -> str:
+    return f"{seconds:.3g} s"
+
+
+def _takeover_by_a_peer(router: InstanceSnapshot, snapshot: Snapshot) -> Sentence:
+    """Describe what follows a crash of this master. A takeover is promised only if no sign suggests that the peers are down."""
+    if router.no_successor:
+        return Sentence("No peer can take over now: {reason}.", reason=router.no_successor)
+    balancer, time = snapshot.balancer, _seconds(router.takeover_s or router.master_down_s)
+    if balancer.silent_directors and not balancer.directors[1:]:
+        peers = ", ".join(peer.name or peer.address for peer in balancer.silent_directors)
+        return Sentence("It is unknown whether a backup would take over, because no hellos arrive from {peers}.", peers=peers)
+    if router.takeover_by == "heartbeats":
+        return Sentence("If this node crashes, a backup detects that by heartbeats and takes over within {time}.", time=time)
+    if router.takeover_by == "fencing":
+        return Sentence(
+            "If this node crashes, a backup runs fence_script within {time}, and takes over if it succeeds.", time=time
+        )
+    if router.takeover_s in (None, router.master_down_s):
+        return Sentence("If it stops advertising, a backup with the same settings takes over after {time}.", time=time)
+    return Sentence("If it stops advertising, the backup with the highest priority takes over after {time}.", time=time)
+
+
+def _takeover_by_this_node(router: InstanceSnapshot) -> Iterator[Sentence]:
+    time, down = _seconds(router.takeover_s or router.master_down_s), _seconds(router.master_down_s)
+    if router.takeover_by == "heartbeats":
+        yield Sentence("If the master crashes, this node detects that by heartbeats and takes over within {time}.", time=time)
+        yield Sentence("If only the master's daemon hangs, VRRP's master-down time of {time} applies.", time=down)
+    elif router.takeover_by == "fencing":
+        yield Sentence(
+            "If the master crashes, this node runs fence_script within {time}, and takes over if it succeeds.", time=time
+        )
+    else:
+        yield Sentence("If the master stops advertising, this node takes over {time} after the last advert.", time=down)
 
 
 def _dropped(router: InstanceSnapshot, now: float) -> Iterator[Sentence]:

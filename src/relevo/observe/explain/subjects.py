@@ -40,7 +40,7 @@ def _instances_and_routes(snapshot: Snapshot, matches: Matcher) -> Iterator[Expl
     members = {name for group in snapshot.director.groups if matches(group.name) for name in group.members}
     for router in snapshot.director.instances:
         if router.name in members or matches(router.name):
-            yield router.name, [*instance(router, snapshot.taken_at)]
+            yield router.name, [*instance(router, snapshot)]
     for announced in snapshot.bgp.routes:
         if matches(*service_names.names_of_route(announced)):
             yield announced.prefix, [*route(announced, snapshot.taken_at)]
@@ -68,7 +68,7 @@ def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Iterator[Explan
     now = snapshot.taken_at
     for router in snapshot.director.instances:
         if matches(*service_names.secondary_names_of_instance(router)):
-            yield router.name, [*instance(router, now)]
+            yield router.name, [*instance(router, snapshot)]
     for virtual in snapshot.balancer.services:
         if matches(*service_names.names_of_sorry_server(virtual)):
             sorry = Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")

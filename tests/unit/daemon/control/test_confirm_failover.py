@@ -9,8 +9,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from relevo.daemon.control.confirm_failover import confirm_moved
+from relevo.daemon.control.confirm_failover import confirm_moved, require_successor
 from relevo.errors import ControlError
+from relevo.model.reason import Reason, Why
 from relevo.observe.snapshot import GroupSnapshot, VrrpSnapshot
 from tests.unit.observe.test_health import PEER, instance, node
 
@@ -41,6 +42,14 @@ def test_every_member_of_the_group_is_reported_with_its_new_master(states):
 @pytest.mark.parametrize("known_by", [{"address": "192.0.2.2"}, {"address": "10.99.0.2", "masters": ("V", "W")}])
 def test_new_master_is_named_by_its_hellos(known_by):
     assert confirm(ANNOUNCED, peer=replace(PEER, name="lb2", **known_by))[0] == ("V", "lb2 (192.0.2.2)")
+
+
+def test_failover_is_refused_if_no_peer_can_take_over_another_member_of_the_group():
+    cut_off = instance(name="W", no_successor=Reason(Why.PEER_CUT_OFF, ("192.0.2.2", "eth1")))
+    snapshot = node(director=VrrpSnapshot(instances=(instance(name="V"), cut_off, instance(name="ALONE")), groups=(GROUP,)))
+    require_successor(snapshot, "ALONE")
+    with pytest.raises(ControlError, match=r"cannot fail over W: peer 192\.0\.2\.2 is unreachable on eth1"):
+        require_successor(snapshot, "V")
 
 
 @pytest.mark.parametrize("last", [{"state": "MASTER"}, {"state": "FAULT"}, {"state": "BACKUP", "master_address": ""}])

@@ -113,6 +113,14 @@ def test_group_failover_waits_for_the_skew_time_of_its_slowest_member():
     assert node.fifos.lines == ["INSTANCE V BACKUP 100", "INSTANCE W BACKUP 100", "GROUP G BACKUP 0"]
 
 
+def test_every_member_of_a_group_follows_the_new_master_after_a_failover():
+    node = Master(GROUPED)
+    node.receive(FailoverRequested("V"))
+    node.peer_takes_over()
+    machines = [router.machine for router in node.engine.routers.values()]
+    assert [(machine.master_address, machine.waiting) for machine in machines] == [(PEER, "handed_over")] * 2
+
+
 def test_deleted_master_does_not_run_notify_stop():
     node = Master(SINGLE)
     node.receive(Configure(Configuration(), node.engine.network))

@@ -1,10 +1,14 @@
 """A master probes the hosts of its unicast peers and of a previous master that has timed out."""
 
 import pytest
+from msgspec import UNSET
 
+from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import HostProbed, ProbeAddress
-from relevo.node.vrrp.inputs import PacketReceived
+from relevo.node.vrrp.inputs import HellosMissed, PacketReceived, PeersUnreachable
+from relevo.observe.vrrp_snapshot import vrrp_snapshot
 from relevo.wire.vrrp import Advert, Envelope, encode
+from tests.sim.test_heartbeat import Cluster
 from tests.unit.node.vrrp.test_engine import instance, started, wait
 
 PEER = "10.0.0.2"
@@ -33,3 +37,31 @@ def test_previous_master_is_probed_only_after_its_timeout():
     assert results(host, 3) == (set(), set())
     assert results(host, 10) == ({PEER}, {HostProbed(PEER, False)})
     assert results(host, 30) == (set(), set())
+
+
+@pytest.mark.parametrize(("hellos_stop", "host_is_down"), [(True, True), (True, False), (False, True)])
+def test_lost_peer_counts_as_down_only_without_hellos_and_arp_replies(hellos_stop, host_is_down):
+    cluster = Cluster(cable=True)
+    cluster.cable.cut.add("b")
+    if host_is_down:
+        cluster.crash("b")
+    if hellos_stop:
+        cluster.hosts["a"].observe_source(HellosMissed("10.0.1.2", "b"))
+    cluster.run(10.0)
+    expected = Reason(Why.PEER_ABSENT, ("10.0.1.2", Reason(Why.HOST_UNREACHABLE))) if hellos_stop and host_is_down else UNSET
+    assert cluster.snapshot("a").no_successor == expected
+
+
+@pytest.mark.parametrize(("peers", "is_known"), [((PEER,), True), ((PEER, "10.0.0.3"), False)])
+def test_unicast_master_has_no_successor_while_errors_arrive_from_every_peer(peers, is_known):
+    host = started(instance(unicast_peers=peers))
+
+    def no_successor():
+        return vrrp_snapshot(host.engine, 0.0, "", host.simulation.now).instances[0].no_successor
+
+    for _ in range(7):
+        host.observe_source(PeersUnreachable({PEER: Reason(Why.NO_VRRP_DAEMON)}))
+        wait(host, 1.0)
+    assert bool(no_successor()) is is_known
+    wait(host, 2.0)  # the peer's daemon has started, and sends nothing as a backup
+    assert no_successor() is UNSET

@@ -7,9 +7,10 @@ from typing import NamedTuple
 from relevo.fsm.heartbeat import LOST_AFTER_S
 from relevo.fsm.vrrp import timers
 from relevo.model.configuration import Directors
-from relevo.model.reason import Reason, Why
+from relevo.model.reason import Reason, Why, join_reasons
 from relevo.node.vrrp.heartbeat.failover import HeartbeatFailover
 from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.peer_probes import PeerProbes
 from relevo.node.vrrp.router import Router
 
 
@@ -22,11 +23,11 @@ class Outlook(NamedTuple):
     """Why no peer can take over from this master; ``None`` if one can, or if that is unknown."""
 
 
-def outlook(router: Router, failover: HeartbeatFailover, declared: Directors) -> Outlook:
+def outlook(router: Router, failover: HeartbeatFailover, declared: Directors, probes: PeerProbes, now: float) -> Outlook:
     machine, instance = router.machine, router.instance
     others = [other for other in failover.evidence.others if other.router is router]
-    down_s, obstacles = machine.master_down_s(), [why for other in others if (why := _obstacle(other))]
-    no_successor = obstacles[0] if machine.has_addresses and obstacles and len(obstacles) == len(declared.addresses) - 1 else None
+    down_s = machine.master_down_s()
+    no_successor = _no_successor(router, others, declared, probes, now) if machine.has_addresses else None
     if machine.has_addresses:
         backups = (other for other in others if other.peer.is_alive and other.status.priority)
         other = max(backups, key=lambda backup: backup.status.priority, default=None)
@@ -55,10 +56,23 @@ def _turn_begins_s(other: PeerInstance, failover: HeartbeatFailover, declared: D
     return max(map(failover.fencing.turn_begins_s, [other.peer.address] if other.is_master else possibly_own), default=0.0)
 
 
+def _no_successor(
+    router: Router, others: list[PeerInstance], declared: Directors, probes: PeerProbes, now: float
+) -> Reason | None:
+    """Return the obstacle of each peer, if every peer has one. ``directors`` includes this node, which has none."""
+    alive = {other.peer.address: other for other in others if other.peer.is_alive}
+    unicast = [address for address in router.instance.unicast_peers if address != router.machine.own_address]
+    obstacles: list[Reason] = []
+    for address in declared.addresses or unicast:
+        if address in alive:
+            obstacles += filter(None, [_obstacle(alive[address])])
+        elif why := probes.why_absent(router, address, now):
+            obstacles.append(Reason(Why.PEER_ABSENT, (address, why)))
+    return join_reasons(obstacles) if obstacles and len(obstacles) >= max(len(declared.addresses) - 1, len(unicast)) else None
+
+
 def _obstacle(other: PeerInstance) -> Reason | None:
-    """Return why a peer cannot serve, according to its heartbeats."""
-    if not other.peer.is_alive:
-        return None
+    """Return why a live peer cannot serve, according to its heartbeats."""
     if not other.status.priority:
         return Reason(Why.PEER_NOT_READY, (other.peer.address,))
     if other.status.misses_adverts and not other.status.counterpart_reachable:
