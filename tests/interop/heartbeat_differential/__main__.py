@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 
 from tests.interop.config_differential.__main__ import seeds
+from tests.interop.heartbeat_differential.compare import TRADE_OFFS
 from tests.interop.heartbeat_differential.run_seeds import SOURCE, Trial, run_trials
 from tests.interop.heartbeat_differential.scenario import generate
 
@@ -40,7 +41,7 @@ def _summary(trials: list[Trial]) -> str:
         + f"; {sum(trial.discarded for trial in trials)} runs were repeated because of host load"
         + f"\n{sum(result.compared for result in results)} of {sum(len(generate(trial.seed).episodes) for trial in trials)} "
         + "episodes began in the same state and were compared\nseeds that needed a trade-off: "
-        + ", ".join(f"{name} {trade_offs[name]}" for name in ("outage", "fencing", "quorum", "useful move"))
+        + ", ".join(f"{name} {trade_offs[name]}" for name in TRADE_OFFS)
     )
 
 

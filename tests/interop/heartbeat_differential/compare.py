@@ -2,10 +2,13 @@
 
 A result that is worse with heartbeats is a difference, unless one of the trade-offs in the guide covers it:
 
-    outage    An outage of every path that is longer than the detection time moves the VIP, and it moves back afterwards.
-    fencing   A takeover waits for the master-down time and the script, and needs a working script and the witness.
-              One node that has been unreachable for the master-down time may be fenced.
-    quorum    With ``no_quorum_policy yield``, a node without quorum does not serve, nor does one side of a partition.
+    outage        An outage of every path that is longer than the detection time moves the VIP, and it moves back afterwards.
+    isolation     A node that reaches neither the witness nor a known neighbour does not serve if its peer reaches the witness.
+                  Its whole sync group moves.
+    second fault  A fault that finds other masters than with plain VRRP can cause one more failover.
+    fencing       A takeover waits for the master-down time, its turn and the script, and needs a working script and the witness.
+                  One node that has been unreachable for the master-down time may be fenced.
+    quorum        With ``no_quorum_policy yield``, a node without quorum does not serve, nor does one side of a partition.
 
 A *useful move* and its return are no cost: one that the operator requested and plain VRRP refuses, or one that ends an outage
 which lasts at least a master-down time longer with plain VRRP. The summary counts them too.
@@ -22,8 +25,9 @@ from itertools import groupby, pairwise
 from tests.interop.heartbeat_differential.real_pair import TICK_S, Record, Sample
 from tests.interop.heartbeat_differential.scenario import FENCE_S, NODES, PEER, Scenario
 
+TRADE_OFFS = ("outage", "isolation", "second fault", "fencing", "quorum", "useful move")
 TOLERANCE_S = 0.4
-"""Tolerance for the time without service. Each further fault of an episode adds an advert interval: its phase is unknown."""
+"""Tolerance for the time without service. Each further long fault adds an advert interval, as its phase is unknown."""
 UNSERVED, MOVES, LOST = "ticks without service", "VIP moves", "lost connections"
 
 
@@ -59,7 +63,7 @@ def _final_differences(scenario: Scenario, record: Record) -> Iterator[tuple[str
     for node, status in record.status.items():
         if scenario.witness == "silent" and "witness" not in json.dumps(status["conditions"]).lower():
             yield "status", f"the status of {node} does not report the silent witness"
-        if status["balancer"]["plane"] != "memory":
+        if status["balancer"] and status["balancer"]["plane_attachments"]:
             yield "data plane", f"{node} has loaded the {status['balancer']['plane']} data plane without a virtual server"
         if any(worker["restarts"] for worker in status["workers"]):
             yield "worker", f"a worker process of {node} has crashed"
@@ -76,8 +80,9 @@ class _Episode:
         self._scenario, self._plain, self._ours, self._result = scenario, plain, ours, result
         self._ticks, self._plain_ticks = ours.episodes[number], plain.episodes[number]
         self._name, self._samples = f"episode {number + 1}", ours.samples[self._ticks.start : self._ticks.stop]
-        self._whole = set(range(len(self._ticks)))
-        self._tolerance = _ticks(TOLERANCE_S + scenario.advert_s * (len(scenario.episodes[number]) - 1))
+        self._faults = scenario.episodes[number]
+        unknown_s = sum(scenario.advert_s if fault.lasts_s > scenario.master_down_s else 2 * TICK_S for fault in self._faults[1:])
+        self._tolerance = _ticks(TOLERANCE_S + unknown_s)
         self._fenced = [(tick - self._ticks.start, node) for tick, node in ours.fenced if tick in self._ticks]
         # The last advert may be one interval older than the outage.
         shortest_s = 2.4 * scenario.advert_s - 2 * TICK_S
@@ -114,12 +119,14 @@ class _Episode:
             return
         link = next(instance.link for instance in self._scenario.instances if instance.vip == vip)
         excuses = {"outage": self._outage(cost), "fencing": self._fencing(client, link), "quorum": self._quorum(client, link)}
+        excuses |= {"isolation": self._isolation(client, link, cost), "second fault": self._second_fault(vip, cost)}
         if is_worse(set().union(*excuses.values())):
             amounts = [f"{len(ticks) * TICK_S:.2f}" if cost == UNSERVED else len(ticks) for ticks in (ours, plain)]
             cost = cost.replace("ticks", "seconds")
             self._differs(cost, f"{client} to {vip}: {amounts[0]} {cost} instead of {amounts[1]}")
         else:
-            self._result.trade_offs |= {name for name, ticks in excuses.items() if ticks.intersection(ours)}
+            needed = {name for name, ticks in excuses.items() if ticks.intersection(ours)}
+            self._result.trade_offs |= next(({name} for name in excuses if not is_worse(excuses[name])), needed)
 
     def _check_fencing(self) -> None:
         if len({node for _, node in self._fenced}) > 1:
@@ -149,13 +156,39 @@ class _Episode:
         )
         return {tick for outage in outages for tick in range(outage.start, outage.stop + _ticks(self._scenario.advert_s + 0.6))}
 
+    def _isolation(self, client: str, link: str, cost: str) -> set[int]:
+        scenario = self._scenario
+        for node in NODES * (scenario.heartbeat_link == "eth1"):
+            knows_clients = not scenario.idle or any(node in holders for holders in self._samples[0].holders.values())
+            for tick, sample in enumerate(self._samples):
+                has_neighbour = knows_clients and any(pair[1:] == (node, "eth0") for pair in sample.reaches)
+                is_isolated = sample.reaches_witness == {PEER[node]} and not has_neighbour
+                if is_isolated and (client, node, link) in sample.reaches and (client, PEER[node], link) not in sample.reaches:
+                    return set(range(tick, len(self._ticks)))
+                if is_isolated and scenario.layout == "group" and node in "".join(sample.holders.values()):
+                    return self._one_failover(tick + _ticks(scenario.advert_s), cost)
+        return set()
+
+    def _one_failover(self, tick: int, cost: str) -> set[int]:
+        return set(
+            range(tick, tick + _ticks(self._scenario.master_down_s + TOLERANCE_S) if cost == UNSERVED else len(self._ticks))
+        )
+
+    def _second_fault(self, vip: str, cost: str) -> set[int]:
+        for tick in (_ticks(fault.at) for fault in self._faults[1:]):
+            if self._samples[tick - 1].holders[vip] != self._plain.samples[self._plain_ticks[tick - 1]].holders[vip]:
+                return self._one_failover(tick - 1, cost)
+        return set()
+
     def _fencing(self, client: str, link: str) -> set[int]:
         scenario, excused = self._scenario, set()
         for node in NODES * bool(scenario.fence):
             for outage in self._unreachable[node]:
                 samples = self._samples[outage.start : outage.stop]
-                lacks_witness = scenario.witness and any(PEER[node] not in sample.reaches_witness for sample in samples)
+                lacks_witness = scenario.witnesses and any(PEER[node] not in sample.reaches_witness for sample in samples)
                 waits_s = scenario.master_down_s + FENCE_S + TOLERANCE_S
+                if node == "a" and any("b" in holders for holders in samples[0].holders.values()):
+                    waits_s += scenario.fencing_turn_s - scenario.master_down_s
                 if scenario.fence != "works" or lacks_witness:
                     waits_s += len(outage) * TICK_S
                 excused.update(range(outage.start, outage.start + _ticks(waits_s)))

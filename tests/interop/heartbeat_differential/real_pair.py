@@ -203,7 +203,8 @@ class _RealPair:
         clients = [(host, link) for host, link in network.ports if host not in NODES]
         working = [node for node in NODES if not self._services[node].is_broken]
         reaches = {(host, node, link) for host, link in clients for node in working if network.reaches(host, node, link)}
-        witnessed = {node for node in NODES if network.reaches(node, scenario.witness, content="witness")}
+        content = "witness" if scenario.witness else ""
+        witnessed = {node for node in NODES for host in scenario.witnesses if network.reaches(node, host, content=content)}
         sample = Sample(self._holders(), {}, {}, reaches, witnessed, witnessed - self._stalled, set(self._powered))
         for node in NODES:
             heartbeat_s = network.delay_to_peer_s(node, scenario.heartbeat_link, "heartbeats")

@@ -21,6 +21,7 @@ SUBNET = {"eth0": "10.71.0", "eth1": "10.99.0", "eth2": "10.72.0", "flux": "10.7
 """eth0 and eth2 are client LANs, ``flux`` is a second port on the LAN of eth0, and ``tunnel`` is an interface without ARP."""
 FENCE_S = 1.0
 """Time that the fence script needs to power a node off."""
+SCRIPT_TIMEOUT_S = 3.0
 DAEMON_FAULTS = ("crash", "kill", "stop", "pause_daemon", "pause_host")
 
 
@@ -90,6 +91,18 @@ class Scenario:
         return float(self.heartbeat_timeout.replace("off", "inf") or 0.4 * max(1.0, self.advert_s))
 
     @property
+    def fencing_turn_s(self) -> float:
+        """The time for which a waits to be fenced if both nodes are masters."""
+        return SCRIPT_TIMEOUT_S + 2 * (3 * self.advert_s + max(1.0, self.advert_s))
+
+    @property
+    def witnesses(self) -> tuple[str, ...]:
+        """The hosts that act as the witness: the configured one, or else the default gateway on an instance's interface."""
+        if self.witness or not self.default_route or self.transport == "tunnel":
+            return (self.witness,) * bool(self.witness)
+        return self.gateways or ("silent",)
+
+    @property
     def instances(self) -> list[Instance]:
         second = {"opposite": [Instance("W", "eth0", "10.71.0.10", "b")], "group": [Instance("W", "eth2", "10.72.0.9", "a")]}
         return [Instance("V", "eth0", "10.71.0.9", "a"), *second.get(self.layout, ())]
@@ -122,7 +135,7 @@ class Scenario:
             lines += [f"witness {self.witness_address(node)}"] * bool(self.witness)
             lines += [f"heartbeat_timeout {self.heartbeat_timeout}"] * bool(self.heartbeat_timeout)
             lines += ["no_quorum_policy yield"] * self.yields
-            lines += [f"fence_script {directory}/fence", "script_timeout 3"] * bool(self.fence)
+            lines += [f"fence_script {directory}/fence", f"script_timeout {SCRIPT_TIMEOUT_S:g}"] * bool(self.fence)
         lines += ["}", "track_file T {", f"file {directory}/{node}.tracker", "}"]
         lines += ["vrrp_sync_group G {", "group {", "V", "W", "}", "sync_group_tracking_weight", "}"] * (self.layout == "group")
         for vrid, instance in enumerate(self.instances, 51):
@@ -213,7 +226,8 @@ def _fault(rng: Random, scenario: Scenario, kind: str, node: str) -> Fault:
         """Choose a time for which plain VRRP's decision does not depend on the phase of the adverts."""
         return rng.choice([s for s in times if not -0.2 < (scenario.master_down_s - s) / scenario.advert_s < 1.5])
 
-    fault = Fault(kind, node, 0.0, round(scenario.master_down_s + 3.5, 1))
+    takes_turns = scenario.fence == "works" and scenario.layout == "opposite" and scenario.advert_s <= 1
+    fault = Fault(kind, node, 0.0, round(max(scenario.master_down_s, scenario.fencing_turn_s * takes_turns) + 3.5, 1))
     is_partition = kind in ("port", "trunk", "isolation")
     short_share = 0.15 if is_partition and scenario.heartbeat_link == "eth1" else 0.6
     if (is_partition or kind in ("address", "reload", *DAEMON_FAULTS)) and rng.random() < short_share:
