@@ -687,3 +687,19 @@ def test_two_active_nodes_never_run_their_fence_scripts_at_the_same_time():
     cluster.simulation.run(cluster.simulation.now + 80.0)
     assert [name for _, name in ends] == ["a", "b"] * 3
     assert min(later - earlier for (earlier, _), (later, _) in pairwise(ends)) > 5.0
+
+
+def test_isolated_master_that_steps_down_does_not_make_third_node_take_over():
+    cluster = with_known_router(Cluster((150, 100, 50), cable=True, instance="version 3\nadvert_int 1.25"), "gateway")
+    cluster.run(2.0)
+    cluster.lan.cut = {"a"}
+    assert (cluster.run(12.0), cluster.takeovers()) == ("b", 1)
+
+
+@pytest.mark.parametrize(("direction", "outage_s"), [("cut", 0.7), ("cut_out", 4.0)])
+def test_master_corrects_arp_caches_as_soon_as_an_outage_has_ended(direction, outage_s):
+    cluster = Cluster()
+    setattr(cluster.lan, direction, {"a"})
+    assert cluster.run(outage_s) == "ab"
+    setattr(cluster.lan, direction, set())
+    assert (cluster.run(0.15), cluster.lan.arp_cache[VIP]) == ("a", "a")

@@ -5,11 +5,15 @@ from __future__ import annotations
 import enum
 from typing import NamedTuple
 
-from tests.sim.heartbeat_differential.generate import Scenario, generate
+from relevo.sim.fault_events import Fault
+from tests.sim.heartbeat_differential.generate import MoreFaults, Scenario, generate
 from tests.sim.heartbeat_differential.measure import Result, measure
 
 TOLERANCE_S = 0.21
 """Tolerance of an outage per fault: two samples."""
+
+
+_PARTITIONS = (Fault.CUT, Fault.CUT_IN, Fault.CUT_OUT, MoreFaults.TRUNK, MoreFaults.ISOLATED_PORTS)
 
 
 class TradeOff(enum.StrEnum):
@@ -50,7 +54,8 @@ def compare(seed: int) -> Comparison:
 
 def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed: list[TradeOff]) -> list[str]:
     found = list(heartbeats.errors)
-    if (TradeOff.QUORUM in allowed and scenario.yields) or (TradeOff.FENCING in allowed and heartbeats.needs_fencing):
+    has_yielded = heartbeats.lost_quorum or (scenario.yields and any(event.trouble in _PARTITIONS for event in scenario.events))
+    if (TradeOff.QUORUM in allowed and has_yielded) or (TradeOff.FENCING in allowed and heartbeats.needs_fencing):
         return found  # the operator prefers an outage to two masters
     early = heartbeats.silent_takeovers if TradeOff.EARLY_TAKEOVER in allowed else 0
     # After the runs have diverged, the same fault may hit a master in one run and a backup in the other.

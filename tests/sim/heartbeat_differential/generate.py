@@ -126,6 +126,9 @@ def generate(seed: int) -> Scenario:
         yields=rng.random() < 0.1,
         fence=rng.choice(("none",) * 14 + ("works", "works", "works", "fails", "hangs")),
     )
+    if rng.random() < 0.3:  # a well-kept network, in which heartbeats have the most evidence and so decide the most
+        scenario.peers, scenario.default_route, scenario.known_clients = "multicast", "gateway", tuple(nodes)
+        scenario.dedicated_link, scenario.gateways = True, (1,)
     events: list[Event] = []
     at = rng.uniform(0, scenario.advert_int)
     for _ in range(rng.choice((1, 1, 1, 2, 2, 3))):
@@ -157,6 +160,8 @@ def _fault(rng: Random, scenario: Scenario, at: float) -> list[Event]:
     elif kind is not MoreFaults.GATEWAY_DOWN:
         cable = ["cable"] * (scenario.dedicated_link and kind is not MoreFaults.OWN_ADDRESS)
         subjects = rng.choice((subjects, subjects, list(scenario.links), [*scenario.links, *cable], cable or subjects))
+    if kind is MoreFaults.TRUNK and rng.random() < 0.5:  # the LANs are VLANs on one trunk
+        subjects = list(scenario.links)
     if kind in (MoreFaults.TRUNK, MoreFaults.ISOLATED_PORTS, MoreFaults.GATEWAY_DOWN):
         node = "a"  # these faults belong to no node, and must not overlap themselves
     elif kind in (MoreFaults.QUEUE_OUT, MoreFaults.QUEUE_IN):
@@ -164,7 +169,7 @@ def _fault(rng: Random, scenario: Scenario, at: float) -> list[Event]:
     elif kind is Fault.LOSS:
         amount = rng.choice((0.1, 0.3))
     period_s = lasts_s + rng.uniform(0.2, 2) * down_s
-    starts = [round(at + number * period_s, 3) for number in range(rng.choice((1, 1, 1, 1, 2, 3)))]
+    starts = [round(at + number * period_s, 3) for number in range(rng.choice((1, 1, 1, 2, 2, 3)))]
     return [Event(start, kind, node, lasts_s, subject, amount) for start in starts for subject in subjects]
 
 

@@ -8,9 +8,10 @@ from functools import partial
 
 import msgspec
 
+from relevo.fsm.faults import FaultKind
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
-from relevo.model.reason import Why
+from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import Fence, InstanceChanged
 from relevo.sim.fault_events import Fault
 from tests.sim.heartbeat_differential.generate import MoreFaults, Scenario
@@ -37,6 +38,7 @@ class Result(msgspec.Struct):
     """The shortest time from a stop or a planned failover to the takeover."""
     needs_fencing: bool = False
     """Whether a node has started the fence script, or has reported that fencing is blocked."""
+    lost_quorum: bool = False
     holders: list[object] = []
     """The nodes with each VIP, before each fault edge that follows or overlaps another fault."""
     errors: list[str] = []
@@ -74,7 +76,8 @@ class _Run:
         scenario, network, simulation = self.scenario, self.network, self.simulation
         for host in network.hosts.values():
             network.start(host)
-        simulation.run(scenario.master_down_s + 1.0)
+        simulation.run(scenario.master_down_s + 0.5)
+        self._sample_until(simulation.now + 0.25)
         self.start_at = simulation.now
         for event in scenario.events:
             simulation.at(self.start_at + event.at, partial(self._apply, event, begins=True))
@@ -96,8 +99,13 @@ class _Run:
         return ["".join(node for node in hosts if hosts[node].has(vip)) for _, vip in self.scenario.instances.values()]
 
     def _apply(self, event, *, begins: bool) -> None:
+        self._sample(0.0)  # a state that lasts less than a sample can still cost a connection
         if begins or any(other.at != event.at for other in self.network.active_faults):
-            self.result.holders.append((round(self.simulation.now, 6), *self._holders()))
+            # With filtered adverts, only VRRP's master-down timer is already running.
+            timer_runs = not self.network.heartbeats and any(
+                other.trouble is Fault.FILTER for other in self.network.active_faults
+            )
+            self.result.holders.append((round(self.simulation.now, 6), timer_runs, *self._holders()))
         self._log(f"{event.node}: {event.trouble} {event.subject} {event.amount or ''} {'begins' if begins else 'ends'}")
         self.network.apply(event, begins=begins)
 
@@ -105,16 +113,20 @@ class _Run:
 
     def _sample_until(self, end: float) -> None:
         while self.simulation.now < end:
-            now = self.simulation.run(self.simulation.now + SAMPLE_S).now
-            for key, client, vip in self.users:
-                previous, served_at = self.served_by.get(key, ("", now))
-                if node := self._server(client, vip, resolves=now - served_at > ARP_TIMEOUT_S):
-                    self.result.lost[key] += previous not in ("", node)
-                    self.served_by[key] = node, now
-                else:
-                    self.served_by[key] = previous, served_at
-                    self.result.outage_s[key] += SAMPLE_S
-                    self.result.isolated_s[key] += SAMPLE_S * self._reaches_isolated_node(client)
+            self.simulation.run(self.simulation.now + SAMPLE_S)
+            self._sample(SAMPLE_S)
+
+    def _sample(self, duration_s: float) -> None:
+        now = self.simulation.now
+        for key, client, vip in self.users:
+            previous, served_at = self.served_by.get(key, ("", now))
+            if node := self._server(client, vip, resolves=now - served_at > ARP_TIMEOUT_S):
+                self.result.lost[key] += previous not in ("", node)
+                self.served_by[key] = node, now
+            else:
+                self.served_by[key] = previous, served_at
+                self.result.outage_s[key] += duration_s
+                self.result.isolated_s[key] += duration_s * self._reaches_isolated_node(client)
 
     def _server(self, client: Neighbour, vip: str, *, resolves: bool) -> str:
         cached, hosts = client.arp_cache.get(vip), self.network.hosts
@@ -162,21 +174,32 @@ class _Run:
     # -- the nodes' actions
 
     def _on_effect(self, node: str, effect) -> None:
-        if isinstance(effect, InstanceChanged) and effect.state == "MASTER":
-            previous, self.master[effect.name] = self.master.get(effect.name, node), node
-            if self.start_at < math.inf and previous != node:
-                self._on_takeover(node, previous, effect.name)
+        if isinstance(effect, InstanceChanged):
+            self._track_master(node, effect)
         if self.start_at == math.inf:
             return
         match effect:
             case InstanceChanged(name=name, state=state, reason=reason):
                 self._log(f"{node}: {name} is {state}: {reason}")
                 self._check_step_down(node, effect)
+                self.result.lost_quorum |= str(Reason(FaultKind.NO_QUORUM)) in str(reason)
             case Fence(address=address):
                 self._on_fence(node, self.nodes_by_address[address])
             case RaiseProblem(kind=Kind.NOT_FENCED, why=why):
                 self._log(f"{node}: not fenced: {why}")
                 self.result.needs_fencing = True
+
+    def _track_master(self, node: str, change: InstanceChanged) -> None:
+        """Count a move at a takeover, and when a second master steps down and leaves the VIP to the first."""
+        previous = self.master.get(change.name, node)
+        others = dict(zip(self.scenario.instances, self._holders(), strict=True))[change.name].replace(node, "")
+        if change.state == "MASTER":
+            self.master[change.name] = node
+            if self.start_at < math.inf and previous != node:
+                self._on_takeover(node, previous, change.name)
+        elif previous == node and others:
+            self.master[change.name] = others[0]
+            self.result.moves[change.name] += self.start_at < math.inf
 
     def _on_takeover(self, node: str, previous: str, instance: str) -> None:
         now, faults = self.simulation.now, self.network.active_faults

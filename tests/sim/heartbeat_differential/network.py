@@ -46,7 +46,7 @@ class Network(SimulatedCluster):
             )
             for node in scenario.nodes
         }
-        self.scenario = scenario
+        self.scenario, self.heartbeats = scenario, heartbeats
         super().__init__(Cluster(nodes, ()), seed)
         self.routers = [Neighbour(f"router{switch}", "eth0", switch, (GATEWAY,)) for switch in scenario.gateways]
         self.clients = [

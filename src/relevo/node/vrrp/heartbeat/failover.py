@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate, earliest
 from relevo.fsm.faults import Fault, FaultKind
-from relevo.fsm.heartbeat import SHORTEST_LOSS_S, Liveness, PeerLiveness
+from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, SHORTEST_LOSS_S, Liveness, PeerLiveness
 from relevo.fsm.reporting import set_problems
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -164,7 +164,10 @@ class HeartbeatFailover:
         for other in others:
             has_resigned = other.key in were_master and other.peer.is_on_time and other.status.priority == PRIORITY_STOP
             is_known = other.has_resigned and now < other.overdue_at
-            if has_resigned and not is_known and other.router.machine.state is State.BACKUP:
+            machine = other.router.machine
+            # Another master would reply to a real advert with priority 0, but it does not receive this one.
+            is_followed = machine.state is State.BACKUP and machine.master_address in ("", other.status.source)
+            if has_resigned and is_followed and not is_known:
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
         return effects
 
@@ -185,7 +188,8 @@ class HeartbeatFailover:
             if not other.peer.is_alive:
                 is_possible = other.peer.hearing is Liveness.LOST or other.key in previous
             else:
-                is_possible = other.status.master and (other.key in previous or other.overdue_at <= now)
+                is_being_replaced = now < min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)
+                is_possible = other.status.master and (other.key in previous or not is_being_replaced)
             if is_possible:
                 self._possible_masters.add(other.key)
             elif other.key in previous:
