@@ -11,10 +11,10 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from relevo.errors import PlaneError
-from relevo.host.sockets.sync_socket import SyncReceiver
+from relevo.host.sockets.sync_socket import SyncReceiver, interface_index
 from relevo.model.service_table import SyncTask
 from relevo.planes.interface import PlaneEvent
 from relevo.planes.ipvs import reset_filter, sync
@@ -29,6 +29,17 @@ LISTEN_PAUSE_S: Final = 0.2
 """The pause after a peer's message was seen. Only its arrival matters here: the kernel's daemon imports it."""
 READ_LIMIT: Final = 64
 """Datagrams that are examined for a peer's entries at a time."""
+
+
+class _Interface(NamedTuple):
+    """An interface that is recreated has another index, and needs its filters again."""
+
+    name: str
+    number: int
+
+
+def _interfaces(task: SyncTask) -> set[_Interface]:
+    return {_Interface(name, index) for name in task.vrrp_interfaces if (index := interface_index(name))}
 
 
 class Handover:
@@ -46,7 +57,7 @@ class Handover:
         # Receiving.
         self._filtering = asyncio.Lock()
         self._endpoints = Endpoints()
-        self._filters: dict[str, Endpoints | None] = {}  # by interface; ``None`` if a previous worker may have left one
+        self._filters: dict[_Interface, Endpoints | None] = {}  # ``None`` if a previous worker may have left one
         self._listener: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -60,7 +71,7 @@ class Handover:
             self._transitions = Transitions()
         else:
             if previous is None:
-                self._filters = dict.fromkeys(task.vrrp_interfaces)
+                self._filters = dict.fromkeys(_interfaces(task))
             if not self._in_handover:
                 self._sent.clear()
             if self._transitions.update(task, now):
@@ -144,22 +155,22 @@ class Handover:
             if phase is Phase.TRANSFER:
                 ends_at = self._transitions.transfer_ends_at
                 self._timer = asyncio.get_running_loop().call_at(ends_at, lambda: self._spawn(self._update_filters()))
-            wanted: frozenset[str] = frozenset()
+            wanted: set[_Interface] = set()
             if self._task is not None and phase is not Phase.STEADY and self._endpoints.services:
-                wanted = self._task.vrrp_interfaces
+                wanted = _interfaces(self._task)
             for interface in self._filters.keys() | wanted:
                 await self._set_filter(interface, self._endpoints if interface in wanted else None)
 
-    async def _set_filter(self, interface: str, endpoints: Endpoints | None) -> None:
+    async def _set_filter(self, interface: _Interface, endpoints: Endpoints | None) -> None:
         try:
             if endpoints is None:
-                await in_thread(reset_filter.remove, interface)
+                await in_thread(reset_filter.remove, interface.number)
                 del self._filters[interface]
             elif endpoints != self._filters.get(interface):
                 self._filters[interface] = None
-                await in_thread(reset_filter.install, interface, endpoints)
+                await in_thread(reset_filter.install, interface.number, endpoints)
                 self._filters[interface] = endpoints
         except OSError as error:
             action, effect = ("remove", "") if endpoints is None else ("install", "; new connections may be reset in a failover")
-            text = f"cannot {action} the tc filter for TCP resets on {interface}: {error.strerror or error}{effect}"
+            text = f"cannot {action} the tc filter for TCP resets on {interface.name}: {error.strerror or error}{effect}"
             self._report(PlaneEvent(text, subject="connection sync"))

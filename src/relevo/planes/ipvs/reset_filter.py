@@ -19,7 +19,6 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from relevo.host.network.netlink import ROUTE, request_once
-from relevo.host.sockets.sync_socket import interface_index
 from relevo.model import Endpoint, Forwarding, Protocol
 from relevo.model.service_table import ServiceState
 from relevo.wire import traffic_control
@@ -76,9 +75,8 @@ def endpoints_of(table: Iterable[ServiceState], floating: Collection[str]) -> En
     return Endpoints(frozenset(services), frozenset(servers))
 
 
-def install(interface: str, endpoints: Endpoints) -> None:
-    """Attach the filters to an interface, or replace them. Raise ``OSError`` on failure."""
-    index = socket.if_nametoindex(interface)
+def install(index: int, endpoints: Endpoints) -> None:
+    """Attach the filters to the interface with this index, or replace them. Raise ``OSError`` on failure."""
     try:
         request_once(ROUTE, traffic_control.add_clsact, index)
     except OSError as error:
@@ -89,14 +87,13 @@ def install(interface: str, endpoints: Endpoints) -> None:
         request_once(ROUTE, traffic_control.replace_classic_filter, index, hook, code)
 
 
-def remove(interface: str) -> None:
+def remove(index: int) -> None:
     """Detach the filters from an interface, if it has them. Raise ``OSError`` on failure."""
-    index = interface_index(interface)
-    for hook in (EGRESS, INGRESS) if index else ():
+    for hook in (EGRESS, INGRESS):
         try:
             request_once(ROUTE, traffic_control.delete_filters, index, PRIORITY, hook)
         except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.EINVAL):  # there is no filter, or no qdisc
+            if error.errno not in (errno.ENOENT, errno.EINVAL, errno.ENODEV):  # there is no filter, qdisc or interface
                 raise
 
 

@@ -1,4 +1,4 @@
-"""The tc filters that drop TCP resets while the master changes, with real segments on the loopback interface."""
+"""A change of the master on the ipvs data plane: the table is sent, and tc filters drop resets, with real packets on lo."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import socket
 import struct
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -14,13 +15,16 @@ from relevo.model import Endpoint
 from relevo.model.service_table import SyncRole, SyncTask
 from relevo.planes import sync_transitions
 from relevo.planes.interface import PlaneEvent
-from relevo.planes.ipvs import reset_filter
+from relevo.planes.ipvs import reset_filter, sync
 from relevo.planes.ipvs.handover import Handover
 from relevo.planes.ipvs.reset_filter import MAX_ENDPOINTS, Endpoints
+from relevo.wire import ipvs_sync
+from tests.unit.planes.ipvs.test_plane import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("lone_host")
 
 SYN, RST, ACK = 0x02, 0x04, 0x10
+LOOPBACK = 1
 MARKER_PORT = 9
 WEB = Endpoint("127.0.0.1", 80)
 
@@ -38,26 +42,28 @@ def arrives(address: str, source: int, destination: int, flags: int) -> bool:
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 def test_only_resets_without_ack_from_a_service_or_to_a_server_are_dropped(address: str) -> None:
-    reset_filter.install("lo", Endpoints(frozenset({Endpoint(address, 80)}), frozenset({Endpoint(address, 8080)})))
+    reset_filter.install(LOOPBACK, Endpoints(frozenset({Endpoint(address, 80)}), frozenset({Endpoint(address, 8080)})))
     assert [arrives(address, *ports, RST) for ports in ((80, 1), (1, 8080), (1, 80), (8080, 1))] == [False, False, True, True]
     assert all(arrives(address, 80, 1, flags) for flags in (RST | ACK, ACK, SYN))
     for _ in range(2):  # removing a missing filter is no error
-        reset_filter.remove("lo")
+        reset_filter.remove(LOOPBACK)
     assert arrives(address, 80, 1, RST) and arrives(address, 1, 8080, RST)
 
 
 def test_largest_program_is_accepted_and_more_addresses_are_an_error() -> None:
     addresses = [form.format(*divmod(number, 250)) for number in range(MAX_ENDPOINTS) for form in ("10.0.{}.{}", "fd00::{}:{}")]
     services = frozenset(Endpoint(address, 80) for address in addresses)
-    reset_filter.install("lo", Endpoints(services))
+    reset_filter.install(LOOPBACK, Endpoints(services))
     assert arrives(WEB.address, 80, 1, RST), "another address"
     with pytest.raises(OSError, match="more than"):
-        reset_filter.install("lo", Endpoints(services | {WEB}))
+        reset_filter.install(LOOPBACK, Endpoints(services | {WEB}))
 
 
 def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync_transitions, "TAKEOVER_S", 0.1)
-    backup = SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="eth0", sync_id=1, vrrp_interfaces=frozenset({"lo"}))
+    backup = SyncTask(
+        roles=frozenset({SyncRole.BACKUP}), interface="eth0", sync_id=1, vrrp_interfaces=frozenset({"lo", "missing"})
+    )
     events: list[PlaneEvent] = []
 
     async def scenario() -> None:
@@ -74,3 +80,27 @@ def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeover(mon
 
     asyncio.run(scenario())
     assert events == []
+
+
+def test_released_connections_are_sent_once_and_a_later_one_follows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(sync, "PROC", tmp_path)
+    table = tmp_path / "ip_vs_conn"
+    table.write_text(CONNECTIONS)
+
+    async def scenario(peer: socket.socket) -> list[int]:
+        loop, handover = asyncio.get_running_loop(), Handover(print)
+        backup = SyncTask(roles=frozenset({SyncRole.BACKUP}), interface="lo", sync_id=1, group="127.0.0.1", port=8848)
+        await handover.configure(replace(backup, masters=frozenset({"W"})))
+        await handover.configure(backup)
+        async with asyncio.timeout(10):
+            first = await loop.sock_recv(peer, 2000)
+            table.write_text(CONNECTIONS + "TCP 0A010002 0001 0A010064 0050 0A020001 1F90 SYN_RECV 60\n")
+            await handover.complete()
+            second = await loop.sock_recv(peer, 2000)
+        await handover.configure(None)
+        return [len(ipvs_sync.decode(message, 1).entries) for message in (first, second)]
+
+    with socket.socket(type=socket.SOCK_DGRAM) as peer:
+        peer.bind(("127.0.0.1", 8848))
+        peer.setblocking(False)
+        assert asyncio.run(scenario(peer)) == [6, 1]
