@@ -35,16 +35,16 @@ def gratuitous_arp(hardware_address: bytes, address: str) -> bytes:
     return _request(hardware_address, own, BROADCAST, own)  # hosts may ignore an unsolicited reply
 
 
-def probe(hardware_address: bytes, address: str, source: str = "") -> bytes:
+def probe(hardware_address: bytes, address: str, source: str = "", destination: bytes = BROADCAST) -> bytes:
     """Build an ARP request for ``address``. Without a ``source`` it does not change any ARP cache (RFC 5227 §2.1.1).
 
     Omit the source only for VIPs: a host that is about to take the address treats such a probe as an address conflict.
     """
-    return _request(hardware_address, packed_ipv4(source) if source else bytes(4), bytes(6), packed_ipv4(address))
+    return _request(hardware_address, packed_ipv4(source) if source else bytes(4), bytes(6), packed_ipv4(address), destination)
 
 
-def _request(sender_mac: bytes, sender: bytes, target_mac: bytes, target: bytes) -> bytes:
-    ethernet = BROADCAST + sender_mac + ETHERTYPE.to_bytes(2, "big")
+def _request(sender_mac: bytes, sender: bytes, target_mac: bytes, target: bytes, destination: bytes = BROADCAST) -> bytes:
+    ethernet = destination + sender_mac + ETHERTYPE.to_bytes(2, "big")
     body = _ARP.pack(*_ETHERNET_IPV4, _REQUEST, sender_mac, sender, target_mac, target)
     return (ethernet + body).ljust(_MIN_FRAME_SIZE, b"\0")
 

@@ -1,4 +1,4 @@
-"""Encodes and decodes the rtnetlink messages that list the neighbour table, the ARP and NDP cache (linux/neighbour.h)."""
+"""Encodes and decodes the rtnetlink messages that read the neighbour table, the ARP and NDP cache (linux/neighbour.h)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from relevo.wire.netlink import LIST, Message, attributes, message, u32, unpack
+from relevo.wire.netlink import ACKED_REQUEST, LIST, Message, attribute, attributes, message, u32, unpack
 from relevo.wire.rtnetlink import INET, INET6
 
 # States of an entry (NUD_…).
@@ -19,13 +19,25 @@ LEARNT: Final = REACHABLE | STALE | DELAY
 """The kernel has learnt the MAC address from the neighbour, and still uses it."""
 
 _RTM_NEWNEIGH, _RTM_GETNEIGH = 28, 30
-_NDA_DST, _NDA_IFINDEX = 1, 8
+_NDA_DST, _NDA_LLADDR, _NDA_IFINDEX = 1, 2, 8
 _NDMSG: Final = struct.Struct("=B3xiHBx")  # family, link, state, flags
 
 
 def list_entries(sequence: int, link: int, *, ipv6: bool) -> bytes:
     header = _NDMSG.pack(INET6 if ipv6 else INET, 0, NONE, 0)
     return message(_RTM_GETNEIGH, LIST, sequence, header + u32(_NDA_IFINDEX, link))
+
+
+def get_entry(sequence: int, link: int, address: str) -> bytes:
+    """Return the request for one entry; it needs Linux 5.0."""
+    header = _NDMSG.pack(INET6 if ":" in address else INET, link, NONE, 0)
+    return message(_RTM_GETNEIGH, ACKED_REQUEST, sequence, header + attribute(_NDA_DST, ip_address(address).packed))
+
+
+def mac_address(replies: Iterable[Message]) -> bytes:
+    """Return the MAC address in the reply to ``get_entry``. The kernel omits it from an incomplete or failed entry."""
+    entries = (attributes(reply.payload[_NDMSG.size :]) for reply in replies if reply.type == _RTM_NEWNEIGH)
+    return next((bytes(entry[_NDA_LLADDR]) for entry in entries if _NDA_LLADDR in entry), b"")
 
 
 def _state_of(reply: Message) -> int:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import time
 from pathlib import Path
 
 import pytest
 
+from relevo.wire import arp
 from tests.conftest import shell
 from tests.unit.in_process_daemon import FIRST, RunningDaemon, servers, service, until
 
@@ -77,6 +79,21 @@ def test_only_one_node_has_the_vip_even_during_a_vrrp_process_restart(tmp_path: 
             first.wait_for(lambda snapshot: snapshot.workers[0].restarts and snapshot.director.instances[0].state == "MASTER")
             until(lambda: holders() == ["eth0"], "the first has it")
         until(lambda: holders() == ["eth1"], "the second has it")
+
+
+def test_unicast_peer_is_probed_at_the_mac_address_in_the_neighbour_table(tmp_path: Path) -> None:
+    """Another interface of the peer may reply to a broadcast, and the kernel would then send the adverts there."""
+    shell("ip addr add 10.4.0.1/24 dev eth0")
+    shell("ip neighbour add 10.4.0.2 lladdr 02:00:00:00:00:02 dev eth0 nud permanent")
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
+        wire.bind(("eth1", arp.ETHERTYPE))
+        wire.settimeout(30)
+        with RunningDaemon(tmp_path, FILE % "unicast_peer {\n10.4.0.2\n10.4.0.3\n}"):
+            destinations: dict[str, bytes] = {}
+            while not {"10.4.0.2", "10.4.0.3"} <= destinations.keys():
+                if len(frame := wire.recv(99)) == 60:  # the kernel's own requests are not padded
+                    destinations.setdefault(socket.inet_ntoa(frame[38:42]), frame[:6])
+    assert (destinations["10.4.0.2"], destinations["10.4.0.3"]) == (bytes.fromhex("020000000002"), arp.BROADCAST)
 
 
 def test_peers_compare_their_services(tmp_path: Path) -> None:

@@ -291,7 +291,7 @@ class VrrpWorker:
             do.LimitSenders: self._advert_sockets.limit,
             do.WatchAddresses: self._listeners.listen_for_claims,
             do.SendGarp: self._announce,
-            do.ProbeAddress: lambda effect: self._announcer.probe(effect.link, effect.address, effect.source),
+            do.ProbeAddress: self._probe,
             do.ListNeighbours: self._list_neighbours,
             do.PublishInstanceStatus: lambda effect: self.peers.set_statuses(effect, time.monotonic()),
             **dict.fromkeys((do.InstanceChanged, do.PeerChanged, do.HostProbed), self._explain),
@@ -334,6 +334,10 @@ class VrrpWorker:
         forwards = ":" in address and self._network.addresses.forwards_ipv6(link.index)
         reason = self._announcer.send(link, address, router=forwards)
         return inputs.AnnouncementFailed(address, link.name, reason) if reason else None
+
+    def _probe(self, effect: do.ProbeAddress) -> None:
+        destination = self._neighbours.mac_address(effect.link.index, effect.address) if effect.unicast else b""
+        self._announcer.probe(effect.link, effect.address, effect.source, destination)
 
     def _list_neighbours(self, effect: do.ListNeighbours) -> inputs.Input:
         return inputs.NeighboursListed(effect.link.name, *self._neighbours.probe_candidates(effect.link.index, ipv6=effect.ipv6))

@@ -1,4 +1,4 @@
-"""Lists hosts on a link that can be probed, from the kernel's routes and neighbour table. On errors the lists are empty."""
+"""Looks up the hosts on a link in the kernel's routes and neighbour table. On errors the results are empty."""
 
 from __future__ import annotations
 
@@ -28,6 +28,12 @@ class NeighbourTable:
             entries = self._netlink().request(rtnetlink_neighbours.list_entries, link, ipv6=ipv6)
             hosts = rtnetlink_neighbours.learnt_addresses(entries, MAX_LISTED)
         return tuple(gateways), tuple(hosts)
+
+    def mac_address(self, link: int, address: str) -> bytes:
+        """Return the MAC address to which the kernel sends a neighbour's packets; empty if it has none."""
+        with contextlib.suppress(OSError, Malformed):  # there may be no entry
+            return rtnetlink_neighbours.mac_address(self._netlink().request(rtnetlink_neighbours.get_entry, link, address))
+        return b""
 
     def _netlink(self) -> NetlinkSocket:
         if self._socket is None:

@@ -20,12 +20,12 @@ class GarpSender:
             return self._send(link, ndp.ETHERTYPE, ndp.neighbour_advertisement(link.hardware_address, address, router=router))
         return self._send(link, arp.ETHERTYPE, arp.gratuitous_arp(link.hardware_address, address))
 
-    def probe(self, link: Link, address: str, source: str = "") -> None:
+    def probe(self, link: Link, address: str, source: str = "", destination: bytes = b"") -> None:
         """Probe for another owner of ``address``. Errors are ignored: the announcement would fail alike, and be reported."""
         if ":" in address:
             self._send(link, ndp.ETHERTYPE, ndp.probe(link.hardware_address, address))
         else:
-            self._send(link, arp.ETHERTYPE, arp.probe(link.hardware_address, address, source))
+            self._send(link, arp.ETHERTYPE, arp.probe(link.hardware_address, address, source, destination or arp.BROADCAST))
 
     def _send(self, link: Link, ethertype: int, frame: bytes) -> str:
         try:

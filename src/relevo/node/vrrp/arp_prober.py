@@ -129,8 +129,12 @@ class ArpProber:
                 self._count_request(probe, user.schedule, now)
                 if (link := self._context.network.links.get(interface)) is not None:
                     source = "" if user.schedule.for_vips or ":" in address else self._source(link.index)
-                    requests[ProbeAddress(link, address, source)] = None
+                    requests[ProbeAddress(link, address, source, unicast=bool(source) and self._is_peer(address))] = None
         return [*requests]
+
+    def _is_peer(self, address: str) -> bool:
+        """Whether adverts are sent to an address. A second interface or a proxy that replies to a broadcast would divert them."""
+        return any(address in instance.unicast_peers for instance in self._context.configuration.vrrp_instances)
 
     def _count_request(self, probe: _Probe, schedule: Schedule, now: float) -> None:
         # A host that has replied gets twice the tries, because it is probed repeatedly and packet loss must not add up.

@@ -148,6 +148,8 @@ class ProbeAddress(msgspec.Struct, frozen=True):
     address: str
     source: str = ""
     """One of the link's own IPv4 addresses, if the probed host may be booting (``wire.arp.probe``)."""
+    unicast: bool = False
+    """Send the request to the MAC address in the kernel's neighbour entry, if there is one."""
 
 
 class ListNeighbours(msgspec.Struct, frozen=True):
