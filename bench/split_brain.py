@@ -206,6 +206,9 @@ class Rig:
         """Return b's takeovers since the pair settled. Earlier ones are excluded, because b may start first on a busy host."""
         return (self.directory / "b.log").read_text().count("(V) Entering MASTER STATE") - self._early_takeovers
 
+    def _logs(self) -> str:
+        return "\n".join(log.read_text()[-3000:] for log in sorted(self.directory.glob("*.log")))
+
     def problems(self, name: str) -> str:
         argv = [sys.executable, "-m", "relevo", "status", "--problems", "--run-dir", f"{self.directory / name}.run"]
         return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
@@ -239,7 +242,7 @@ class Rig:
         """Wait until only a holds the VIP and, by default, until its second burst of gratuitous ARP is over."""
         deadline = time.monotonic() + 60
         while self.holders() != "a" or len(self.daemons) < 2 or "Entering" not in (self.directory / "b.log").read_text():
-            assert time.monotonic() < deadline, f"{self.program}: the VIP is held by '{self.holders()}'"
+            assert time.monotonic() < deadline, f"{self.program}: the VIP is held by '{self.holders()}'\n{self._logs()}"
             time.sleep(0.05)
         for client in ("c1", "c2"):
             self.ip(client, "neighbour flush all")

@@ -26,6 +26,11 @@ def assert_not_worse(numbers: list[int]) -> None:
         pytest.skip("this host is too busy to time a takeover")
 
 
+def test_partition_with_dedicated_heartbeat_network_is_not_worse() -> None:
+    sync_group_with_short_timers_and_failing_trunk = 175
+    assert_not_worse([sync_group_with_short_timers_and_failing_trunk])
+
+
 @pytest.mark.full
 def test_random_scenarios_are_not_worse_with_heartbeats() -> None:
     assert_not_worse(seeds(0, 40))

@@ -201,6 +201,8 @@ class _Episode:
         for tick, sample in enumerate(self._samples * self._scenario.yields):
             reached = {node for node in sample.powered if (client, node, link) in sample.reaches}
             others = {node for _, node, its_link in sample.reaches if its_link == link} - reached
+            if self._scenario.arp == "suppression" and any(fault.kind == "trunk" for fault in self._faults):
+                others = sample.powered - reached  # a switch replies for the clients, so no node knows that its side has none
             if reached - sample.has_quorum or (reached and others):
                 return set(range(tick, len(self._ticks)))
         return set()
