@@ -85,7 +85,7 @@ class Scenario(msgspec.Struct):
     def file(self, node: str, *, heartbeats: bool) -> str:
         settings = []
         if heartbeats:
-            settings = [f"directors {' '.join(map(self.heartbeat_address, self.nodes))}", "directors_key file:/key"]
+            settings = [f"directors {' '.join(map(self.heartbeat_address, self.nodes))}"]  # no key: signing only costs time
             settings += {"gateway": ["witness 10.0.0.254"], "wrong": ["witness 10.0.0.253"], "none": []}[self.witness]
             settings += ["no_quorum_policy yield"] * self.yields
             settings += ["fence_script /bin/true", f"script_timeout {SCRIPT_TIMEOUT_S}"] * (self.fence != "none")

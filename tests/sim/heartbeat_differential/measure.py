@@ -38,6 +38,7 @@ class Result(msgspec.Struct):
     """The shortest time from a stop or a planned failover to the takeover."""
     needs_fencing: bool = False
     """Whether a node has started the fence script, or has reported that fencing is blocked."""
+    isolations: int = 0
     lost_quorum: bool = False
     holders: list[object] = []
     """The nodes with each VIP, before each fault edge that follows or overlaps another fault."""
@@ -46,8 +47,9 @@ class Result(msgspec.Struct):
     timeline: list[str] = []
 
 
-def measure(scenario: Scenario, seed: int, *, heartbeats: bool) -> Result:
-    return _Run(scenario, Network(scenario, seed, heartbeats=heartbeats)).run()
+def measure(scenario: Scenario, seed: int, *, heartbeats: bool, phase: float = 0.0) -> Result:
+    """Run a scenario. ``phase`` delays all faults by this fraction of an advert interval."""
+    return _Run(scenario, Network(scenario, seed, heartbeats=heartbeats)).run(phase)
 
 
 class _Run:
@@ -72,11 +74,11 @@ class _Run:
             host.heartbeats._receive = partial(self._on_heartbeat, node, host.heartbeats._receive)
         self.nodes_by_address = network.cluster.nodes_by_address()
 
-    def run(self) -> Result:
+    def run(self, phase: float) -> Result:
         scenario, network, simulation = self.scenario, self.network, self.simulation
         for host in network.hosts.values():
             network.start(host)
-        simulation.run(scenario.master_down_s + 0.5)
+        simulation.run(scenario.master_down_s + 0.5 + phase * scenario.advert_int)
         self._sample_until(simulation.now + 0.25)
         self.start_at = simulation.now
         for event in scenario.events:
@@ -105,7 +107,7 @@ class _Run:
             timer_runs = not self.network.heartbeats and any(
                 other.trouble is Fault.FILTER for other in self.network.active_faults
             )
-            self.result.holders.append((round(self.simulation.now, 6), timer_runs, *self._holders()))
+            self.result.holders.append((event.at, begins, timer_runs, *self._holders()))
         self._log(f"{event.node}: {event.trouble} {event.subject} {event.amount or ''} {'begins' if begins else 'ends'}")
         self.network.apply(event, begins=begins)
 
@@ -182,6 +184,7 @@ class _Run:
             case InstanceChanged(name=name, state=state, reason=reason):
                 self._log(f"{node}: {name} is {state}: {reason}")
                 self._check_step_down(node, effect)
+                self.result.isolations += reason.kind == FaultKind.ISOLATED
                 self.result.lost_quorum |= str(Reason(FaultKind.NO_QUORUM)) in str(reason)
             case Fence(address=address):
                 self._on_fence(node, self.nodes_by_address[address])

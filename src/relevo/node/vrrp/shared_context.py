@@ -61,11 +61,17 @@ class VrrpContext:
         An advert usually changes none of that, and a node with a thousand routers receives thousands per second. This flag avoids
         re-evaluating every router after each one.
         """
+        self._vips: frozenset[str] = frozenset()  # cached, with the configuration that has them
+        self._vips_of = self.configuration
         self._warned: dict[tuple[str, str], str] = {}
         self._throttled_until: dict[tuple[Kind, str], float] = {}  # until when a problem need not be raised again
 
     def vips(self) -> frozenset[str]:
-        return addresses_of(self.routers.values())
+        if self._vips_of is not self.configuration:
+            instances = self.configuration.vrrp_instances
+            self._vips = frozenset(virtual.address for instance in instances for virtual in instance.all_addresses)
+            self._vips_of = self.configuration
+        return self._vips
 
     def warn_once(self, key: tuple[str, str], text: str, kind: IncidentKind) -> list[Effect]:
         """Return an incident, unless the last one of this ``key`` had the same text."""

@@ -1,8 +1,8 @@
 """Collects evidence about the client networks (the links of the instances) by ARP or neighbour discovery.
 
     connected_until(other)   whether this node and a peer reach each other there
-    host_replies(others)     whether the host of a silent peer is still there
-    reach(interface)         whether the witness, or else any neighbour, replies
+    host_replies(peer)       whether the host of a silent peer is still there, on any of these links
+    reach[interface]         whether the witness, or else any neighbour, replies
 
 The witness is the configured one, or else the default gateway. An ARP reply alone never shows that a peer is connected, because a
 switch or a router may reply for a dead port. A master therefore announces its own address, which nothing does on its behalf.
@@ -20,7 +20,7 @@ from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, ListNeighbours, SendGarp
-from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.inputs import AddressClaimed, NeighboursListed, Stalled
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.heartbeat import Reachability
@@ -46,7 +46,10 @@ class ClientNetwork:
         self._prober = prober
         self.probes = prober.add(DURING_FAULT)
         self._monitor = prober.add(MONITORING)
-        self._interfaces: Collection[str] = ()  # those with a fault
+        self.reach: dict[str, Reachability | None] = {}
+        """For each interface with a fault, the best kind of host that replies; ``None`` while that is unknown."""
+        self._shared: set[Key] = set()  # heartbeats take the same path as adverts
+        self._peer_hosts: dict[Host, str] = {}  # the probed hosts of peers, each with the peer's address in ``directors``
         self._listed: dict[str, NeighboursListed] = {}  # by interface
         self._list_at: dict[str, float] = {}
         self._announced_at: dict[Host, float] = {}  # the last announcement of each peer from which one is expected
@@ -63,31 +66,34 @@ class ClientNetwork:
         self, partitioned: list[PeerInstance], silent: list[PeerInstance], now: float, *, needs_witness: bool
     ) -> list[Effect]:
         """Probe from now on for the peers that miss adverts or whose adverts are missing, and for the silent masters."""
-        partitioned = [other for other in partitioned if not self._shares_link(other)]
+        self._shared = {other.key for other in partitioned if self._shares_link(other)}
+        partitioned = [other for other in partitioned if other.key not in self._shared]
         others = [*partitioned, *silent]
         interfaces = dict.fromkeys(other.router.instance.interface for other in others)
         declared = self._context.configuration.directors
         monitored = self._all_interfaces() if declared.fence is not None and not declared.witnesses else ()
-        for interface in interfaces.keys() - self._interfaces:
+        for interface in interfaces.keys() - self.reach.keys():
             self._listed.pop(interface, None)
             self._list_at[interface] = now
-        self._interfaces = interfaces
         self._list_at = {name: self._list_at.get(name, now) for name in (*interfaces, *monitored)}
         self._listed = {name: listed for name, listed in self._listed.items() if name in self._list_at}
 
-        hosts = [_host(other) for other in others if self.can_probe(other)]
+        by_host = {_host(other): other for other in others}  # many instances share a link
+        self._peer_hosts = {host: other.peer.address for host, other in by_host.items() if self.can_probe(other)}
+        hosts = list(self._peer_hosts)
         for interface in interfaces:
             hosts += self._witnesses_on(interface)
             if self.probes.any_replies(self._witnesses_on(interface)) is False:
                 hosts += self._neighbours_on(interface)
         self.probes.set_hosts([*hosts, *(self.witnesses() if needs_witness else ())], now)
+        self.reach = {interface: self._reach(interface) for interface in interfaces}
         self._announced_at = {host: self._announced_at.get(host, -math.inf) for host in map(_host, partitioned)}
         self._schedule_announcements(partitioned, now)
         return self._monitor_witnesses(now)
 
     def _schedule_announcements(self, partitioned: list[PeerInstance], now: float) -> None:
         vips, previous = self._context.vips(), self._own_hosts
-        masters = (other.router for other in partitioned if other.router.machine.has_addresses and self.can_probe(other))
+        masters = (other.router for other in partitioned if other.router.machine.has_addresses and self.is_probed(other))
         own = (each for each in masters if each.local_source not in vips or each.instance.priority == PRIORITY_OWNER)
         self._own_hosts = list(dict.fromkeys((each.instance.interface, each.local_source) for each in own if each.local_source))
         if self._own_hosts != previous:
@@ -98,6 +104,9 @@ class ClientNetwork:
     def can_probe(self, other: PeerInstance) -> bool:
         return not other.router.instance.transport.udp_port and self._prober.can_probe(*_host(other))
 
+    def is_probed(self, other: PeerInstance) -> bool:
+        return _host(other) in self._peer_hosts
+
     def _shares_link(self, other: PeerInstance) -> bool:
         """Whether heartbeats take the same path as adverts, so that they are evidence enough."""
         address = other.peer.address
@@ -105,18 +114,17 @@ class ClientNetwork:
 
     def connected_until(self, other: PeerInstance) -> float:
         """Return until when the evidence is valid that this node and a peer, whose heartbeats arrive, reach each other."""
-        if self._shares_link(other):
+        if other.key in self._shared:
             return math.inf
         announced_at = self._announced_at.get(_host(other), -math.inf)
-        return announced_at + ANNOUNCEMENT_VALID_S if self.host_replies([other]) else -math.inf
+        return announced_at + ANNOUNCEMENT_VALID_S if self.probes.any_replies([_host(other)]) else -math.inf
 
-    def host_replies(self, others: Iterable[PeerInstance]) -> bool | None:
-        return self.probes.any_replies(map(_host, others))
+    def host_replies(self, peer: str) -> bool | None:
+        return self.probes.any_replies(host for host, address in self._peer_hosts.items() if address == peer)
 
     # -- witnesses and neighbours ------------------------------------------------------------------------------
 
-    def reach(self, interface: str) -> Reachability | None:
-        """Return the best kind of host that replies on an interface that has a fault; ``None`` while that is unknown."""
+    def _reach(self, interface: str) -> Reachability | None:
         if interface not in self._listed:
             return None if interface in self._context.network.links else Reachability.NOT_PROBED
         witnesses, neighbours = self._witnesses_on(interface), self._neighbours_on(interface)
@@ -198,7 +206,7 @@ class ClientNetwork:
         for interface, due in self._list_at.items():
             if due > now:
                 continue
-            has_fault = interface in self._interfaces and self.reach(interface) is not Reachability.WITNESS
+            has_fault = self.reach.get(interface, Reachability.WITNESS) is not Reachability.WITNESS
             self._list_at[interface] = now + (LIST_DURING_FAULT_S if has_fault else LIST_WHEN_MONITORING_S)
             if interface in links:
                 instances = (instance for instance in configuration.vrrp_instances if instance.interface == interface)

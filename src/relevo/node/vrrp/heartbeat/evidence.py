@@ -9,7 +9,7 @@ from relevo.fsm.heartbeat import DOUBTED_AFTER_S, Liveness
 from relevo.fsm.vrrp import State
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
 from relevo.node.vrrp.heartbeat.decision import NONE, WITNESS, Evidence, has_worse_reach
-from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.sync_groups import SyncGroups
 
@@ -28,16 +28,17 @@ class EvidenceCollector:
         self._network = network
         self._update = update
         self.others: list[PeerInstance] = []
-        self.partitioned: list[PeerInstance] = []
+        self.by_instance: dict[str, list[PeerInstance]] = {}
+        self.partitioned: dict[Key, PeerInstance] = {}
         """The instances of live peers between which and the local one adverts are missing."""
-        self.silent: list[PeerInstance] = []
+        self.silent: dict[Key, PeerInstance] = {}
         """The masters of local backups from which neither heartbeats nor adverts arrive."""
         self.isolated: set[str] = set()
         """The local instances that have stepped down."""
-        # By ``PeerInstance.key``:
-        self._master_since: dict[tuple[str, str], float] = {}
-        self._worse_since: dict[tuple[str, str], float] = {}
-        self._not_silent: set[tuple[str, str]] = set()  # the probes have not confirmed the current silence
+        self._advertising_peers: set[str] = set()  # their heartbeats have stopped, but their adverts have not
+        self._master_since: dict[Key, float] = {}
+        self._worse_since: dict[Key, float] = {}
+        self._not_silent: set[Key] = set()  # the probes have not confirmed the current silence
 
     def update(self, numbers: dict[str, int], now: float) -> list[PeerInstance]:
         """Return the peers' instances, given the ``numbers`` of the local ones."""
@@ -48,12 +49,16 @@ class EvidenceCollector:
             for status in peer.stances
             if status.router in routers
         ]
+        self.by_instance = {name: [] for name in numbers}
+        for other in self.others:
+            self.by_instance[other.router.instance.name].append(other)
         self._master_since = {other.key: self._master_since.get(other.key, now) for other in self.others if other.is_master}
-        self.partitioned = [other for other in self.others if other.peer.is_alive and self._is_partitioned(other, now)]
+        self._advertising_peers = {other.peer.address for other in self.others if other.advertised_in_silence}
+        self.partitioned = {other.key: other for other in self.others if other.peer.is_alive and self._is_partitioned(other, now)}
         silent = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
-        self.silent = [other for other in silent if other.router.machine.state is State.BACKUP]
-        self._not_silent &= {other.key for other in self.silent}
-        self._worse_since = {key: at for key, at in self._worse_since.items() if any(key == o.key for o in self.partitioned)}
+        self.silent = {other.key: other for other in silent if other.router.machine.state is State.BACKUP}
+        self._not_silent &= self.silent.keys()
+        self._worse_since = {key: at for key, at in self._worse_since.items() if key in self.partitioned}
         return self.others
 
     def _is_master_without_adverts(self, other: PeerInstance, now: float) -> bool:
@@ -71,13 +76,16 @@ class EvidenceCollector:
 
     def has_timed_out(self, other: PeerInstance, now: float, *, early_s: float = 0.0) -> bool:
         """Whether a master's adverts have been missing for the master-down time, less ``early_s``."""
-        if other not in self.partitioned or not self._is_master_without_adverts(other, now):
+        if other.key not in self.partitioned or not self._is_master_without_adverts(other, now):
             return False
         since = max(other.advert_at, self._master_since[other.key])
         return self._update.has_passed(since + other.router.machine.master_down_s() - early_s, now)
 
     def is_connected(self, other: PeerInstance, now: float) -> bool:
-        return other in self.partitioned and not self._update.has_passed(self._network.connected_until(other), now)
+        return other.key in self.partitioned and not self._update.has_passed(self._network.connected_until(other), now)
+
+    def is_cut_off(self, other: PeerInstance, now: float) -> bool:
+        return other.key in self.partitioned and not self.is_connected(other, now)
 
     def about(self, other: PeerInstance, now: float, *, is_fenced: bool) -> Evidence:
         declared = self._context.configuration.directors
@@ -85,8 +93,7 @@ class EvidenceCollector:
         is_alive = other.peer.is_alive and (
             not without_adverts or self._update.has_passed(other.advert_at + CRASH_UNNOTICED_S, now)
         )
-        is_cut_off = other in self.partitioned and not self.is_connected(other, now)
-        worse, peer_is_worse = self._compare_reach(other, now) if is_cut_off else (False, None)
+        worse, peer_is_worse = self._compare_reach(other, now) if self.is_cut_off(other, now) else (False, None)
         return Evidence(
             on_time=is_alive and other.peer.is_on_time,
             isolated=self._is_isolated(other, now, worse=worse),
@@ -94,7 +101,9 @@ class EvidenceCollector:
             connected=self.is_connected(other, now),
             yields_to_peer=declared.yields_without_proof and peer_is_worse is False,
             must_fence=declared.fence is not None and not is_alive and not is_fenced,
-            all_paths_silent=other in self.silent and (is_fenced or self._is_gone(other, now)) and self._is_next_master(other),
+            all_paths_silent=other.key in self.silent
+            and (is_fenced or self._is_gone(other, now))
+            and self._is_next_master(other),
         )
 
     # -- a live peer behind a partition ------------------------------------------------------------------------
@@ -103,9 +112,9 @@ class EvidenceCollector:
         """Return whether this node has the worse reachability for its sync group, and whether the peer has, if that is known."""
         name, yields = other.router.instance.name, self._context.configuration.directors.yields_without_proof
         members = self._groups.members_with(name)
-        in_group = (each for each in self.partitioned if each.peer is other.peer and each.router.instance.name in members)
-        cut_off = [each for each in in_group if not self.is_connected(each, now)]
-        ours = [self._network.reach(each.router.instance.interface) for each in cut_off]
+        in_group = (self.partitioned.get((member, other.peer.address)) for member in members)
+        cut_off = [each for each in in_group if each is not None and not self.is_connected(each, now)]
+        ours = [self._network.reach.get(each.router.instance.interface) for each in cut_off]
         theirs = [each.status.reach for each in cut_off]
         is_pending = None in ours or None in theirs
         # A result that is pending again does not end the isolation.
@@ -132,24 +141,25 @@ class EvidenceCollector:
     def _is_gone(self, other: PeerInstance, now: float) -> bool:
         """Whether every path from a master has been silent for the detection time, although this node's own link works."""
         peer, machine = other.peer, other.router.machine
-        hosts = [each for each in self.silent if each.peer is peer and self._network.can_probe(each)]
-        replies, reach = self._network.host_replies(hosts), self._network.reach(machine.instance.interface)
+        replies, reach = self._network.host_replies(peer.address), self._network.reach.get(machine.instance.interface)
         if replies or reach is NONE:  # this lasts: when an outage ends, the replies and the heartbeats return in any order
             self._not_silent.add(other.key)
-        host_is_down = other in hosts and replies is False and reach is not None and other.key not in self._not_silent
+        host_is_down = (
+            self._network.is_probed(other) and replies is False and reach is not None and other.key not in self._not_silent
+        )
         # A master that stopped receiving this node's heartbeats sent its fast adverts long ago, so their absence means nothing.
         if not (peer.hearing is Liveness.LOST and peer.hears_us and machine.since <= peer.silent_since):
             return False
-        advertises = any(each.peer is peer and each.advertised_in_silence for each in self.others)
-        seen_by_third_node = any(each.status.master_source == other.status.source for each in self._alive_peers(other))
-        if advertises or seen_by_third_node or not (peer.refused or host_is_down):
+        seen_by_third_node = any(each.status.master_source == other.status.source for each in self.alive(machine.instance.name))
+        if peer.address in self._advertising_peers or seen_by_third_node or not (peer.refused or host_is_down):
             return False
         detection_s = self._context.configuration.directors.detection_s(machine.instance.advert_interval_s)
         return self._update.has_passed(peer.silent_since + detection_s, now)
 
     def _is_next_master(self, other: PeerInstance) -> bool:
         """Only the preferred backup takes over early. The skew time orders the others as usual."""
-        return not any(each.status.master or each.is_preferred for each in self._alive_peers(other))
+        return not any(each.status.master or each.is_preferred for each in self.alive(other.router.instance.name))
 
-    def _alive_peers(self, other: PeerInstance) -> list[PeerInstance]:
-        return [each for each in self.others if each.router is other.router and each.peer.is_alive]
+    def alive(self, instance: str) -> list[PeerInstance]:
+        """Return an instance on the peers whose heartbeats arrive."""
+        return [other for other in self.by_instance[instance] if other.peer.is_alive]

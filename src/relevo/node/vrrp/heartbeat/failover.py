@@ -27,7 +27,7 @@ from relevo.node.vrrp.heartbeat.decision import Action, decide
 from relevo.node.vrrp.heartbeat.evidence import EvidenceCollector
 from relevo.node.vrrp.heartbeat.fast_adverts import FastAdverts
 from relevo.node.vrrp.heartbeat.fencing import Fencing
-from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance, covered_instances
+from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance, covered_instances
 from relevo.node.vrrp.heartbeat.quorum import Quorum
 from relevo.node.vrrp.inputs import Fenced
 from relevo.node.vrrp.shared_context import VrrpContext
@@ -51,12 +51,13 @@ class HeartbeatFailover:
         self._fast_adverts = FastAdverts(context)
         self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
         self._bidirectional: set[str] = set()  # peers
-        # From the last evaluation, by ``PeerInstance.key``:
         self._is_enabled = False
+        # From the last evaluation:
         self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
-        self._followed: dict[tuple[str, str], tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
-        self._masters: set[tuple[str, str]] = set()
-        self._possible_masters: set[tuple[str, str]] = set()  # those that may hold the VIPs of a local master
+        self._followed: dict[Key, tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
+        self._masters: set[Key] = set()
+        self._possible_masters: set[Key] = set()  # those that may hold the VIPs of a local master
+        self._still_cut_off: set[Key] = set()  # former possible masters whose neighbours cannot be reached yet
         self._published: tuple[InstanceStatus, ...] = ()
         self._problems: dict[str, Reason] = {}
 
@@ -111,25 +112,23 @@ class HeartbeatFailover:
         if not (self._is_enabled or was_enabled):  # one more evaluation withdraws everything
             return []
         others = self.evidence.update(self._numbers, now)
+        partitioned, silent = [*self.evidence.partitioned.values()], [*self.evidence.silent.values()]
         fences = self._context.configuration.directors.fence is not None
-        needs_witness = self.quorum.lacks_majority or (fences and bool(self.evidence.silent))
-        effects = self.network.investigate(self.evidence.partitioned, self.evidence.silent, now, needs_witness=needs_witness)
+        needs_witness = self.quorum.lacks_majority or (fences and bool(silent))
+        effects = self.network.investigate(partitioned, silent, now, needs_witness=needs_witness)
         chosen: dict[Action, list[PeerInstance]] = {action: [] for action in Action}
+        fenced = self.fencing.fenced_peers(others)
         for other in others:
-            is_fenced = self.fencing.is_fenced([each for each in others if each.peer is other.peer])
-            chosen[decide(self.evidence.about(other, now, is_fenced=is_fenced))].append(other)
+            chosen[decide(self.evidence.about(other, now, is_fenced=other.peer.address in fenced))].append(other)
 
         self._set_faults(chosen[Action.STEP_DOWN], now)
-        self._followed = {
-            other.key: (other, at if followed is not None and followed.status == other.status else now)
-            for other in chosen[Action.FOLLOW]
-            for followed, at in [self._followed.get(other.key, (None, now))]
-        }
-        effects += self._send_substitute_adverts(now) + self._pass_on_resignations(others, now)
+        effects += self._follow(chosen[Action.FOLLOW], now) + self._pass_on_resignations(others, now)
         fenced_first = {other.router.instance.name for other in chosen[Action.FENCE]}
         for name in self._numbers:
             self._context.routers[name].machine.awaits_fencing = name in fenced_first
-        effects += self.fencing.update([other for other in chosen[Action.FENCE] if other in self.evidence.silent], others, now)
+        effects += self.fencing.update(
+            [other for other in chosen[Action.FENCE] if other.key in self.evidence.silent], others, now
+        )
         for other in chosen[Action.TAKE_OVER]:
             silence = f"{now - other.peer.silent_since:.3g} s"
             why = Reason(Why.MASTER_TIMED_OUT, (other.status.source, silence, Reason(Why.TIMEOUT_CAUSE_UNKNOWN)))
@@ -137,7 +136,7 @@ class HeartbeatFailover:
 
         self._advertising = [other for other in others if other.is_master and now < other.overdue_at]
         self._correct_arp_caches(others, now)
-        return effects + self._publish(others, now)
+        return effects + self._publish(now)
 
     def _set_faults(self, isolated_from: list[PeerInstance], now: float) -> None:
         self.evidence.isolated = {other.router.instance.name for other in isolated_from}
@@ -147,6 +146,12 @@ class HeartbeatFailover:
         if faults != self._context.faults:
             self._context.faults = faults
             self._update.at = now  # the routers get their faults in the next step
+
+    def _follow(self, masters: list[PeerInstance], now: float) -> list[Effect]:
+        """Substitute adverts for these masters from now on. A changed status is passed on immediately."""
+        due_at = {(key, other.status): at for key, (other, at) in self._followed.items()}
+        self._followed = {other.key: (other, due_at.get((other.key, other.status), now)) for other in masters}
+        return self._send_substitute_adverts(now)
 
     def _send_substitute_adverts(self, now: float) -> list[Effect]:
         """Pass the followed masters' heartbeats to the state machines, at the interval of the missing adverts."""
@@ -181,28 +186,31 @@ class HeartbeatFailover:
 
     def _correct_arp_caches(self, others: list[PeerInstance], now: float) -> None:
         """Announce the VIPs when a peer that may have taken over is no longer master. Its adverts may never have arrived."""
-        previous, self._possible_masters = self._possible_masters, set()
-        for other in others:
-            if other.router.machine.state is not State.MASTER:
-                continue
+        were_possible, were_cut_off = self._possible_masters, self._still_cut_off
+        self._possible_masters, self._still_cut_off = set(), set()
+        for other in (other for other in others if other.router.machine.state is State.MASTER):
+            was_possible = other.key in were_possible
             if not other.peer.is_alive:
-                is_possible = other.peer.hearing is Liveness.LOST or other.key in previous
+                is_possible = was_possible or other.peer.hearing is Liveness.LOST
             else:
                 is_being_replaced = now < min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)
-                is_possible = other.status.master and (other.key in previous or not is_being_replaced)
+                is_possible = other.status.master and (was_possible or not is_being_replaced)
             if is_possible:
                 self._possible_masters.add(other.key)
-            elif other.key in previous:
-                self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
+            elif was_possible or other.key in were_cut_off:
+                is_cut_off = self.evidence.is_cut_off(other, now)
+                self._still_cut_off |= {other.key} if is_cut_off else set()
+                if was_possible or not is_cut_off:
+                    self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
 
     # -- reports to the peers and to the operator --------------------------------------------------------------
 
-    def _publish(self, others: list[PeerInstance], now: float) -> list[Effect]:
+    def _publish(self, now: float) -> list[Effect]:
         """Update the status in the heartbeats, and raise a problem for missing adverts, which are otherwise invisible."""
         statuses, problems = [], {}
         for name, number in self._numbers.items():
             machine = self._context.routers[name].machine
-            alive = [other for other in others if other.router.machine is machine and other.peer.is_alive]
+            alive = self.evidence.alive(name)
             missed = [other for other in alive if self.evidence.has_timed_out(other, now)]
             status = InstanceStatus(
                 number,
@@ -212,8 +220,11 @@ class HeartbeatFailover:
                 misses_adverts=bool(missed),
                 master_source=next((other.status.source for other in alive if other.is_master), ""),
             )
-            if counterpart := next((other for other in (*missed, *alive) if other in self.evidence.partitioned), None):
-                reach, connected = self.network.reach(machine.instance.interface), self.evidence.is_connected(counterpart, now)
+            if counterpart := next((other for other in (*missed, *alive) if other.key in self.evidence.partitioned), None):
+                reach, connected = (
+                    self.network.reach.get(machine.instance.interface),
+                    self.evidence.is_connected(counterpart, now),
+                )
                 status = replace(status, counterpart=counterpart.status.source, reach=reach, counterpart_reachable=connected)
             if machine.own_address:
                 statuses.append(status)

@@ -21,7 +21,7 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import Effect, Fence
 from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
-from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.inputs import Fenced
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.vrrp import address_rank
@@ -47,12 +47,13 @@ class Fencing:
         self._attempts: dict[str, _Attempt] = {}
         self._problems: dict[str, Reason] = {}  # as last reported
         self._update = update
-        self._master_until: dict[tuple[str, str], float] = {}  # by ``PeerInstance.key``: when the local instance was last master
+        self._master_until: dict[Key, float] = {}  # when the local instance was last master
 
-    def is_fenced(self, others: list[PeerInstance]) -> bool:
-        """Whether the script has succeeded for a peer, which is given by its instances."""
-        attempt = self._current_attempt(others)
-        return attempt is not None and attempt.ended_at is not None and not attempt.failure
+    def fenced_peers(self, others: list[PeerInstance]) -> set[str]:
+        """Return the addresses of the peers for which the script has succeeded. ``others`` are all instances of all peers."""
+        peers = self._attempts.keys() & {other.peer.address for other in others}
+        attempts = {address: self._current_attempt(_of_peer(others, address)) for address in peers}
+        return {address for address, attempt in attempts.items() if attempt and attempt.ended_at and not attempt.failure}
 
     def _current_attempt(self, others: list[PeerInstance]) -> _Attempt | None:
         """Return the last run of the script for a peer, unless the peer has sent anything since it ended."""
@@ -62,15 +63,15 @@ class Fencing:
         return None if others[0].peer.is_alive or _last_seen(others) > attempt.ended_at else attempt
 
     def update(self, waiting: list[PeerInstance], others: list[PeerInstance], now: float) -> list[Effect]:
-        """Fence the masters that backups are ``waiting`` to replace. ``others`` are all instances of all peers."""
+        """Fence the masters that backups are ``waiting`` to replace."""
         effects: list[Effect] = []
         problems: dict[str, Reason] = {}
         for other in others:
             until = self._master_until.get(other.key, -math.inf)
             self._master_until[other.key] = math.inf if other.router.machine.has_addresses else min(until, now)
         for address in dict.fromkeys(other.peer.address for other in waiting):
-            masters, its_instances = ([each for each in group if each.peer.address == address] for group in (waiting, others))
-            if not self._is_overdue(masters, now):
+            its_instances = _of_peer(others, address)
+            if not self._is_overdue(_of_peer(waiting, address), now):
                 continue
             if (obstacle := self._obstacle(its_instances, now)) is None:
                 previous = self._current_attempt(its_instances)
@@ -121,8 +122,7 @@ class Fencing:
     def _margin_s(self) -> float:
         """Return an upper limit of the master-down times. Two nodes' views of the same failure differ by less than half."""
         instances = self._context.configuration.vrrp_instances
-        longest = (each.down_timer_adverts * each.advert_interval_s + max(1.0, each.advert_interval_s) for each in instances)
-        return max(longest)
+        return max(each.down_timer_adverts * each.advert_interval_s + max(1.0, each.advert_interval_s) for each in instances)
 
     def _turn(self, address: str) -> tuple[float, float]:
         """Return when the first turn for fencing a node begins, in seconds after the failure, and at which interval it recurs."""
@@ -144,6 +144,10 @@ class Fencing:
     def record_result(self, result: Fenced, now: float) -> None:
         if (attempt := self._attempts.get(result.address)) is not None:
             attempt.ended_at, attempt.failure = now, result.failure
+
+
+def _of_peer(others: list[PeerInstance], address: str) -> list[PeerInstance]:
+    return [other for other in others if other.peer.address == address]
 
 
 def _last_seen(others: list[PeerInstance]) -> float:

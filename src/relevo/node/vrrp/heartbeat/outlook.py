@@ -25,7 +25,7 @@ class Outlook(NamedTuple):
 
 def outlook(router: Router, failover: HeartbeatFailover, declared: Directors, probes: PeerProbes, now: float) -> Outlook:
     machine, instance = router.machine, router.instance
-    others = [other for other in failover.evidence.others if other.router is router]
+    others = failover.evidence.by_instance.get(instance.name, [])
     down_s = machine.master_down_s()
     no_successor = _no_successor(router, others, declared, probes, now) if machine.has_addresses else None
     if machine.has_addresses:

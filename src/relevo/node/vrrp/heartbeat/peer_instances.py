@@ -19,6 +19,10 @@ OVERDUE_INTERVALS: Final = 1.5
 """Advert intervals after which an advert is missing."""
 
 
+Key = tuple[str, str]
+"""The name of a local instance, and the address of a peer."""
+
+
 class PeerInstance(NamedTuple):
     """The instance of ``router`` on a peer, as of the peer's last heartbeat."""
 
@@ -27,7 +31,7 @@ class PeerInstance(NamedTuple):
     status: InstanceStatus
 
     @property
-    def key(self) -> tuple[str, str]:
+    def key(self) -> Key:
         return self.router.instance.name, self.peer.address
 
     @property
