@@ -80,9 +80,12 @@ class Load:
 
     def __init__(self, namespaces: NetworkNamespaces, listeners: Sequence[tuple[str, int]], targets: Sequence[Target]) -> None:
         self._pipe, theirs = multiprocessing.Pipe()
-        self._process = multiprocessing.get_context("fork").Process(
-            target=lambda: _Loop(namespaces, listeners, targets, theirs).run(), daemon=True
-        )
+
+        def run() -> None:
+            self._pipe.close()  # otherwise this process would survive a parent that is killed
+            _Loop(namespaces, listeners, targets, theirs).run()
+
+        self._process = multiprocessing.get_context("fork").Process(target=run, daemon=True)
         self._process.start()
         theirs.close()
 
@@ -128,6 +131,7 @@ class _Loop:
         for name, port in listeners:
             with namespaces.inside(name):
                 listener = socket.create_server(("::", port), family=socket.AF_INET6, backlog=4096, dualstack_ipv6=True)
+            listener.setblocking(False)
             self._watch(listener.fileno(), select.EPOLLIN, partial(self._accept, listener))
 
     def run(self) -> None:
@@ -179,9 +183,12 @@ class _Loop:
     # -- servers ---------------------------------------------------------------------------------------------------------
 
     def _accept(self, listener: socket.socket) -> None:
-        sock, _ = listener.accept()
-        sock.setblocking(False)
-        self._watch(sock.fileno(), select.EPOLLIN, partial(self._serve, sock))
+        """Accept all pending connections. With one at a time, the servers would never catch up after a delay of this process."""
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                sock, _ = listener.accept()
+                sock.setblocking(False)
+                self._watch(sock.fileno(), select.EPOLLIN, partial(self._serve, sock))
 
     def _serve(self, sock: socket.socket) -> None:
         try:

@@ -44,6 +44,7 @@ MARK_RULES: Final = """table inet marks {
         fib daddr type local meta mark set tcp dport map { 81 : 81, 82 : 82 }
     }
 }"""
+END_WITH_PARENT: Final = ("setpriv", "--pdeathsig", "TERM")
 RELEVO: Final = (sys.executable, "-m", "relevo")
 
 
@@ -190,7 +191,7 @@ class Rig:
         options = ["-f", f"{path}.conf", "--run-dir", f"{path}.run", "--state-dir", f"{path}.state", "-l"]
         with self._namespaces.inside(side), open(f"{path}.log", "ab") as log:
             self._daemons[side] = subprocess.Popen(
-                [*self.setup.programs[SIDES[side] - 1], "run", *options], stdout=log, stderr=log
+                [*END_WITH_PARENT, *self.setup.programs[SIDES[side] - 1], "run", *options], stdout=log, stderr=log
             )
 
     def start(self) -> None:
