@@ -64,15 +64,25 @@ def test_grace_period_is_extended_when_a_transfer_starts(director: Director) -> 
     assert director.tc(syn(flags="PA")).verdict == SHOT
 
 
-def test_import_forwards_the_retransmission_and_gives_the_port_a_new_period(director: Director) -> None:
+def test_retransmission_is_forwarded_once_the_connection_is_imported(director: Director) -> None:
     director.serve()
     begin(director)
-    director.tc(syn(flags="PA"))
-    wait(director, 10)
+    assert director.tc(syn(flags="PA")).verdict == SHOT
     SyncImport(director.instance, director.table).receive([entry()], 0.0)
     assert director.tc(syn(flags="PA")).verdict == REDIRECT
-    director.delete_all()
-    assert director.tc(syn(flags="PA")).verdict == SHOT
+
+
+def test_later_connection_from_the_same_port_has_its_own_period(director: Director) -> None:
+    director.serve()
+    begin(director)
+    segment = syn(flags="PA")
+    director.tc(segment)
+    wait(director, 10)
+    verdicts = []
+    for step in (3_000_000, 3_000_000, 100_000_000):
+        segment[TCP].seq += step
+        verdicts.append(director.tc(segment).verdict)
+    assert verdicts == [PASS, PASS, SHOT]
 
 
 @pytest.mark.parametrize(("flags", "verdict"), [("S", REDIRECT), ("R", PASS), ("RA", PASS)])

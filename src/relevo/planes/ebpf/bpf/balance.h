@@ -612,12 +612,12 @@ INLINE enum reason recheck_firewall(frame_t *frame, struct job *job)
 }
 
 /* Returns GO_ON for a packet whose entry is outdated, once its grace period has passed. */
-INLINE enum reason await_newer_entry(void)
+INLINE enum reason await_newer_entry(frame_t *frame, struct packet *p)
 {
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
 #else
-	return awaits_sync(TO_SERVER) ? DROP_AWAITING_SYNC : GO_ON;
+	return awaits_sync(frame, p, TO_SERVER) ? DROP_AWAITING_SYNC : GO_ON;
 #endif
 }
 
@@ -660,7 +660,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		if (unlikely(opened))
 			reason = begin_connection(frame, job);
 		else if (likely(reason == GO_ON) && job->entry && unlikely(is_outdated(job->settings, p, job->entry)))
-			reason = await_newer_entry();
+			reason = await_newer_entry(frame, p);
 		else if (likely(reason == GO_ON) && unlikely(p->flags & SETTING_FILTERS))
 			reason = recheck_firewall(frame, job);
 		if (likely(reason == GO_ON)) {

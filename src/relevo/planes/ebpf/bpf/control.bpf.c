@@ -6,7 +6,6 @@
 #include "source_limit.h"
 #include "connection_create.h"
 #include "sync_export.h"
-#include "sync_grace.h"
 
 #define SWEEP_BUCKETS 64 /* per run; the daemon repeats the run until the whole table is done */
 
@@ -222,7 +221,6 @@ GLOBAL int upsert(__u32 now)
 		return NO_ROOM;
 	keep = work->fresh.last_sync;
 	work->fresh.last_sync = 0;
-	forget_unknown(&work->fresh);
 	slot_id = find_same(settings, work, now);
 	e = entry_at(slot_id);
 	if (e) {

@@ -337,6 +337,11 @@ struct sync_grace {          /* see sync_grace.h */
 	__u32 jiffies;           /* the length of the grace period */
 };
 
+struct unknown_client {
+	__u32 began;             /* jiffies: the start of its grace period */
+	__u32 sequence;          /* its latest TCP sequence number */
+};
+
 struct endpoint_key {
 	struct address address;
 	__be16 port;

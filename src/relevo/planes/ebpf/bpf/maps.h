@@ -273,12 +273,12 @@ struct {
 	TYPE(value, struct sync_grace);
 } sync_grace SEC(".maps");
 
-/* The clients of unknown connections, with the jiffies at which their grace period began. */
+/* The clients of unknown connections. */
 struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
 	NUMBER(max_entries, 16384);
 	TYPE(key, struct endpoint_key);
-	TYPE(value, __u32);
+	TYPE(value, struct unknown_client);
 } unknown_clients SEC(".maps");
 
 /* The real servers of TCP services that use NAT. The value is unused. */

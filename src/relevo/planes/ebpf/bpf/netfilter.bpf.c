@@ -87,7 +87,7 @@ INLINE __u32 read_network(const struct bpf_dynptr *bytes, struct packet *p)
 	return at;
 }
 
-/* Fills in addresses, ports and flags. Returns false if the packet is neither TCP nor UDP. */
+/* Fills in addresses, ports, flags and sequence number. Returns false if the packet is neither TCP nor UDP. */
 NOINLINE int read_packet(struct sk_buff *skb, struct packet *p)
 {
 	struct bpf_dynptr bytes;
@@ -98,7 +98,8 @@ NOINLINE int read_packet(struct sk_buff *skb, struct packet *p)
 	at = read_network(&bytes, p);
 	if (!at || bpf_dynptr_read(&p->source_port, sizeof(struct ports), &bytes, at, 0))
 		return 0;
-	return p->protocol == IPPROTO_UDP || (p->protocol == IPPROTO_TCP && !bpf_dynptr_read(&p->tcp_flags, 1, &bytes, at + 13, 0));
+	return p->protocol == IPPROTO_UDP || (p->protocol == IPPROTO_TCP && !bpf_dynptr_read(&p->tcp_flags, 1, &bytes, at + 13, 0) &&
+					      !bpf_dynptr_read(&p->sequence, sizeof(p->sequence), &bytes, at + 4, 0));
 }
 
 /* Whether the frame was unicast to this host. `pkt_type` is the lowest three bits of its byte. */

@@ -53,6 +53,7 @@ struct packet {
 	__u32 flags;            /* of the settings */
 	__u32 mark;             /* firewall mark, if there are services with one */
 	/* Only for a packet that is not forwarded normally: */
+	__be32 sequence;        /* the client's TCP sequence number: that of its segment, or the one that the server acknowledges */
 	__u16 reason;
 	__u16 mtu;              /* of its route, or 0 */
 	__u8 icmp_type, icmp_code; /* of the ICMP error sent in reply */

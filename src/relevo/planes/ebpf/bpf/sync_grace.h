@@ -8,23 +8,16 @@
  */
 #pragma once
 #include "connection.h"
+#include "parse.h"
 
 #define LONG_AGO (1U << 30) /* jiffies */
+#define MAX_WINDOW (1U << 22) /* a segment whose sequence number is further away belongs to a later connection from the same port */
 
 INLINE void fill_endpoint_key(struct endpoint_key *key, const struct address *address, __be16 port)
 {
 	__builtin_memset(key, 0, sizeof(*key));
 	key->address = *address;
 	key->port = port;
-}
-
-/* Ends the grace period of an imported connection, so that the next connection from its client port gets a new one. */
-INLINE void forget_unknown(const struct connection *e)
-{
-	struct endpoint_key client;
-
-	fill_endpoint_key(&client, &e->client, e->client_port);
-	bpf_map_delete_elem(&unknown_clients, &client);
 }
 
 /* Whether a closed entry is too old for this segment, which may belong to a newer connection that the peer has opened. */
@@ -43,10 +36,11 @@ INLINE int is_from_nat_server(const struct packet *p, struct endpoint_key *key)
 	return !!bpf_map_lookup_elem(&nat_servers, key);
 }
 
-/* Whether to drop a packet that has no connection. */
+/* Whether to drop a packet that has no connection. Its `sequence` must be set. */
 INLINE int has_grace(const struct packet *p, enum direction direction)
 {
-	__u32 zero = 0, began, *first;
+	struct unknown_client client = {.began = p->now, .sequence = be32(p->sequence)}, *known;
+	__u32 zero = 0;
 	struct sync_grace *grace = bpf_map_lookup_elem(&sync_grace, &zero);
 	struct endpoint_key key;
 
@@ -58,23 +52,34 @@ INLINE int has_grace(const struct packet *p, enum direction direction)
 		fill_endpoint_key(&key, &p->destination, p->destination_port);
 	else
 		return 0;
-	first = bpf_map_lookup_elem(&unknown_clients, &key);
-	if (first && !(p->tcp_flags & TCP_SYN))
-		return p->now - *first + 1 <= grace->jiffies; /* another CPU's clock may be one jiffy ahead */
+	known = bpf_map_lookup_elem(&unknown_clients, &key);
+	if (known && !(p->tcp_flags & TCP_SYN) && client.sequence - known->sequence + MAX_WINDOW < 2 * MAX_WINDOW) {
+		known->sequence = client.sequence;
+		return p->now - known->began + 1 <= grace->jiffies; /* another CPU's clock may be one jiffy ahead */
+	}
 	/* A SYN-ACK may start a connection that this node only routes, which must not be delayed. Any other client repeats its SYN. */
-	began = p->tcp_flags & TCP_SYN ? p->now - LONG_AGO : p->now;
-	bpf_map_update_elem(&unknown_clients, &key, &began, BPF_ANY);
+	if (p->tcp_flags & TCP_SYN)
+		client.began -= LONG_AGO;
+	bpf_map_update_elem(&unknown_clients, &key, &client, BPF_ANY);
 	return !(p->tcp_flags & TCP_SYN);
 }
 
 #if !defined(RELEVO_XDP) && !defined(RELEVO_FILTERS)
 
-/* Whether to drop the current packet, which has no connection. `direction` is an enum direction. */
-GLOBAL int awaits_sync(__u32 direction)
+/* `has_grace` for the current packet. `direction` is an enum direction. */
+GLOBAL int current_has_grace(__u32 direction)
 {
 	struct packet *p = get_packet();
 
 	return p && has_grace(p, direction);
+}
+
+/* Whether to drop the current packet, which has no connection. */
+INLINE int awaits_sync(frame_t *frame, struct packet *p, enum direction direction)
+{
+	__u32 at = direction == TO_SERVER ? __builtin_offsetof(struct tcphdr, seq) : __builtin_offsetof(struct tcphdr, ack_seq);
+
+	return !bpf_skb_load_bytes(frame, p->l4 + at, &p->sequence, sizeof(p->sequence)) && current_has_grace(direction);
 }
 
 #endif
