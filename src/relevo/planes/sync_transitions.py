@@ -17,7 +17,7 @@ HANDOVER_S: Final = 3.0
 TAKEOVER_S: Final = 1.0
 """How long a new master expects the first message of the previous master. After a crash, none arrives."""
 QUIET_S: Final = 2.0
-"""A transfer has ended when no entries have arrived for this long. The kernel's sync daemon buffers entries for as long."""
+"""A transfer has ended when the other master sends nothing for this long. IPVS buffers entries for as long."""
 MAX_TRANSFER_S: Final = 20.0
 """The limit for entries that never stop, as from a second master. A million connections take 16 s."""
 
@@ -57,8 +57,8 @@ class Transitions:
             self._quiet_at, self._limit_at = now + TAKEOVER_S, now + MAX_TRANSFER_S
         return bool(previous.masters - task.masters)
 
-    def record_entries(self, now: float) -> None:
-        """Record that entries of a peer have arrived."""
+    def record_peer(self, now: float) -> None:
+        """Record that entries, or the hello of a master, have arrived from a peer."""
         if self.is_sole_master:
             if now >= self._quiet_at:
                 self._limit_at = now + MAX_TRANSFER_S

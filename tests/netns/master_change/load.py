@@ -27,6 +27,8 @@ TIMEOUT_S: Final = 15.0
 PAUSE_S: Final = 0.2
 HELD_PAUSE_S: Final = 1.0
 TICK_S: Final = 0.002
+MAX_CATCH_UP_S: Final = 1.0
+"""After a longer delay of this process, the connections that were due are skipped, and the measured rate is lower."""
 AT_ONCE, LATER = b"n", b"l"
 """The requests: the server replies immediately, or after ``PAUSE_S``."""
 Step = tuple[float, bytes]
@@ -83,7 +85,8 @@ class Load:
 
         def run() -> None:
             self._pipe.close()  # otherwise this process would survive a parent that is killed
-            _Loop(namespaces, listeners, targets, theirs).run()
+            with contextlib.suppress(EOFError):
+                _Loop(namespaces, listeners, targets, theirs).run()
 
         self._process = multiprocessing.get_context("fork").Process(target=run, daemon=True)
         self._process.start()
@@ -144,7 +147,7 @@ class _Loop:
             while self._timers and self._timers[0][0] <= now:
                 heapq.heappop(self._timers)[2]()
             while self._rate and self._next_at <= now:
-                self._next_at = max(self._next_at, now - PAUSE_S) + 1 / self._rate
+                self._next_at = max(self._next_at, now - MAX_CATCH_UP_S) + 1 / self._rate
                 target, profile = next(self._plan)
                 self._open(target, profile, held=False)
             if self._stopping and not self._clients:

@@ -36,14 +36,14 @@ def test_takeover_after_a_crash_expects_a_transfer_only_briefly() -> None:
 def test_entries_extend_a_transfer_up_to_its_limit_and_start_a_new_one_after_a_pause() -> None:
     transitions, phases = after(task(), task("V")), []
     for second in range(30):
-        transitions.record_entries(second)
+        transitions.record_peer(second)
         phases.append(transitions.phase(second))
     assert phases == [Phase.TRANSFER] * int(MAX_TRANSFER_S) + [Phase.STEADY] * (30 - int(MAX_TRANSFER_S))
-    transitions.record_entries(30 + QUIET_S)
+    transitions.record_peer(30 + QUIET_S)
     assert transitions.phase(30 + QUIET_S) is Phase.TRANSFER
 
 
 def test_entries_are_no_transfer_for_a_node_with_both_roles() -> None:
     transitions = after(task("V", both_roles=True))
-    transitions.record_entries(5.0)
+    transitions.record_peer(5.0)
     assert transitions.phase(5.0) is Phase.STEADY

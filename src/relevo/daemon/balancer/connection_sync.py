@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Final
 
@@ -24,12 +25,20 @@ class SyncControl:
     def __init__(self, plane: Plane, send: Callable[[object], None]) -> None:
         self._plane = plane
         self._send = send
-        self._was_master = False
+        self._is_configured = self._was_master = False
 
     async def configure(self, task: SyncTask | None) -> str:
         """Run connection sync as ``task`` requires, or stop it with ``None``. Return the error, or an empty string."""
         self._was_master |= task is not None and bool(task.masters)
-        return await self._plane.synchronise(task, self._report)
+        problem = await self._plane.synchronise(task, self._report)
+        self._is_configured = task is not None
+        return problem
+
+    async def follow(self, current: Callable[[], SyncTask | None]) -> None:
+        """Apply a change of the VRRP state at once. A running reconciliation may take seconds, and the peer is waiting."""
+        if self._is_configured:
+            with contextlib.suppress(PlaneError, OSError):  # the next reconciliation repeats this, and reports the error
+                await self.configure(current())
 
     async def finish(self) -> None:
         """Send the connections that have opened while the VIPs moved. Call this after their release, and before the exit."""

@@ -32,7 +32,7 @@ from relevo.planes.ebpf.sync_import import SyncImport
 from relevo.planes.ebpf.table import Table
 from relevo.planes.sync_transitions import HANDOVER_S, Phase, Transitions
 from relevo.wire import ipvs_sync, sync_messages
-from relevo.wire.sync_messages import Message
+from relevo.wire.sync_messages import Hello, Message
 
 RECEIVE_LIMIT: Final = 32
 """Datagrams read in one iteration of the event loop."""
@@ -269,7 +269,7 @@ class SyncDaemon:
                     self._import.refused.update(reason.value for reason in received.dropped)
                     entries += received.entries
         if entries:
-            self._transitions.record_entries(time.monotonic())
+            self._transitions.record_peer(time.monotonic())
             self._received_at = time.time()
             self._entries_received += len(entries)
             self._import.receive(entries, time.monotonic())
@@ -300,7 +300,11 @@ class SyncDaemon:
         if not isinstance(message, Message):
             self._import.refused[message.value] += 1
             return []
-        return self._perform(peers.receive(sync_states.MessageReceived(message, source), time.monotonic()))
+        effects = peers.receive(sync_states.MessageReceived(message, source), time.monotonic())
+        is_refused = any(isinstance(effect, sync_states.Refused) for effect in effects)
+        if isinstance(message.body, Hello) and message.body.master and message.session != peers.session and not is_refused:
+            self._transitions.record_peer(time.monotonic())  # its connections will follow, even if it is slow
+        return self._perform(effects)
 
     def _limit_senders(self) -> None:
         """Set or clear the flood guard's socket filter, which saves computing a digest for each forged message."""

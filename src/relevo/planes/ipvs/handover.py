@@ -143,7 +143,7 @@ class Handover:
                     readable.clear()
                     messages = [message for message, _ in receiver.receive(READ_LIMIT)]
                 if any(ipvs_sync.decode(message, task.sync_id).entries for message in messages):
-                    self._transitions.record_entries(time.monotonic())
+                    self._transitions.record_peer(time.monotonic())
                     await self._update_filters()
                 await asyncio.sleep(LISTEN_PAUSE_S)
 
