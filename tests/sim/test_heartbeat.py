@@ -703,3 +703,39 @@ def test_master_corrects_arp_caches_as_soon_as_an_outage_has_ended(direction, ou
     assert cluster.run(outage_s) == "ab"
     setattr(cluster.lan, direction, set())
     assert (cluster.run(0.15), cluster.lan.arp_cache[VIP]) == ("a", "a")
+
+
+def test_paused_master_corrects_arp_caches_as_soon_as_it_resumes():
+    cluster = Cluster()
+    for _ in range(4):
+        cluster.pause("a", 0.7)
+        assert (cluster.run(0.15), cluster.lan.arp_cache[VIP]) == ("a", "a")
+        cluster.run(1.55)
+
+
+def test_paused_backup_does_not_fence_master_whose_heartbeats_are_blocked():
+    cluster, runs = with_fence_script(cable=True)
+    cluster.cable.cut = {"a"}
+    for _ in range(3):
+        cluster.run(2.3)
+        cluster.pause("b", 5.0)
+    assert (cluster.run(2.0), runs) == ("a", [])
+
+
+@pytest.mark.parametrize("after_s", [0.0, 0.02, 0.04, 0.06, 0.08])
+def test_heartbeats_of_crashed_master_do_not_delay_fast_adverts(after_s):
+    cluster = Cluster(instance="version 3\nadvert_int 0.1")
+    cluster.run(after_s)
+    cluster.hosts["a"].heartbeats.set_statuses(cluster.hosts["a"].heartbeats._statuses)  # a heartbeat just before the crash
+    cluster.run(0.01)
+    cluster.crash("a")
+    assert cluster.run(0.37) == "b"
+
+
+def test_master_does_not_step_down_for_probe_results_from_an_outage_that_has_just_ended():
+    cluster = with_known_router(Cluster(cable=True, instance="nopreempt"), "gateway")
+    cluster.lan.cut = {"a"}
+    while cluster.machine("b").deadline() > cluster.simulation.now + 0.02:
+        cluster.run(0.01)
+    cluster.lan.cut = set()
+    assert (cluster.run(3.0), cluster.takeovers()) == ("a", 1)

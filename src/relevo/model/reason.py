@@ -228,7 +228,7 @@ SENTENCES: Final[dict[str, str]] = {
     "socket": "{}",
     "sending": "cannot send adverts: {}",
     "no_proof": "no cluster quorum: neither a majority of the nodes nor a witness is reachable",
-    "isolated": "isolated on {}: no reply from the gateway or witness, which a peer reaches",
+    "isolated": "isolated on {}: no reply from the gateway or witness, and a peer has better connectivity",
     "sync_group": "another member of the sync group is in FAULT state",
     # Check failures (``fsm.check.Failure``) are not listed: their values are also their messages.
 }

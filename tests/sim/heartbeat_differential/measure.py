@@ -184,7 +184,7 @@ class _Run:
             case InstanceChanged(name=name, state=state, reason=reason):
                 self._log(f"{node}: {name} is {state}: {reason}")
                 self._check_step_down(node, effect)
-                self.result.isolations += reason.kind == FaultKind.ISOLATED
+                self.result.isolations += str(reason).startswith("isolated")
                 self.result.lost_quorum |= str(Reason(FaultKind.NO_QUORUM)) in str(reason)
             case Fence(address=address):
                 self._on_fence(node, self.nodes_by_address[address])

@@ -60,6 +60,12 @@ class Probes:
         """Discard all results, because they may predate an event."""
         self.hosts = {host: _Probe(now) for host in self.hosts}
 
+    def recheck(self, now: float) -> None:
+        """Send another round of requests to the silent hosts, without discarding their results."""
+        for probe in self.hosts.values():
+            if probe.replies is False:
+                probe.send_at, probe.unanswered = now, 0
+
     def any_replies(self, hosts: Iterable[Host]) -> bool | None:
         """Return whether any of these hosts replies; ``None`` while that is unknown. One reply is enough; "no" needs all."""
         results = {self.hosts[host].replies if host in self.hosts else None for host in hosts}
@@ -142,7 +148,8 @@ class ArpProber:
             probe.replies = False
             self._context.needs_reconcile = True
         probe.unanswered += 1
-        probe.send_at = now + (schedule.interval_s if probe.replies is False else schedule.retry_s)
+        has_failed = probe.replies is False and probe.unanswered > schedule.tries
+        probe.send_at = now + (schedule.interval_s if has_failed else schedule.retry_s)
 
 
 @lru_cache(maxsize=1024)

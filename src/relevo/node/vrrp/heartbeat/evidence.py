@@ -13,10 +13,12 @@ from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.sync_groups import SyncGroups
 
-CRASH_UNNOTICED_S: Final = DOUBTED_AFTER_S + 0.05
-"""For this long after its last advert, a master may have crashed although its heartbeats still count as arriving."""
+CRASH_UNNOTICED_S: Final = DOUBTED_AFTER_S + 0.02
+"""For this long after a missing advert was due, its sender may have crashed although its heartbeats still count as arriving."""
 ISOLATED_AFTER_S: Final = 1.0
 """Seconds for which the probes must show that this node is isolated: a full queue or a short outage must not suffice."""
+RECHECK_S: Final = 0.15
+"""Seconds of further probes before a node steps down, because the outage may just have ended."""
 
 
 class EvidenceCollector:
@@ -38,6 +40,7 @@ class EvidenceCollector:
         self._advertising_peers: set[str] = set()  # their heartbeats have stopped, but their adverts have not
         self._master_since: dict[Key, float] = {}
         self._worse_since: dict[Key, float] = {}
+        self._recheck_until: dict[Key, float] = {}
         self._not_silent: set[Key] = set()  # the probes have not confirmed the current silence
 
     def update(self, numbers: dict[str, int], now: float) -> list[PeerInstance]:
@@ -91,7 +94,8 @@ class EvidenceCollector:
         declared = self._context.configuration.directors
         without_adverts = self._is_master_without_adverts(other, now)
         is_alive = other.peer.is_alive and (
-            not without_adverts or self._update.has_passed(other.advert_at + CRASH_UNNOTICED_S, now)
+            not without_adverts
+            or self._update.has_passed(other.advert_at + other.router.machine.master_interval_s + CRASH_UNNOTICED_S, now)
         )
         worse, peer_is_worse = self._compare_reach(other, now) if self.is_cut_off(other, now) else (False, None)
         return Evidence(
@@ -124,17 +128,21 @@ class EvidenceCollector:
         return worse, None if is_pending else has_worse_reach(at_best, at_worst, yields=yields)
 
     def _is_isolated(self, other: PeerInstance, now: float, *, worse: bool) -> bool:
+        machine, recheck_until = other.router.machine, self._recheck_until.pop(other.key, None)
         if not (worse and other.status.priority):
             self._worse_since.pop(other.key, None)
             return False
-        machine = other.router.machine
         if machine.instance.name in self.isolated:
             return True
-        if not self._update.has_passed(self._worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now):
+        if machine.has_addresses:  # the peer has taken over, or would have if it were not in a sync group
+            is_due = other.status.master or other.status.misses_adverts
+        else:  # this node is about to take over
+            is_due = self.has_timed_out(other, now, early_s=machine.skew_s() + RECHECK_S)
+        if not (self._update.has_passed(self._worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now) and is_due):
             return False
-        if machine.has_addresses:  # only when the peer has taken over, or would have if it were not in a sync group
-            return other.status.master or other.status.misses_adverts
-        return self.has_timed_out(other, now, early_s=machine.skew_s())
+        if recheck_until is None:
+            self._network.probes.recheck(now)
+        return self._update.has_passed(self._recheck_until.setdefault(other.key, recheck_until or now + RECHECK_S), now)
 
     # -- a silent master ---------------------------------------------------------------------------------------
 

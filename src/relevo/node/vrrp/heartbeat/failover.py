@@ -29,7 +29,7 @@ from relevo.node.vrrp.heartbeat.fast_adverts import FastAdverts
 from relevo.node.vrrp.heartbeat.fencing import Fencing
 from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance, covered_instances
 from relevo.node.vrrp.heartbeat.quorum import Quorum
-from relevo.node.vrrp.inputs import Fenced
+from relevo.node.vrrp.inputs import Fenced, Stalled
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire.heartbeat import MAX_INSTANCES, InstanceStatus
@@ -37,7 +37,7 @@ from relevo.wire.vrrp import PRIORITY_STOP, Advert
 
 
 class HeartbeatFailover:
-    INPUTS: ClassVar[tuple[type, ...]] = (PeerLiveness, Fenced)
+    INPUTS: ClassVar[tuple[type, ...]] = (PeerLiveness, Fenced, Stalled)
 
     def __init__(self, context: VrrpContext, routers: VirtualRouters, announcements: GarpScheduler, prober: ArpProber) -> None:
         self._context = context
@@ -77,9 +77,14 @@ class HeartbeatFailover:
         text = f"The master of {names} is elected by VRRP adverts only: heartbeats cover {limits}"
         return self._context.warn_once(("heartbeats", ""), text, IncidentKind.ADVICE)
 
-    def receive(self, observed: PeerLiveness | Fenced, now: float) -> list[Effect]:
+    def receive(self, observed: PeerLiveness | Fenced | Stalled, now: float) -> list[Effect]:
         if isinstance(observed, Fenced):
             self.fencing.record_result(observed, now)
+        elif isinstance(observed, Stalled):
+            self.fencing.stalled_at = now
+            if observed.seconds > SHORTEST_LOSS_S and self.evidence.others:  # a peer may have taken over and stepped down unseen
+                self._possible_masters.update(other.key for other in self.evidence.others)
+                self._context.needs_reconcile = True
         elif observed.is_bidirectional:
             self._bidirectional.add(observed.address)
         elif observed.address in self._bidirectional:

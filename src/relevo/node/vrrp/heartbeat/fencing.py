@@ -30,6 +30,8 @@ RETRY_S: Final = 5.0
 """Seconds after which a script that has failed may run again."""
 SLOW_S: Final = 2.5
 """Seconds after which a running script is reported as a problem."""
+STALL_REPORT_S: Final = 0.01
+"""Seconds before an overdue master is fenced. The driver reports a stall only after the first inputs that follow it."""
 
 
 class _Attempt(msgspec.Struct):
@@ -44,6 +46,8 @@ class Fencing:
     def __init__(self, context: VrrpContext, network: ClientNetwork, update: NextUpdate) -> None:
         self._context = context
         self._network = network
+        self.stalled_at = -math.inf  # when this node last missed packets because it did not run
+        self._overdue_since: dict[str, float] = {}
         self._attempts: dict[str, _Attempt] = {}
         self._problems: dict[str, Reason] = {}  # as last reported
         self._update = update
@@ -66,12 +70,16 @@ class Fencing:
         """Fence the masters that backups are ``waiting`` to replace."""
         effects: list[Effect] = []
         problems: dict[str, Reason] = {}
+        were_overdue, self._overdue_since = self._overdue_since, {}
         for other in others:
             until = self._master_until.get(other.key, -math.inf)
             self._master_until[other.key] = math.inf if other.router.machine.has_addresses else min(until, now)
         for address in dict.fromkeys(other.peer.address for other in waiting):
             its_instances = _of_peer(others, address)
             if not self._is_overdue(_of_peer(waiting, address), now):
+                continue
+            self._overdue_since[address] = were_overdue.get(address, now)
+            if not self._update.has_passed(self._overdue_since[address] + STALL_REPORT_S, now):
                 continue
             if (obstacle := self._obstacle(its_instances, now)) is None:
                 previous = self._current_attempt(its_instances)
@@ -87,10 +95,9 @@ class Fencing:
         return effects
 
     def _is_overdue(self, masters: list[PeerInstance], now: float) -> bool:
-        """Whether the master-down time has passed. A backup that has just started or recovered waits for all of it, too."""
-        due = max(
-            max(_last_seen([other]), other.router.machine.since) + other.router.machine.master_down_s() for other in masters
-        )
+        """Whether the master-down time has passed. A backup that has just started, recovered or stalled waits for all of it."""
+        machines = ((other.router.machine, max(_last_seen([other]), self.stalled_at)) for other in masters)
+        due = max(max(since, machine.since) + machine.master_down_s() for machine, since in machines)
         return masters[0].peer.hearing is Liveness.LOST and self._update.has_passed(due, now)
 
     def _obstacle(self, others: list[PeerInstance], now: float) -> Reason | str | None:
