@@ -1,7 +1,11 @@
 """With heartbeats, no generated scenario is worse than with plain VRRP, and the comparison detects injected bugs."""
 
+import math
+
 import pytest
 
+from relevo.node.vrrp.heartbeat.client_network import ClientNetwork
+from relevo.node.vrrp.heartbeat.fencing import Fencing
 from tests.scale import seeds, sized
 from tests.sim.heartbeat_differential.compare import compare
 
@@ -14,3 +18,16 @@ def test_heartbeats_are_never_worse_than_vrrp(part):
     for seed in SEEDS[part::PARTS]:
         comparison = compare(seed)
         assert not comparison.differences, f"seed {seed}: {comparison.report()}"
+
+
+@pytest.mark.parametrize(
+    ("owner", "method", "result", "seed", "expected"),
+    [
+        pytest.param(ClientNetwork, "connected_until", math.inf, 393, "without service", id="heartbeats prove a connection"),
+        pytest.param(Fencing, "_may_fence_us", False, 3558, "fence each other", id="nodes do not take turns"),
+    ],
+)
+def test_injected_bug_is_found(owner, method, result, seed, expected, monkeypatch):
+    assert not compare(seed).differences
+    monkeypatch.setattr(owner, method, lambda *_: result)
+    assert expected in " ".join(compare(seed).differences)

@@ -100,13 +100,11 @@ class ArpProber:
         link = self._context.network.links.get(interface)
         if link is None or not link.neighbours or (":" not in address and not self._source(link.index)):
             return False
-        return is_neighbour or address.startswith("fe80:") or self.is_in_subnet(interface, address)
-
-    def is_in_subnet(self, interface: str, address: str) -> bool:
-        """Whether another host's address is in a subnet of an interface. A VIP does not count, as only the master has it."""
-        network, vips = self._context.network, self._context.vips()
-        own = network.addresses_on(network.links[interface].index) if interface in network.links else ()
-        return any(_shares_subnet(address, each.address, each.prefix_length) for each in own if each.address not in vips)
+        if is_neighbour or address.startswith("fe80:"):
+            return True
+        # The subnet of a VIP does not count, because only the master has it.
+        own = (each for each in self._context.network.addresses_on(link.index) if each.address not in self._context.vips())
+        return any(_shares_subnet(address, each.address, each.prefix_length) for each in own)
 
     def _source(self, index: int) -> str:
         """Return the IPv4 source of requests on a link. A request from a VIP would announce that this node has the VIP."""

@@ -20,8 +20,8 @@ from relevo.model.reason import Reason, Why
 from relevo.model.vrrp import PRIORITY_OWNER
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, ListNeighbours, SendGarp
-from relevo.node.vrrp.heartbeat.peer_instances import Key, PeerInstance
-from relevo.node.vrrp.inputs import AddressClaimed, NeighboursListed, Stalled
+from relevo.node.vrrp.heartbeat.peer_instances import PeerInstance
+from relevo.node.vrrp.inputs import AddressClaimed, NeighboursListed
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.heartbeat import Reachability
 
@@ -39,7 +39,7 @@ MAX_NEIGHBOURS: Final = 4
 class ClientNetwork:
     """Apart from the monitoring of the witness, nothing is sent until ``investigate`` is called with a fault."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed, NeighboursListed, Stalled)
+    INPUTS: ClassVar[tuple[type, ...]] = (AddressClaimed, NeighboursListed)
 
     def __init__(self, context: VrrpContext, prober: ArpProber) -> None:
         self._context = context
@@ -48,7 +48,6 @@ class ClientNetwork:
         self._monitor = prober.add(MONITORING)
         self.reach: dict[str, Reachability | None] = {}
         """For each interface with a fault, the best kind of host that replies; ``None`` while that is unknown."""
-        self._shared: set[Key] = set()  # heartbeats take the same path as adverts
         self._peer_hosts: dict[Host, str] = {}  # the probed hosts of peers, each with the peer's address in ``directors``
         self._listed: dict[str, NeighboursListed] = {}  # by interface
         self._list_at: dict[str, float] = {}
@@ -66,8 +65,7 @@ class ClientNetwork:
         self, partitioned: list[PeerInstance], silent: list[PeerInstance], now: float, *, needs_witness: bool
     ) -> list[Effect]:
         """Probe from now on for the peers that miss adverts or whose adverts are missing, and for the silent masters."""
-        self._shared = {other.key for other in partitioned if self._shares_link(other)}
-        partitioned = [other for other in partitioned if other.key not in self._shared]
+        partitioned = [other for other in partitioned if not other.shares_path]
         others = [*partitioned, *silent]
         interfaces = dict.fromkeys(other.router.instance.interface for other in others)
         declared = self._context.configuration.directors
@@ -107,14 +105,9 @@ class ClientNetwork:
     def is_probed(self, other: PeerInstance) -> bool:
         return _host(other) in self._peer_hosts
 
-    def _shares_link(self, other: PeerInstance) -> bool:
-        """Whether heartbeats take the same path as adverts, so that they are evidence enough."""
-        address = other.peer.address
-        return address == other.status.source or self._prober.is_in_subnet(other.router.instance.interface, address)
-
     def connected_until(self, other: PeerInstance) -> float:
         """Return until when the evidence is valid that this node and a peer, whose heartbeats arrive, reach each other."""
-        if other.key in self._shared:
+        if other.shares_path:
             return math.inf
         announced_at = self._announced_at.get(_host(other), -math.inf)
         return announced_at + ANNOUNCEMENT_VALID_S if self.probes.any_replies([_host(other)]) else -math.inf
@@ -182,16 +175,12 @@ class ClientNetwork:
 
     # -- inputs and time ---------------------------------------------------------------------------------------
 
-    def receive(self, observed: AddressClaimed | NeighboursListed | Stalled, now: float) -> list[Effect]:
-        match observed:
-            case NeighboursListed(interface=interface):
-                self._listed[interface] = observed
-            case Stalled():
-                self.probes.restart(now)
-            case AddressClaimed(interface=interface, address=address) if (interface, address) in self._announced_at:
-                if observed.announced or observed.asks:
-                    self._context.needs_reconcile |= now >= self._announced_at[interface, address] + ANNOUNCEMENT_VALID_S
-                    self._announced_at[interface, address] = now
+    def receive(self, observed: AddressClaimed | NeighboursListed, now: float) -> list[Effect]:
+        if isinstance(observed, NeighboursListed):
+            self._listed[observed.interface] = observed
+        elif (host := (observed.interface, observed.address)) in self._announced_at and (observed.announced or observed.asks):
+            self._context.needs_reconcile |= now >= self._announced_at[host] + ANNOUNCEMENT_VALID_S
+            self._announced_at[host] = now
         return []
 
     def deadline(self) -> float | None:

@@ -82,6 +82,7 @@ class HeartbeatFailover:
             self.fencing.record_result(observed, now)
         elif isinstance(observed, Stalled):
             self.fencing.stalled_at = now
+            self.network.probes.restart(now)
             if observed.seconds > SHORTEST_LOSS_S and self.evidence.others:  # a peer may have taken over and stepped down unseen
                 self._possible_masters.update(other.key for other in self.evidence.others)
                 self._context.needs_reconcile = True

@@ -35,6 +35,11 @@ class PeerInstance(NamedTuple):
         return self.router.instance.name, self.peer.address
 
     @property
+    def shares_path(self) -> bool:
+        """Whether its heartbeats have the same source as its adverts. Their arrival then shows that the client network works."""
+        return self.peer.address == self.status.source
+
+    @property
     def advert_at(self) -> float:
         """When its last advert arrived."""
         return self.router.last_adverts.get(self.status.source, (-math.inf, None))[0]
