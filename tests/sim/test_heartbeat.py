@@ -285,7 +285,7 @@ def test_node_with_client_connectivity_is_master_during_lan_partition(how, cut, 
     assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.arp_cache[VIP]) == (serves, int(serves == "b"), serves)
     assert cluster.two_s <= 0.3
     assert str(cluster.machine(cut).reason).startswith("isolated on eth0")
-    assert cluster.snapshot(serves).no_successor.kind == "peer_not_ready"
+    assert cluster.snapshot(serves).no_successor.kind == "peer_cut_off"
     cluster.lan.cut = set()
     assert (cluster.run(14.0), cluster.lan.arp_cache[VIP], cluster.problems("a"), cluster.problems("b")) == ("a", "a", [], [])
 
@@ -480,7 +480,7 @@ def test_heartbeats_report_master_again_after_failed_planned_failover():
     b.kernel.set_up("eth0", False)
     b.observe()
     a.observe_source(FailoverRequested("V"))
-    assert cluster.run(1.5) == "a"
+    assert (cluster.run(1.5), cluster.snapshot("a").no_successor.kind) == ("a", "peer_not_ready")
     assert [status.master for peer in b.engine.context.peers.heartbeats() for status in peer.stances] == [True]
 
 

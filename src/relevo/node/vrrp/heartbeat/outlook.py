@@ -73,8 +73,6 @@ def _no_successor(
 
 def _obstacle(other: PeerInstance) -> Reason | None:
     """Return why a live peer cannot serve, according to its heartbeats."""
-    if not other.status.priority:
-        return Reason(Why.PEER_NOT_READY, (other.peer.address,))
     if other.status.misses_adverts and not other.status.counterpart_reachable:
         return Reason(Why.PEER_CUT_OFF, (other.peer.address, other.router.instance.interface))
-    return None
+    return None if other.status.priority else Reason(Why.PEER_NOT_READY, (other.peer.address,))
