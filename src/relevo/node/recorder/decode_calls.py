@@ -17,7 +17,7 @@ from relevo.model.routes import Route, Rule
 from relevo.node.balancer.inputs import Input as BalancerInput
 from relevo.node.recorder import record_balancer, record_vrrp
 from relevo.node.recorder.records import Called, Decided, Gap, Input, Record, Value
-from relevo.node.vrrp.hello_exchange import HealthSummary
+from relevo.node.vrrp.hello_exchange import HealthSummary, StepDownReasons
 from relevo.node.vrrp.inputs import Input as DirectorInput
 from relevo.node.vrrp.inputs import RouteFailed
 
@@ -30,7 +30,8 @@ INPUTS: Final = {
         record_vrrp.VrrpStart,
         record_balancer.BalancerStart,
         record_balancer.TableRead,
-        HealthSummary,  # recorded by releases whose balancer sent the hellos
+        HealthSummary,  # these two were inputs of releases whose balancer sent the hellos
+        StepDownReasons,
     )
 }
 """The input types by their tag, which is ``Input.kind``. Tags and field names are the recording format and must not change."""

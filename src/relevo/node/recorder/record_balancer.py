@@ -63,6 +63,10 @@ class BalancerStart(BalancerState, frozen=True, kw_only=True, tag="BalancerStart
     without_quorum: frozenset[str] = frozenset()
     slow_starts_end_at: float = 0.0
     """When the last running slow start ends. A replay uses the full weights from the beginning."""
+    # Part of the format, but set only by releases whose balancer sent the hellos:
+    name: str = ""
+    started_at: float = 0.0
+    silent: tuple[str, ...] = ()
 
 
 class BalancerRecorder(Recorder):

@@ -34,7 +34,7 @@ class HealthSummary(msgspec.Struct, frozen=True, tag="Standing"):
     why: Reason | None = None
 
 
-class StepDownReasons(msgspec.Struct, frozen=True, tag=True):
+class StepDownReasons(msgspec.Struct, frozen=True, tag="Parting"):
     """Why this node has stepped down, so that the new master can name the cause in its alert."""
 
     left: tuple[tuple[bytes, Reason, float], ...] = ()
