@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from msgspec import UNSET
+from msgspec.structs import asdict
 
 from relevo.node.vrrp.hello_exchange import HelloSender
 from relevo.node.vrrp.peer_table import PeerTable
@@ -25,19 +26,6 @@ def members(sender: HelloSender, table: PeerTable, now: float, offset: float) ->
 
 
 def _node(address: str, hello: Hello, rate: float, heard_at: float) -> DirectorPeerSnapshot:
-    return DirectorPeerSnapshot(
-        name=hello.name,
-        address=address,
-        services=hello.services,
-        table=hello.table,
-        routes=hello.routes,
-        announced=hello.announced,
-        connections=hello.connections,
-        rate=rate,
-        level=hello.level,
-        problems=hello.problems,
-        worst=hello.worst,
-        why=hello.why or UNSET,
-        masters=hello.masters,
-        heard_at=heard_at,
-    )
+    fields = {name: value for name, value in asdict(hello).items() if name in DirectorPeerSnapshot.__struct_fields__}
+    fields["why"] = hello.why or UNSET
+    return DirectorPeerSnapshot(**fields, address=address, rate=rate, heard_at=heard_at)

@@ -33,7 +33,7 @@ from relevo.host.network.sysctl import Sysctl
 from relevo.host.processes import systemd
 from relevo.host.processes.resolve_script import prepare
 from relevo.host.processes.run_command import run_command
-from relevo.host.sockets.hello_socket import PortKeeper
+from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.node.balancer.config_consistency import ServiceStatus

@@ -20,8 +20,7 @@ from relevo.fsm.events import Log
 from relevo.fsm.heartbeat import POLL_INTERVAL_S, HeartbeatMachine, PeerLiveness, SendHeartbeat
 from relevo.fsm.reporting import RaiseProblem
 from relevo.host.files.key_files import Key
-from relevo.host.sockets.heartbeat_socket import MAX_BATCH, HeartbeatSocket
-from relevo.host.sockets.hello_socket import HelloSocket, PortKeeper, local_address_and_peers
+from relevo.host.sockets.peer_sockets import HeartbeatSocket, HelloSocket, PeerSocket, PortKeeper, local_address_and_peers
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.node.balancer.config_consistency import ServiceStatus
@@ -59,7 +58,7 @@ class PeerIo:
         self.takeovers = Takeovers(engine.context.peers)
         self._engine, self._table = engine, engine.context.peers
         self._epoll, self._keeper, self._feed, self._send = epoll, keeper, feed, send
-        self._settings: _Settings | None = None
+        self._settings = _Settings()
         self._hellos: HelloSocket | None = None
         self._heartbeats: _Heartbeats | None = None
         self._statuses = PublishInstanceStatus(())  # kept for the next ``HeartbeatMachine``: the engine sends only changes
@@ -71,6 +70,8 @@ class PeerIo:
         """Start over if the directors or their key have changed."""
         directors = configuration.directors
         settings = _Settings(directors.addresses, keys.get(directors.key_file, Key()), bool(configuration.vrrp_instances))
+        if not directors.addresses:
+            self._keeper.release()
         if settings == self._settings:
             return
         hellos, heartbeats = self._hellos, self._heartbeats
@@ -80,8 +81,6 @@ class PeerIo:
             if sock is not None:
                 self._epoll.unregister(sock.fileno())
                 sock.close()
-        if not directors.addresses:
-            self._keeper.release()
         if heartbeats is not None:  # last: the engine reacts to these inputs immediately, and must see the new state
             self._execute(heartbeats.machine.end())
 
@@ -92,21 +91,21 @@ class PeerIo:
         if settings.heartbeats and self._heartbeats is None:  # first: the kept hello port closes for a moment below
             self._open_heartbeats(own, others, settings.key.key, now)
         if self._hellos is None:
-            self._hellos = HelloSocket(own, others, settings.key.key, self._keeper)
+            self._hellos = HelloSocket(own, others, self._keeper)
             self._epoll.register(self._hellos.fileno(), select.EPOLLIN)
             self._feed(PeersConfigured(tuple(others)))
 
     def read(self, ready: Sequence[int], now: float) -> None:
         if self._hellos is not None and self._hellos.fileno() in ready:
-            self._receive_hellos(self._hellos.decode(self._receive(self._hellos, now)), now)
+            self._receive_hellos(self._hellos.decode(self._receive(self._hellos, now), self._settings.key.key), now)
         if self._heartbeats is not None and self._heartbeats.sock.fileno() in ready:
             for source, payload in self._receive(self._heartbeats.sock, now):
                 self._execute(self._heartbeats.machine.receive(source, payload, now))
 
-    def _receive(self, sock: HelloSocket | HeartbeatSocket, now: float) -> list[tuple[str, bytes]]:
+    def _receive(self, sock: PeerSocket, now: float) -> list[tuple[str, bytes]]:
         """Read queued datagrams. In a flood the socket is paused after each read, because this process has real-time priority."""
         datagrams = sock.receive()
-        if len(datagrams) >= MAX_BATCH:
+        if len(datagrams) == sock.MAX_BATCH:
             self._epoll.modify(sock.fileno(), 0)
             self._paused[sock.fileno()] = now + POLL_INTERVAL_S
         return datagrams
@@ -118,7 +117,7 @@ class PeerIo:
         for descriptor in [descriptor for descriptor, until in self._paused.items() if until <= now]:
             self._epoll.modify(descriptor, select.EPOLLIN)
             del self._paused[descriptor]
-        if self._settings is not None and self._tick_at is not None and self._tick_at <= now:
+        if self._tick_at is not None and self._tick_at <= now:
             self._tick(self._settings, now)
         if self._heartbeats is not None:
             self._execute(self._heartbeats.machine.expire(now))
@@ -146,7 +145,7 @@ class PeerIo:
 
     def _send_hello(self, now: float) -> None:
         if self._hellos is not None and (state := self.sender.describe(now)).services:
-            self._hellos.send(self.sender.next_hello(state, now))
+            self._hellos.send(self.sender.next_hello(state, now), self._settings.key.key)
 
     def _receive_hellos(self, messages: Iterable[HelloReceived], now: float) -> None:
         """Pass each peer's latest hello to the engine, and the reasons for rejecting others."""
@@ -194,11 +193,8 @@ class PeerIo:
             if isinstance(effect, PeerLiveness):
                 self._feed(effect)
             elif self._heartbeats is not None:
-                self._send_heartbeat(effect, *self._heartbeats)
-
-    def _send_heartbeat(self, message: SendHeartbeat, machine: HeartbeatMachine, sock: HeartbeatSocket) -> None:
-        """Send a heartbeat. If the peer's host rejects it, probe whether the peer's daemon is gone."""
-        is_refused = sock.send(message.address, message.payload)
-        # Older releases reject all heartbeats and would log each probe, so only peers that have sent heartbeats are probed.
-        if is_refused and machine.is_expected(message.address) and sock.probe_hello_port(message.address):
-            self._execute(machine.record_port_closed(message.address))
+                machine, sock = self._heartbeats
+                # Older releases refuse all heartbeats and would log each probe, so only peers that have sent some are probed.
+                is_refused = sock.send(effect.address, effect.payload) and machine.is_expected(effect.address)
+                if is_refused and sock.probe_hello_port(effect.address):
+                    self._execute(machine.record_port_closed(effect.address))

@@ -41,7 +41,7 @@ from relevo.host.network.neighbour_table import NeighbourTable
 from relevo.host.processes import privileges
 from relevo.host.sockets.bfd_socket import BfdSockets
 from relevo.host.sockets.garp_sender import GarpSender
-from relevo.host.sockets.hello_socket import PortKeeper
+from relevo.host.sockets.peer_sockets import PortKeeper
 from relevo.host.sockets.vrrp_socket import ReceivedPacket
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind

@@ -24,6 +24,7 @@ from relevo.node.balancer.effects import Effect, ReconcileTable
 from relevo.node.balancer.inputs import (
     DrainRoutes,
     Input,
+    PeerDigests,
     PlaneFailed,
     RoutesInstalled,
     TableReconciled,
@@ -49,7 +50,6 @@ class Balancer:
         self._components: tuple[Component[Effect], ...] = (
             services,
             table,
-            consistency,
             RouteAnnouncer(routes, services, table, consistency),
         )
 
@@ -114,7 +114,7 @@ PLANE_TIMEOUT_S: Final = 1.0
 class RouteAnnouncer:
     """Re-evaluates the routes after each attempt, successful or not, to read the data plane's table."""
 
-    INPUTS: ClassVar[tuple[type, ...]] = (TableReconciled, PlaneFailed, DrainRoutes, RoutesInstalled)
+    INPUTS: ClassVar[tuple[type, ...]] = (TableReconciled, PlaneFailed, DrainRoutes, RoutesInstalled, PeerDigests)
 
     def __init__(self, routes: BgpRoutes, services: Services, table: PlaneTable, consistency: ConsistencyCheck) -> None:
         self._routes = routes
@@ -125,7 +125,12 @@ class RouteAnnouncer:
         self._refused: dict[str, str] = {}  # services missing from the data plane, with the reason
 
     def receive(self, observed: Input, now: float) -> list[Effect]:
+        if isinstance(observed, TableReconciled):
+            self._consistency.observe_table(observed.observed)
         match observed:
+            case PeerDigests():
+                self._consistency.observe_peers(observed, now)
+                return []
             case TableReconciled(current=False):
                 return []  # otherwise a route would be withdrawn for services that are about to be added
             case TableReconciled(observed=states):

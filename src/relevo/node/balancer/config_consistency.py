@@ -15,13 +15,13 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from copy import copy
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 
 from relevo.model import Configuration
 from relevo.model.service_table import ServiceState
-from relevo.node.balancer.inputs import PeerDigests, TableReconciled
+from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.peer_table import LOST_S
 
 CONFIG_GRACE_S: Final = 5.0
@@ -31,9 +31,7 @@ TABLE_GRACE_S: Final = 30.0
 
 
 class ConsistencyCheck:
-    """The component that holds this node's two digests, and determines whether a majority of the nodes has different ones."""
-
-    INPUTS: ClassVar[tuple[type, ...]] = (PeerDigests, TableReconciled)
+    """This node's two digests, and whether a majority of the nodes has different ones."""
 
     def __init__(self) -> None:
         self.services = DigestVote("different virtual servers in their configuration", CONFIG_GRACE_S)
@@ -53,21 +51,15 @@ class ConsistencyCheck:
             self.services.digest = declared_digest(configuration)
             self.table.grace_s = max(TABLE_GRACE_S, max_detection_time_s(configuration) + CONFIG_GRACE_S)
 
-    def receive(self, observed: PeerDigests | TableReconciled, now: float) -> tuple[()]:
-        if isinstance(observed, PeerDigests):
-            self._peers, self._peers_at = observed, now
-        elif self._configuration.directors.addresses:
-            # Exclude services that were added manually: they would make this table differ from the peers' tables.
+    def observe_peers(self, digests: PeerDigests, now: float) -> None:
+        self._peers, self._peers_at = digests, now
+
+    def observe_table(self, observed: Iterable[ServiceState]) -> None:
+        """Update the digest. Services that were added manually are excluded: they would differ from the peers' tables."""
+        if self._configuration.directors.addresses:
             ours = {key for service in self._configuration.virtual_servers for key in service.keys}
-            table = [state for state in observed.observed if state.service.key in ours]
+            table = [state for state in observed if state.service.key in ours]
             self.table.digest, self._connections = table_digest(table), sum(state.traffic.connections for state in table)
-        return ()
-
-    def deadline(self) -> None:
-        return None
-
-    def expire(self, now: float) -> tuple[()]:
-        return ()
 
     def status(self, announced: Iterable[str]) -> ServiceStatus:
         return ServiceStatus(self.services.digest, self.table.digest, tuple(announced), self._connections)

@@ -11,7 +11,7 @@ from relevo.observe.explain import instance as explained
 from relevo.observe.failover_cause import Amended
 from relevo.observe.snapshot import VrrpSnapshot
 from tests.unit.daemon.fake_daemon import FakeDaemon
-from tests.unit.observe.test_health import NOW, instance
+from tests.unit.observe.test_health import NOW, instance, node
 
 PEER = "192.0.2.2"
 STEPPED_DOWN = Reason(Why.MASTER_STEPPED_DOWN, (PEER, Reason(Why.STEP_DOWN_CAUSE_UNKNOWN)))
@@ -79,6 +79,6 @@ def test_next_daemon_recovers_the_last_takeover_and_reports_a_crash(tmp_path):
         takeover = Event(number=0, at=NOW - 7200, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", why=STEPPED_DOWN)
         reasons.recover([takeover], Reason(Why.HOST_CRASHED))
         (router,) = reasons.annotate_snapshot(VrrpSnapshot(instances=(instance(),))).instances
-        assert f"It last took over 2 h 0 min ago: {STEPPED_DOWN}." in map(str, explained(router, NOW))
+        assert f"It last took over 2 h 0 min ago: {STEPPED_DOWN}." in map(str, explained(router, node()))
 
     assert sent_reasons(tmp_path, scenario) == [[([1, 2, 3], "its host went down without a clean shutdown")]]

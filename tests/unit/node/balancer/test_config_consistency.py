@@ -8,7 +8,7 @@ from relevo.model.bgp import Bgp
 from relevo.model.checks import CheckTiming, TcpCheck
 from relevo.model.service_table import ServerEntry, ServerState, ServiceEntry, ServiceState
 from relevo.node.balancer.config_consistency import CONFIG_GRACE_S, TABLE_GRACE_S, ConsistencyCheck
-from relevo.node.balancer.inputs import PeerDigests, TableReconciled
+from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.peer_table import LOST_S
 from relevo.wire.hello import Hello
 from tests.unit.node.balancer.test_balancer import server, service
@@ -42,12 +42,12 @@ class Group:
         while self.now < end:
             hellos = {}
             for number, director in enumerate(self.directors):
-                director.receive(TableReconciled(tuple(self.tables[number])), self.now)
+                director.observe_table(self.tables[number])
                 status = director.status([] if number in self.without_routes else ["192.0.2.1/32"])
                 hellos[number] = Hello("", 0.0, 0, status.services, status.table, len(status.announced))
             for number, director in enumerate(self.directors):
                 others = (hello for sender, hello in hellos.items() if sender not in (number, *silent))
-                director.receive(PeerDigests.of(others), self.now)
+                director.observe_peers(PeerDigests.of(others), self.now)
             self.now += 0.5
             self.differing = [director.mismatch(self.now) for director in self.directors]
 

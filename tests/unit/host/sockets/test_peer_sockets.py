@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from relevo.errors import HostError
-from relevo.host.sockets.hello_socket import HelloSocket, PortKeeper, local_address_and_peers
+from relevo.host.sockets.peer_sockets import HelloSocket, PortKeeper, local_address_and_peers
 from relevo.node.vrrp.inputs import HelloReceived
 from relevo.wire.hello import PORT, Hello
 from tests.conftest import shell
@@ -21,22 +21,22 @@ HELLO = Hello("lb2", 1000.0, 1)
 UNREACHABLE = "192.0.2.9"
 
 
-def open_socket(directors: list[str], key: bytes = b"", keeper: PortKeeper | None = None) -> HelloSocket:
+def open_socket(directors: list[str], keeper: PortKeeper | None = None) -> HelloSocket:
     if keeper is not None:
-        return HelloSocket(*local_address_and_peers(directors), key, keeper)
+        return HelloSocket(*local_address_and_peers(directors), keeper)
     with closing(PortKeeper()) as temporary:
-        return open_socket(directors, key, temporary)
+        return open_socket(directors, temporary)
 
 
 @pytest.mark.parametrize(("their_key", "heard"), [(b"1", HELLO), (b"2", "another key")])
 def test_hello_is_accepted_from_configured_peer_with_the_same_key(cable: Cable, their_key: bytes, heard: Hello | str) -> None:
     made, _ = cable
     with made.inside("here"):
-        ours = open_socket([MASTER, "fd03::2", OURS], b"1")
-    with made.inside("there"), closing(open_socket([UNREACHABLE, OURS, MASTER], their_key)) as theirs, closing(ours):
-        theirs.send(HELLO)
+        ours = open_socket([MASTER, "fd03::2", OURS])
+    with made.inside("there"), closing(open_socket([UNREACHABLE, OURS, MASTER])) as theirs, closing(ours):
+        theirs.send(HELLO, their_key)
         await_input(ours)
-        assert ours.decode(ours.receive()) == [HelloReceived(MASTER, heard)]
+        assert ours.decode(ours.receive(), b"1") == [HelloReceived(MASTER, heard)]
 
 
 @pytest.mark.usefixtures("lone_host")
