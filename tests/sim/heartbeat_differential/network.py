@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from random import Random
 
 from msgspec.structs import replace
 
@@ -58,6 +59,7 @@ class Network(SimulatedCluster):
         proxies = [Neighbour(f"proxy{switch}", "eth0", switch, proxied) for switch in scenario.arp_proxies]
         self._neighbours = [*self.routers, *self.clients, *proxies]
         self.simulation.hosts.update({neighbour.name: neighbour for neighbour in self._neighbours})
+        self.simulation.send_advert = partial(self._send_advert, self.simulation.send_advert, seed)
         self.powered_off: set[str] = set()
         for node, host in self.hosts.items():
             host.fence, host.fence_s = self._run_fence_script, SCRIPT_TIMEOUT_S if scenario.fence == "hangs" else 1.0
@@ -73,6 +75,14 @@ class Network(SimulatedCluster):
         """Whether packets pass in both directions between a node and a neighbour."""
         lan, link = self.simulation.segments[neighbour.link], self.hosts[node].kernel.links[neighbour.link]
         return link.up and lan.connects(node, neighbour.name) and lan.connects(neighbour.name, node)
+
+    def _send_advert(self, send, seed, sender, segment, *packet) -> None:
+        """Draw the loss of adverts from the time, so that both runs of a scenario lose the same ones."""
+        losses, interval = self.simulation.segments[segment].losses, int(self.simulation.now / self.scenario.advert_int)
+        loss = losses.pop(sender.name, 0.0)
+        if not loss or Random(f"{seed} {segment} {sender.name} {interval}").random() >= loss:
+            send(sender, segment, *packet)
+        losses[sender.name] = loss
 
     def _reset_network(self, host):
         super()._reset_network(host)
