@@ -481,7 +481,7 @@ def test_heartbeats_report_master_again_after_failed_planned_failover():
     b.observe()
     a.observe_source(FailoverRequested("V"))
     assert (cluster.run(1.5), cluster.snapshot("a").no_successor.kind) == ("a", "peer_not_ready")
-    assert [status.master for peer in b.engine.context.peers.heartbeats() for status in peer.stances] == [True]
+    assert [status.master for peer in b.engine.context.peers.heartbeats() for status in peer.statuses] == [True]
 
 
 def test_vip_order_may_differ_between_nodes():

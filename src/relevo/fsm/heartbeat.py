@@ -31,6 +31,7 @@ from msgspec.structs import replace
 from relevo.fsm.reporting import RaiseProblem
 from relevo.model.problem_kinds import Kind
 from relevo.model.reason import Reason, Why
+from relevo.model.stored_names import PEER_LIVENESS_FIELDS
 from relevo.wire import heartbeat
 from relevo.wire.heartbeat import HeartbeatMessage, InstanceStatus
 
@@ -71,20 +72,20 @@ _SAME_RUN_S: Final = 86_400.0
 class Liveness(enum.StrEnum):
     """Whether a peer's heartbeats arrive."""
 
-    HEARD = "heard"
+    ON_TIME = "heard"
     LATE = "late"
     DOUBTED = "doubted"
     LOST = "lost"
 
 
-class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard"):
+class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard", rename=PEER_LIVENESS_FIELDS):
     """The new status of the peer at ``address``. Without heartbeats, the fields keep the values of the last one."""
 
     address: str
-    hearing: Liveness
-    hears_us: bool = False
+    liveness: Liveness
+    receives_us: bool = False
     """Whether the peer reports that it receives this node's heartbeats; false after late heartbeats have stopped."""
-    stances: tuple[InstanceStatus, ...] = ()
+    statuses: tuple[InstanceStatus, ...] = ()
     silent_since: float = 0.0
     """When its last heartbeat arrived; set once it is DOUBTED."""
     refused: bool = False
@@ -92,17 +93,17 @@ class PeerLiveness(msgspec.Struct, frozen=True, tag="Heard"):
 
     @property
     def is_alive(self) -> bool:
-        return self.hearing is Liveness.HEARD or self.hearing is Liveness.LATE
+        return self.liveness is Liveness.ON_TIME or self.liveness is Liveness.LATE
 
     @property
     def is_bidirectional(self) -> bool:
         """Whether heartbeats pass in both directions."""
-        return self.is_alive and self.hears_us
+        return self.is_alive and self.receives_us
 
     @property
     def is_on_time(self) -> bool:
-        """Whether heartbeats pass in both directions without delay, so that ``stances`` are up to date."""
-        return self.hearing is Liveness.HEARD and self.hears_us
+        """Whether heartbeats pass in both directions without delay, so that ``statuses`` are up to date."""
+        return self.liveness is Liveness.ON_TIME and self.receives_us
 
 
 class SendHeartbeat(msgspec.Struct, frozen=True):
@@ -169,9 +170,11 @@ class HeartbeatMachine:
         previous = peer.status
         peer.poll_at = now + POLL_INTERVAL_S
         if peer.unanswered == DOUBTED_AFTER:
-            peer.status = replace(previous, hearing=Liveness.DOUBTED, hears_us=previous.is_on_time, silent_since=peer.accepted_at)
+            peer.status = replace(
+                previous, liveness=Liveness.DOUBTED, receives_us=previous.is_on_time, silent_since=peer.accepted_at
+            )
         elif peer.unanswered == LOST_AFTER:
-            peer.status, peer.poll_at = replace(previous, hearing=Liveness.LOST), math.inf
+            peer.status, peer.poll_at = replace(previous, liveness=Liveness.LOST), math.inf
         peer.unanswered += 1
         poll = self._heartbeat(peer, now, requests_reply=True)
         return [poll] if peer.status is previous else [poll, peer.status]
@@ -224,15 +227,15 @@ class HeartbeatMachine:
         return [] if peer.status == previous else [peer.status]
 
     def _liveness(self, message: HeartbeatMessage, previous: PeerLiveness, now: float) -> Liveness | None:
-        """Return HEARD or LATE; ``None`` unless the heartbeat echoes the clock of this run and has valid instance statuses."""
+        """Return ON_TIME or LATE; ``None`` unless the heartbeat echoes the clock of this run and has valid instance statuses."""
         # An older reading may have drifted further. The age is capped, or a sender could make any echo pass by claiming more.
         tolerance_s = ECHO_TOLERANCE_S + DRIFT * min(message.echo_age_s, now - self._started_at)
         round_trip_s = self._origin + now - message.echo
         if not -tolerance_s <= round_trip_s <= tolerance_s + MAX_LATE_S:
             return None
-        if message.statuses != previous.stances and not heartbeat.are_valid(message.statuses):  # parse only changes
+        if message.statuses != previous.statuses and not heartbeat.are_valid(message.statuses):  # parse only changes
             return None
-        return Liveness.HEARD if round_trip_s <= tolerance_s else Liveness.LATE
+        return Liveness.ON_TIME if round_trip_s <= tolerance_s else Liveness.LATE
 
     def _accept(self, peer: _Peer, message: HeartbeatMessage, liveness: Liveness, now: float) -> None:
         peer.status = PeerLiveness(peer.status.address, liveness, message.receives_peer, message.statuses)
@@ -245,12 +248,12 @@ class HeartbeatMachine:
 
     def is_expected(self, address: str) -> bool:
         """Whether a peer has sent heartbeats, and is not lost yet."""
-        return self._peers[address].status.hearing is not Liveness.LOST
+        return self._peers[address].status.liveness is not Liveness.LOST
 
     def record_port_closed(self, address: str) -> list[PeerLiveness]:
         """Record that a peer's host has reported that the daemon's ports are closed."""
         peer = self._peers.get(address)
-        if peer is None or peer.status.hearing is Liveness.LOST or peer.status.refused:
+        if peer is None or peer.status.liveness is Liveness.LOST or peer.status.refused:
             return []
         peer.status = replace(peer.status, refused=True)
         return [peer.status]
@@ -269,7 +272,7 @@ class HeartbeatMachine:
         peer.hello_at = now
         if now - peer.fails_since < BLOCKED_AFTER_S:
             return []
-        if peer.status.hearing is Liveness.HEARD:
+        if peer.status.liveness is Liveness.ON_TIME:
             why = Reason(Why.HEARTBEATS_NOT_DELIVERED)
         # Heartbeats arrive with the right key, but are late or not accepted.
         elif peer.read_at is not None and now - peer.read_at < BLOCKED_AFTER_S:

@@ -12,6 +12,8 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
+
 
 class Level(enum.StrEnum):
     """Severity of a problem, or overall health of a node."""
@@ -263,7 +265,7 @@ SUBJECT_LABELS: Final = {
     "state folder": "state directory",
     "synchronisation": "connection sync",
     "process director": "VRRP process",
-    "the second way": "heartbeat channel",
+    HEARTBEAT_CHANNEL_SUBJECT: "heartbeat channel",
     "the way back": "configuration rollback",
     "the watch for rivals": "address conflict detection",
     "the watch for peers": "unicast peer monitoring",

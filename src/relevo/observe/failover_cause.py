@@ -22,9 +22,8 @@ from msgspec.structs import replace
 
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import HostProbed, InstanceChanged, PeerChanged
-from relevo.node.vrrp.peer_table import LOST_S, SILENT_S, PeerTable
+from relevo.node.vrrp.peer_table import LOST_S, SILENT_S, PeerTable, sanitised
 from relevo.node.vrrp.router import Router
-from relevo.non_utf8 import escape_line
 from relevo.wire.hello import MAX_NAME, Hello, truncate
 
 TAKEOVERS: Final = (Why.MASTER_TIMED_OUT, Why.MASTER_STEPPED_DOWN, Why.MASTER_LOWER)
@@ -130,7 +129,7 @@ class Takeovers:
                 yield from self.add_evidence(address, _BY_ICMP[kind], now)
                 yield event
             case PeerChanged(address=address, heard=heard) if hello := self._peers[address].hello:
-                yield replace(event, reason=self._last_cause if heard else hello.ending and _sanitised(hello.ending))
+                yield replace(event, reason=self._last_cause if heard else hello.ending and sanitised(hello.ending))
             case _:
                 yield event
 
@@ -156,17 +155,11 @@ def _reported_cause(hello: Hello, received_at: float, takeover: _Unexplained) ->
     """Return the step-down reason that a peer reports for this instance. Events after the takeover are ignored."""
     for departure in hello.departures:
         if takeover.router_id in departure.routers and received_at - departure.ago_s <= takeover.at + LATE_S:
-            return _sanitised(departure.why)
+            return sanitised(departure.why)
     # An exiting daemon sends priority 0 immediately, so its exit explains a step-down at that time, but not a timeout.
     is_near = takeover.reason.kind == Why.MASTER_STEPPED_DOWN and abs(received_at - takeover.at) <= LOST_S
-    return _sanitised(hello.ending) if is_near and hello.ending is not None else None
+    return sanitised(hello.ending) if is_near and hello.ending is not None else None
 
 
 def _with_cause(reason: Reason, cause: Reason) -> Reason:
     return Reason(reason.kind, (*reason.values[:-1], cause))
-
-
-def _sanitised(reason: Reason) -> Reason:
-    """Escape a reason from another host so that it fits on one line of a log or email."""
-    values = (escape_line(value) if isinstance(value, str) else _sanitised(value) for value in reason.values)
-    return Reason(escape_line(reason.kind), tuple(values))

@@ -52,7 +52,7 @@ class Pair:
 
 def test_peers_connect_immediately_and_only_changes_are_reported():
     pair = Pair().run(0.03)
-    assert pair.changes[-1] == PeerLiveness(A, Liveness.HEARD, True, MASTER)
+    assert pair.changes[-1] == PeerLiveness(A, Liveness.ON_TIME, True, MASTER)
     pair.changes.clear()
     assert (pair.problems(), pair.changes) == ([], [])
     assert len(pair.sent_by_a) < 35
@@ -60,15 +60,15 @@ def test_peers_connect_immediately_and_only_changes_are_reported():
 
 def test_silent_peer_is_doubted_and_then_lost():
     pair = Pair().run(1.0)
-    assert pair.run(0.3, to_b=None).changes[-1].hearing is Liveness.DOUBTED
-    assert pair.run(0.16, to_b=None).changes[-1].hearing is Liveness.LOST
-    assert pair.changes[-1].stances == MASTER
+    assert pair.run(0.3, to_b=None).changes[-1].liveness is Liveness.DOUBTED
+    assert pair.run(0.16, to_b=None).changes[-1].liveness is Liveness.LOST
+    assert pair.changes[-1].statuses == MASTER
 
 
 def test_local_stall_does_not_mark_peer_lost():
     pair = Pair().run(1.0)
     pair.now += 60.0
-    assert pair.run(0.06, to_b=None).changes[-1].hearing is Liveness.HEARD
+    assert pair.run(0.06, to_b=None).changes[-1].liveness is Liveness.ON_TIME
 
 
 def test_replayed_heartbeats_do_not_keep_dead_peer_alive():
@@ -76,14 +76,14 @@ def test_replayed_heartbeats_do_not_keep_dead_peer_alive():
     for payload in list(pair.sent_by_a):
         pair.changes += pair.b.receive(A, payload, pair.now)
         pair.run(0.025, to_b=None)
-    assert pair.changes[-1].hearing is Liveness.LOST
+    assert pair.changes[-1].liveness is Liveness.LOST
 
 
 def test_reordered_heartbeat_is_ignored():
     pair = Pair().run(1.0)
     older = pair.sent_by_a[-1]
     pair.a.set_statuses((), pair.now + 86_400)
-    assert pair.run(0.004).changes[-1].stances == ()
+    assert pair.run(0.004).changes[-1].statuses == ()
     assert pair.b.receive(A, older, pair.now) == []
 
 
@@ -96,27 +96,27 @@ def test_heartbeats_of_previous_run_are_ignored():
 def test_peer_restarted_with_lower_clock_is_accepted_before_it_is_doubted():
     pair = Pair().run(1.0)
     pair.a = HeartbeatMachine(A, [B], KEY, 0.1, pair.now + 86_400)
-    assert pair.run(0.5).changes[-1] == PeerLiveness(A, Liveness.HEARD, True)
-    assert all(changes.hearing is Liveness.HEARD for changes in pair.changes)
+    assert pair.run(0.5).changes[-1] == PeerLiveness(A, Liveness.ON_TIME, True)
+    assert all(changes.liveness is Liveness.ON_TIME for changes in pair.changes)
 
 
 def test_heartbeats_are_accepted_while_return_path_is_blocked():
     pair = Pair().run(1.0).run(0.5, to_a=None)
-    assert (pair.problems(to_a=None), pair.changes[-1]) == (["beats_not_taken"], PeerLiveness(A, Liveness.HEARD, False, MASTER))
+    assert (pair.problems(to_a=None), pair.changes[-1]) == (["beats_not_taken"], PeerLiveness(A, Liveness.ON_TIME, False, MASTER))
 
 
 @pytest.mark.parametrize("phase_s", [0.0, 0.02, 0.04, 0.06, 0.08])
 @pytest.mark.parametrize("direction", ["to_a", "to_b"])
 def test_queue_of_300_ms_makes_peer_late_but_never_lost(direction, phase_s):
     pair = Pair().run(1.0 + phase_s).run(1.0, **{direction: 0.31})
-    assert (pair.problems(**{direction: 0.31}), pair.changes[-1].hearing) == (["beats_late"], Liveness.LATE)
-    assert Liveness.LOST not in {change.hearing for change in pair.changes}
+    assert (pair.problems(**{direction: 0.31}), pair.changes[-1].liveness) == (["beats_late"], Liveness.LATE)
+    assert Liveness.LOST not in {change.liveness for change in pair.changes}
     assert pair.run(1.0).changes[-1].is_on_time
 
 
 def test_silence_after_late_heartbeats_is_marked_as_unreliable():
     pair = Pair().run(1.0).run(1.0, to_b=0.3).run(1.0, to_b=None)
-    assert (pair.changes[-1].hearing, pair.changes[-1].hears_us) == (Liveness.LOST, False)
+    assert (pair.changes[-1].liveness, pair.changes[-1].receives_us) == (Liveness.LOST, False)
 
 
 @pytest.mark.parametrize(("delay_s", "expected"), [(5.0, Liveness.LATE), (11.0, Liveness.LOST)])
@@ -125,7 +125,7 @@ def test_very_late_heartbeat_is_ignored(delay_s, expected):
     held_back = pair.sent_by_a[-1]
     pair.run(delay_s, to_b=None)
     pair.changes += pair.b.receive(A, held_back, pair.now)
-    assert pair.changes[-1].hearing is expected
+    assert pair.changes[-1].liveness is expected
 
 
 def test_replay_from_previous_run_of_live_peer_is_ignored():
@@ -152,11 +152,11 @@ def test_without_key_forged_heartbeat_still_needs_correct_echo(clock, age_s, ech
 
 
 @pytest.mark.parametrize(
-    "stance", [InstanceStatus(1, "lb1", 100), InstanceStatus(1, A, 256), InstanceStatus(1, A, 100, master_source="\n")]
+    "status", [InstanceStatus(1, "lb1", 100), InstanceStatus(1, A, 256), InstanceStatus(1, A, 100, master_source="\n")]
 )
-def test_heartbeat_with_invalid_status_is_rejected(stance):
+def test_heartbeat_with_invalid_status_is_rejected(status):
     pair = Pair()
-    pair.a.set_statuses((stance,), 86_400.0)
+    pair.a.set_statuses((status,), 86_400.0)
     assert pair.run(0.3).changes == []
 
 

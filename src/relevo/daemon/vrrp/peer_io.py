@@ -23,6 +23,7 @@ from relevo.host.files.key_files import Key
 from relevo.host.sockets.peer_sockets import HeartbeatSocket, HelloSocket, PeerSocket, PortKeeper, local_address_and_peers
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
+from relevo.model.stored_names import HEARTBEAT_CHANNEL_SUBJECT
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.balancer.inputs import PeerDigests
 from relevo.node.vrrp.effects import PublishInstanceStatus
@@ -176,7 +177,9 @@ class PeerIo:
         try:
             sock = HeartbeatSocket(own, others)
         except HostError as error:
-            self._send(RaiseProblem(Kind.NOT_IN_EFFECT, "the second way", str(error), expires_after_s=3 * HELLO_INTERVAL_S))
+            self._send(
+                RaiseProblem(Kind.NOT_IN_EFFECT, HEARTBEAT_CHANNEL_SUBJECT, str(error), expires_after_s=3 * HELLO_INTERVAL_S)
+            )
             return
         self._heartbeats = _Heartbeats(HeartbeatMachine(own, others, key, random.SystemRandom().random(), now), sock)
         self._epoll.register(sock.fileno(), select.EPOLLIN)

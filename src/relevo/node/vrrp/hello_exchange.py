@@ -17,6 +17,7 @@ from msgspec.structs import asdict, replace
 
 from relevo.fsm.vrrp import State
 from relevo.model.reason import Reason
+from relevo.model.stored_names import STEP_DOWN_REASONS_TAG
 from relevo.node.balancer.config_consistency import ServiceStatus
 from relevo.node.vrrp.peer_table import Peer
 from relevo.node.vrrp.shared_context import VrrpContext
@@ -34,7 +35,7 @@ class HealthSummary(msgspec.Struct, frozen=True, tag="Standing"):
     why: Reason | None = None
 
 
-class StepDownReasons(msgspec.Struct, frozen=True, tag="Parting"):
+class StepDownReasons(msgspec.Struct, frozen=True, tag=STEP_DOWN_REASONS_TAG):
     """Why this node has stepped down, so that the new master can name the cause in its alert."""
 
     left: tuple[tuple[bytes, Reason, float], ...] = ()

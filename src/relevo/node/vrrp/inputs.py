@@ -18,6 +18,7 @@ from relevo.model import Configuration, TrackerKind
 from relevo.model.link import Link
 from relevo.model.reason import Reason
 from relevo.model.routes import Route, Rule
+from relevo.model.stored_names import STALLED_TAG
 from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Envelope
 
@@ -145,7 +146,7 @@ class Synced(msgspec.Struct, frozen=True, tag="Synced"):
     synced: bool
 
 
-class Stalled(msgspec.Struct, frozen=True, tag="StoodStill"):
+class Stalled(msgspec.Struct, frozen=True, tag=STALLED_TAG):
     """The driver woke up much later than scheduled: it may have missed packets in the last ``seconds``."""
 
     seconds: float

@@ -12,6 +12,7 @@ from relevo.fsm.vrrp import State
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.arp_prober import ArpProber, Host, Schedule
 from relevo.node.vrrp.effects import Effect, HostProbed
+from relevo.node.vrrp.peer_table import sanitised
 from relevo.node.vrrp.router import Router
 from relevo.node.vrrp.shared_context import VrrpContext
 from relevo.wire.heartbeat import router_key
@@ -69,7 +70,7 @@ class PeerProbes:
         instance, heartbeat = router.instance, self._context.peers.rows[address].heartbeat
         if heartbeat is None or instance.transport.udp_port or (instance.is_ipv6 and instance.advert_link):
             return None
-        hosts = ((instance.interface, status.source) for status in heartbeat.stances if status.router == router_key(instance))
+        hosts = ((instance.interface, status.source) for status in heartbeat.statuses if status.router == router_key(instance))
         return next((host for host in hosts if host[1] and self._prober.can_probe(*host) and not _is_vip(router, host[1])), None)
 
     def why_absent(self, router: Router, address: str, now: float) -> Reason | None:
@@ -78,7 +79,7 @@ class PeerProbes:
         if peer is None:
             return None
         if peer.hello and peer.hello.ending:
-            return peer.hello.ending
+            return sanitised(peer.hello.ending)
         if not peer.down:
             return None
         if peer.error and peer.error.kind != Why.PROHIBITED:

@@ -25,6 +25,7 @@ from relevo.model.problem_kinds import IncidentKind, Kind
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import Effect, PeerChanged
 from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, Input, PeersConfigured, PeersUnreachable
+from relevo.non_utf8 import escape_line
 from relevo.wire.hello import Hello
 
 SILENT_S: Final = 3.0
@@ -167,3 +168,9 @@ class PeerTable:
         """Clear the errors that have ended. That shows that a peer is up only if adverts are still sent to it."""
         ended = [address for address, peer in self.rows.items() if peer.error and peer.error_at + self._quiet_s <= now]
         return [effect for address in ended for effect in self._clear_error(address) if address in self.advertised_to]
+
+
+def sanitised(reason: Reason) -> Reason:
+    """Escape a reason from a peer's hello so that it fits on one line of a log or email."""
+    values = (escape_line(value) if isinstance(value, str) else sanitised(value) for value in reason.values)
+    return Reason(escape_line(reason.kind), tuple(values))

@@ -41,8 +41,8 @@ def test_hello_is_accepted_from_configured_peer_with_the_same_key(cable: Cable, 
 
 @pytest.mark.usefixtures("lone_host")
 def test_kernel_drops_datagrams_from_other_hosts() -> None:
-    with closing(open_socket(["127.0.0.1", "192.0.2.9"])) as ours, socket.socket(type=socket.SOCK_DGRAM) as stranger:
-        stranger.sendto(b"flood", ("127.0.0.1", PORT))
+    with closing(open_socket(["127.0.0.1", "192.0.2.9"])) as ours, socket.socket(type=socket.SOCK_DGRAM) as other_host:
+        other_host.sendto(b"flood", ("127.0.0.1", PORT))
         assert ours.receive() == []
 
 

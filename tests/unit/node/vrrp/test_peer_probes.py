@@ -5,8 +5,9 @@ from msgspec import UNSET
 
 from relevo.model.reason import Reason, Why
 from relevo.node.vrrp.effects import HostProbed, ProbeAddress
-from relevo.node.vrrp.inputs import HellosMissed, PacketReceived, PeersUnreachable
+from relevo.node.vrrp.inputs import HelloReceived, HellosMissed, PacketReceived, PeersUnreachable
 from relevo.observe.vrrp_snapshot import vrrp_snapshot
+from relevo.wire.hello import Hello
 from relevo.wire.vrrp import Advert, Envelope, encode
 from tests.sim.test_heartbeat import Cluster
 from tests.unit.node.vrrp.test_engine import instance, started, wait
@@ -50,6 +51,14 @@ def test_lost_peer_counts_as_down_only_without_hellos_and_arp_replies(hellos_sto
     cluster.run(10.0)
     expected = Reason(Why.PEER_ABSENT, ("10.0.1.2", Reason(Why.HOST_UNREACHABLE))) if hellos_stop and host_is_down else UNSET
     assert cluster.snapshot("a").no_successor == expected
+
+
+def test_stop_reason_of_a_peer_is_escaped():
+    cluster = Cluster()
+    cluster.crash("b")
+    cluster.hosts["a"].observe_source(HelloReceived("10.0.0.2", Hello("b", 1.0, 1, ending=Reason(Why.STOPPED_BY, ("x\ny",)))))
+    cluster.run(1.0)
+    assert str(cluster.snapshot("a").no_successor).endswith("stopped by x\\x0ay")
 
 
 @pytest.mark.parametrize(("peers", "is_known"), [((PEER,), True), ((PEER, "10.0.0.3"), False)])

@@ -151,7 +151,7 @@ class ClientNetwork:
     def _usable(self, interface: str, addresses: Iterable[str]) -> list[Host]:
         """Omit the cluster's own addresses: a reply from one of them does not show that clients are reachable."""
         context = self._context
-        sources = (status.source for peer in context.peers.heartbeats() for status in peer.stances)
+        sources = (status.source for peer in context.peers.heartbeats() for status in peer.statuses)
         cluster = context.vips().union(context.configuration.directors.addresses, sources)
         hosts = ((interface, address) for address in addresses if address not in cluster)
         return [host for host in hosts if self._prober.can_probe(*host, is_neighbour=True)]

@@ -49,7 +49,7 @@ class EvidenceCollector:
         self.others = [
             PeerInstance(routers[status.router], peer, status)
             for peer in self._context.peers.heartbeats()
-            for status in peer.stances
+            for status in peer.statuses
             if status.router in routers
         ]
         self.by_instance = {name: [] for name in numbers}
@@ -156,7 +156,7 @@ class EvidenceCollector:
             self._network.is_probed(other) and replies is False and reach is not None and other.key not in self._not_silent
         )
         # A master that stopped receiving this node's heartbeats sent its fast adverts long ago, so their absence means nothing.
-        if not (peer.hearing is Liveness.LOST and peer.hears_us and machine.since <= peer.silent_since):
+        if not (peer.liveness is Liveness.LOST and peer.receives_us and machine.since <= peer.silent_since):
             return False
         seen_by_third_node = any(each.status.master_source == other.status.source for each in self.alive(machine.instance.name))
         if peer.address in self._advertising_peers or seen_by_third_node or not (peer.refused or host_is_down):

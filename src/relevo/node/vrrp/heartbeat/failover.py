@@ -197,7 +197,7 @@ class HeartbeatFailover:
         for other in (other for other in others if other.router.machine.state is State.MASTER):
             was_possible = other.key in were_possible
             if not other.peer.is_alive:
-                is_possible = was_possible or other.peer.hearing is Liveness.LOST
+                is_possible = was_possible or other.peer.liveness is Liveness.LOST
             else:
                 is_being_replaced = now < min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)
                 is_possible = other.status.master and (was_possible or not is_being_replaced)

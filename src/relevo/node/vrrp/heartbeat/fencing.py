@@ -98,7 +98,7 @@ class Fencing:
         """Whether the master-down time has passed. A backup that has just started, recovered or stalled waits for all of it."""
         machines = ((other.router.machine, max(_last_seen([other]), self.stalled_at)) for other in masters)
         due = max(max(since, machine.since) + machine.master_down_s() for machine, since in machines)
-        return masters[0].peer.hearing is Liveness.LOST and self._update.has_passed(due, now)
+        return masters[0].peer.liveness is Liveness.LOST and self._update.has_passed(due, now)
 
     def _obstacle(self, others: list[PeerInstance], now: float) -> Reason | str | None:
         """Return why the script must not start now; an empty string if that is not worth a problem yet."""
