@@ -10,6 +10,7 @@ import errno
 import heapq
 import itertools
 import multiprocessing
+import os
 import resource
 import select
 import socket
@@ -121,6 +122,8 @@ class _Loop:
     ) -> None:
         _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+        with contextlib.suppress(PermissionError):  # real clients and servers do not wait for the nodes' CPUs
+            os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
         self._namespaces, self._pipe = namespaces, pipe
         self._plan = zip(itertools.cycle(targets), (profile for profile in itertools.cycle(PROFILES) for _ in targets))
         self._epoll = select.epoll()
