@@ -127,3 +127,19 @@ def test_other_traffic_of_a_nat_server_is_not_delayed(director: Director) -> Non
     assert director.tc(reply(to=LOCAL[4]), director.inside).verdict == PASS, "a health check"
     routed = [director.tc(reply(flags=flags), director.inside).verdict for flags in ("SA", "PA")]
     assert routed == [PASS, PASS], "a connection to the server's own address"
+
+
+def test_reset_of_a_server_that_lacks_the_connection_is_dropped_until_the_grace_period_ends(director: Director) -> None:
+    director.insert(director.serve())
+    begin(director, Phase.STANDBY)
+    assert director.tc(reply(flags="R"), director.inside).verdict == SHOT
+    assert director.connection().state == TcpState.ESTABLISHED
+    wait(director, 10)
+    assert director.tc(reply(flags="R"), director.inside).verdict == REDIRECT
+
+
+@pytest.mark.parametrize(("phase", "flags"), [(Phase.STEADY, "R"), (Phase.TRANSFER, "RA")])
+def test_other_resets_of_a_server_are_forwarded_at_once(director: Director, phase: Phase, flags: str) -> None:
+    director.insert(director.serve())
+    begin(director, phase)
+    assert director.tc(reply(flags=flags), director.inside).verdict == REDIRECT

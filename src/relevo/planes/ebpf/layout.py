@@ -288,7 +288,7 @@ class SyncGrace(_Value):
 
 
 class EndpointKey(_Value):
-    _fields_ = [("address", Address), ("port", c_uint16), ("reserved", c_uint8 * 6)]
+    _fields_ = [("address", Address), ("port", c_uint16), ("is_rejected", c_uint8), ("reserved", c_uint8 * 5)]
 
 
 # -- settings ----------------------------------------------------------------------------------------------------------

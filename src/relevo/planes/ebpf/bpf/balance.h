@@ -611,13 +611,13 @@ INLINE enum reason recheck_firewall(frame_t *frame, struct job *job)
 #endif
 }
 
-/* Returns GO_ON for a packet whose entry is outdated, once its grace period has passed. */
-INLINE enum reason await_newer_entry(frame_t *frame, struct packet *p)
+/* Returns GO_ON for a packet whose entry may be outdated, once its grace period has passed. */
+INLINE enum reason await_newer_entry(frame_t *frame, struct packet *p, enum grace_case which)
 {
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
 #else
-	return awaits_sync(frame, p, TO_SERVER) ? DROP_AWAITING_SYNC : GO_ON;
+	return awaits_sync(frame, p, which) ? DROP_AWAITING_SYNC : GO_ON;
 #endif
 }
 
@@ -660,7 +660,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		if (unlikely(opened))
 			reason = begin_connection(frame, job);
 		else if (likely(reason == GO_ON) && job->entry && unlikely(is_outdated(job->settings, p, job->entry)))
-			reason = await_newer_entry(frame, p);
+			reason = await_newer_entry(frame, p, UNKNOWN_REQUEST);
 		else if (likely(reason == GO_ON) && unlikely(p->flags & SETTING_FILTERS))
 			reason = recheck_firewall(frame, job);
 		if (likely(reason == GO_ON)) {
@@ -676,7 +676,8 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		if (reason != PASS_NOT_OURS)
 			return reason;
 	}
-	if (maybe_server(job->settings, &p->source) && load_server_entry(job))
-		return to_client(frame, job);
-	return PASS_NOT_OURS;
+	if (!maybe_server(job->settings, &p->source) || !load_server_entry(job))
+		return PASS_NOT_OURS;
+	reason = unlikely(is_rejection(p)) ? await_newer_entry(frame, p, REJECTION) : GO_ON;
+	return likely(reason == GO_ON) ? to_client(frame, job) : reason;
 }

@@ -345,7 +345,8 @@ struct unknown_client {
 struct endpoint_key {
 	struct address address;
 	__be16 port;
-	__u8 reserved[6];
+	__u8 is_rejected;        /* in `unknown_clients`: the record is for its server's resets */
+	__u8 reserved[5];
 };
 
 /* -- settings ------------------------------------------------------------------------------------------------------- */

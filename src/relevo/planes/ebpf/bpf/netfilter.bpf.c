@@ -185,7 +185,7 @@ INLINE int first_packet_verdict(struct sk_buff *skb, const struct packet *p, str
 
 	/* TC does not know the firewall mark, so it has not applied the grace period to a service with one. */
 	if (service && service->family && p->flags & SETTING_SYNC_GRACE && may_open(p, service) == PASS_NO_CONNECTION &&
-	    has_grace(p, TO_SERVER)) {
+	    has_grace(p, UNKNOWN_REQUEST)) {
 		count(DROP_AWAITING_SYNC);
 		return NF_DROP;
 	}

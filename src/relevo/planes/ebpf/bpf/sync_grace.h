@@ -36,22 +36,33 @@ INLINE int is_from_nat_server(const struct packet *p, struct endpoint_key *key)
 	return !!bpf_map_lookup_elem(&nat_servers, key);
 }
 
-/* Whether to drop a packet that has no connection. Its `sequence` must be set. */
-INLINE int has_grace(const struct packet *p, enum direction direction)
+/* Whether a server rejects a segment as unknown. The entry that selected this server may be older than the peer's. */
+INLINE int is_rejection(const struct packet *p)
+{
+	return (p->tcp_flags & (TCP_ACK | TCP_RST)) == TCP_RST && p->flags & SETTING_SYNC_GRACE_REPLIES;
+}
+
+enum grace_case { UNKNOWN_REQUEST, UNKNOWN_REPLY, REJECTION };
+
+/* Whether to drop a packet. Its `sequence` must be set. */
+INLINE int has_grace(const struct packet *p, enum grace_case which)
 {
 	struct unknown_client client = {.began = p->now, .sequence = be32(p->sequence)}, *known;
 	__u32 zero = 0;
 	struct sync_grace *grace = bpf_map_lookup_elem(&sync_grace, &zero);
 	struct endpoint_key key;
 
-	if (!grace || p->protocol != IPPROTO_TCP || p->quoted || p->fragment || (p->tcp_flags & (TCP_ACK | TCP_RST)) != TCP_ACK)
+	if (!grace || p->protocol != IPPROTO_TCP || p->quoted || p->fragment)
 		return 0;
-	if (direction == TO_SERVER)
+	if (which != REJECTION && (p->tcp_flags & (TCP_ACK | TCP_RST)) != TCP_ACK)
+		return 0;
+	if (which == UNKNOWN_REQUEST)
 		fill_endpoint_key(&key, &p->source, p->source_port);
-	else if (is_from_nat_server(p, &key))
+	else if (which == REJECTION || is_from_nat_server(p, &key))
 		fill_endpoint_key(&key, &p->destination, p->destination_port);
 	else
 		return 0;
+	key.is_rejected = which == REJECTION; /* a reset has the server's sequence number, so it needs a separate record */
 	known = bpf_map_lookup_elem(&unknown_clients, &key);
 	if (known && !(p->tcp_flags & TCP_SYN) && client.sequence - known->sequence + MAX_WINDOW < 2 * MAX_WINDOW) {
 		known->sequence = client.sequence;
@@ -66,20 +77,20 @@ INLINE int has_grace(const struct packet *p, enum direction direction)
 
 #if !defined(RELEVO_XDP) && !defined(RELEVO_FILTERS)
 
-/* `has_grace` for the current packet. `direction` is an enum direction. */
-GLOBAL int current_has_grace(__u32 direction)
+/* `has_grace` for the current packet. `which` is an enum grace_case. */
+GLOBAL int current_has_grace(__u32 which)
 {
 	struct packet *p = get_packet();
 
-	return p && has_grace(p, direction);
+	return p && has_grace(p, which);
 }
 
-/* Whether to drop the current packet, which has no connection. */
-INLINE int awaits_sync(frame_t *frame, struct packet *p, enum direction direction)
+/* Whether to drop the current packet. */
+INLINE int awaits_sync(frame_t *frame, struct packet *p, enum grace_case which)
 {
-	__u32 at = direction == TO_SERVER ? __builtin_offsetof(struct tcphdr, seq) : __builtin_offsetof(struct tcphdr, ack_seq);
+	__u32 at = which == UNKNOWN_REPLY ? __builtin_offsetof(struct tcphdr, ack_seq) : __builtin_offsetof(struct tcphdr, seq);
 
-	return !bpf_skb_load_bytes(frame, p->l4 + at, &p->sequence, sizeof(p->sequence)) && current_has_grace(direction);
+	return !bpf_skb_load_bytes(frame, p->l4 + at, &p->sequence, sizeof(p->sequence)) && current_has_grace(which);
 }
 
 #endif

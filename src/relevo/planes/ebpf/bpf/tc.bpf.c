@@ -60,9 +60,9 @@ INLINE int is_in_grace_period(frame_t *frame, struct job *job, enum reason reaso
 	struct packet *p = job->packet;
 
 	if (reason == PASS_NO_CONNECTION)
-		return p->protocol == IPPROTO_TCP && !is_expected(frame, p) && awaits_sync(frame, p, TO_SERVER);
+		return p->protocol == IPPROTO_TCP && !is_expected(frame, p) && awaits_sync(frame, p, UNKNOWN_REQUEST);
 	return reason == PASS_NOT_OURS && p->flags & SETTING_SYNC_GRACE_REPLIES && maybe_server(job->settings, &p->source) &&
-	       !is_local_destination(frame, p) && awaits_sync(frame, p, TO_CLIENT);
+	       !is_local_destination(frame, p) && awaits_sync(frame, p, UNKNOWN_REPLY);
 }
 
 /*
