@@ -3,15 +3,17 @@
 A result that is worse with heartbeats is a difference, unless one of the trade-offs in the guide covers it:
 
     outage        An outage of every path that is longer than the detection time moves the VIP, and it moves back afterwards.
+                  Behind a queue, the move back costs the queueing delay.
     isolation     A node that reaches neither the witness nor a known neighbour does not serve if its peer reaches the witness.
                   Its whole sync group moves.
-    second fault  A fault that finds other masters than with plain VRRP can cause one more failover.
+    second fault  A fault that finds other masters than with plain VRRP can cause one more failover. If it stops a
+                  node that has taken over, clients may keep its ARP entry.
     fencing       A takeover waits for the master-down time, its turn and the script, and needs a working script and the witness.
                   One node that has been unreachable for the master-down time may be fenced.
     quorum        With ``no_quorum_policy yield``, a node without quorum does not serve, nor does one side of a partition.
 
 A *useful move* and its return are no cost: one that the operator requested and plain VRRP refuses, or one that ends an outage
-which lasts at least a master-down time longer with plain VRRP. The summary counts them too.
+which plain VRRP does not end within the master-down time. The summary counts them too.
 """
 
 from __future__ import annotations
@@ -101,12 +103,17 @@ class _Episode:
         for key in self._ours.clients:
             ours, plain = _costs(self._ours, key, self._ticks, common), _costs(self._plain, key, self._plain_ticks, common)
             plain[LOST] = max(plain[LOST], plain[MOVES], key=len)  # a connection survives a move only between retransmissions
-            ends_outage = len(plain[UNSERVED]) - len(ours[UNSERVED]) > _ticks(self._scenario.master_down_s) + self._tolerance
+            ends_outage = self._ends_outage(ours, plain)
             for cost in ours:
                 if cost != UNSERVED and (failovers or ends_outage) and 0 < len(ours[cost]) - len(plain[cost]) <= 2:
                     self._result.trade_offs.add("useful move")
                 else:
                     self._compare_cost(*key, cost, ours[cost], plain[cost])
+
+    def _ends_outage(self, ours: dict[str, list[int]], plain: dict[str, list[int]]) -> bool:
+        limit, unserved = _ticks(self._scenario.master_down_s) + self._tolerance, set(plain[UNSERVED])
+        gain, is_overdue = len(unserved) - len(ours[UNSERVED]), lambda tick: unserved.issuperset(range(tick - limit, tick + 1))
+        return gain > limit or (gain > self._tolerance and any(map(is_overdue, ours[MOVES])))
 
     def _compare_cost(self, client: str, vip: str, cost: str, ours: list[int], plain: list[int]) -> None:
         def is_worse(excused: set[int]) -> bool:
@@ -149,8 +156,11 @@ class _Episode:
     # -- trade-offs: each returns the ticks that it covers -----------------------------------------------------
 
     def _outage(self, cost: str) -> set[int]:
-        if cost == UNSERVED or self._scenario.fence:
+        if self._scenario.fence:
             return set()
+        if cost == UNSERVED:
+            jumps = (f for f in self._faults if f.kind == "queue_jump" and f.delay_s > self._scenario.detection_s)
+            return {tick for f in jumps for tick in range(_ticks(f.at + f.delay_s), _ticks(f.at + 2 * f.delay_s))}
         outages = (
             o for n in NODES for o in self._outages(lambda sample, n=n: sample.path_delay_s[n], self._scenario.detection_s)
         )
@@ -175,9 +185,13 @@ class _Episode:
         )
 
     def _second_fault(self, vip: str, cost: str) -> set[int]:
-        for tick in (_ticks(fault.at) for fault in self._faults[1:]):
-            if self._samples[tick - 1].holders[vip] != self._plain.samples[self._plain_ticks[tick - 1]].holders[vip]:
-                return self._one_failover(tick - 1, cost)
+        for fault in self._faults[1:]:
+            tick = _ticks(fault.at) - 1
+            ours, plain = self._samples[tick].holders[vip], self._plain.samples[self._plain_ticks[tick]].holders[vip]
+            if fault.kind in ("crash", "kill", "stop") and fault.node in set(ours) - set(plain):
+                return set(range(tick, len(self._ticks)))
+            if ours != plain:
+                return self._one_failover(tick, cost)
         return set()
 
     def _fencing(self, client: str, link: str) -> set[int]:
