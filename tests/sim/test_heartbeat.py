@@ -739,3 +739,11 @@ def test_master_does_not_step_down_for_probe_results_from_an_outage_that_has_jus
         cluster.run(0.01)
     cluster.lan.cut = set()
     assert (cluster.run(3.0), cluster.takeovers()) == ("a", 1)
+
+
+def test_master_that_restarts_before_it_is_fenced_is_replaced_after_the_skew_time():
+    cluster, _ = with_fence_script()
+    cluster.hosts["a"].crash()
+    cluster.run(3.7)
+    cluster.hosts["a"].start(cluster.files["a"])
+    assert cluster.run(0.7) == "b"

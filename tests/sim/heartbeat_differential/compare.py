@@ -67,6 +67,8 @@ def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed:
     diverged = len(set(heartbeats.holders) - set(plain.holders)) if TradeOff.SECOND_FAULT in allowed else 0
     isolated_s = heartbeats.isolated_s if TradeOff.ISOLATED_NODE in allowed else {}
     extra_moves = 2 * (early + diverged + (heartbeats.isolations if TradeOff.ISOLATED_NODE in allowed else 0))
+    if len(scenario.events) > 1:  # the operator has requested these moves, although another fault may keep VRRP from making them
+        extra_moves += 2 * sum(event.trouble is Fault.HAND_OVER for event in scenario.events)
     faults = len({event.at for event in scenario.events})
     extra_s = TOLERANCE_S * (faults + early) + diverged * scenario.master_down_s
     extra_s += (faults - 1) * scenario.advert_int  # after the first fault, the adverts of the two runs are out of phase

@@ -96,6 +96,8 @@ class Scenario(msgspec.Struct):
             lines = [f"interface {link}", f"virtual_router_id {number}", f"priority {self.priority(node, name)}", "version 3"]
             lines += [f"advert_int {self.advert_int}", "nopreempt" * self.nopreempt, _block("virtual_ipaddress", vip)]
             lines.append(_block("track_file", f"check weight {0 if self.layout == 'group' else -70}"))
+            # Which of two masters sends its delayed announcement last is chance, and would hide or fake differences.
+            lines += ["garp_master_delay 0", "garp_lower_prio_delay 0"]
             if self.peers != "multicast":
                 lines.append(_block("unicast_peer", *(self.address(peer, link) for peer in self.nodes if peer != node)))
             blocks.append(_block(f"vrrp_instance {name}", *lines))

@@ -160,10 +160,10 @@ class _Run:
         deliver(segment, source, *packet)
 
     def _on_heartbeat(self, node, receive, sender, payload) -> None:
-        channel = self.network.hosts[node].heartbeats
-        if not channel.filtered and channel._segment_of(channel._own):
-            self.received_at[sender._name, node, False] = self.simulation.now
         receive(sender, payload)
+        machine = self.network.hosts[node].heartbeats.heartbeat
+        if machine and machine._peers[sender._own].accepted_at == self.simulation.now:  # others may be replays
+            self.received_at[sender._name, node, False] = self.simulation.now
 
     def _on_arp(self, node, receive, segment, sender, address, **how) -> None:
         if self.scenario.peers != "routed":  # ARP does not cross a router

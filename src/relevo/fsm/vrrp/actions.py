@@ -112,6 +112,7 @@ class Actions:
 
         # From heartbeats.
         self.awaits_fencing = False  # no takeover until ``fence_script`` has succeeded
+        self.is_overdue = False  # only ``awaits_fencing`` has prevented a takeover since the last advert
         self.stall_detected_after_s = math.inf  # the shortest stall that peers detect from missing heartbeats
 
         # As master.
@@ -145,7 +146,7 @@ class Actions:
 
     def _await_master(self, now: float) -> None:
         """Restart the master-down timer."""
-        self._stalls = 0
+        self._stalls, self.is_overdue = 0, False
         self._timers.set(Symbol.MASTER_DOWN_TIMER, max(now, self.hold_until) + self.master_down_s())
 
     def _shorten_wait(self, wait_s: float, now: float) -> None:
@@ -248,7 +249,7 @@ class Actions:
             self._resigned_master = received.source
         # A final advert now would be mistaken for the new master's, and the stopping master would release the VIPs too early.
         self._timers.cancel(Symbol.FINAL_ADVERT_TIMER)
-        self._early_reason = None
+        self._early_reason, self.is_overdue = None, False
         self._timers.set(Symbol.MASTER_DOWN_TIMER, now + self.skew_s())
         packet = "heartbeat" if received.from_heartbeat else "advertisement"
         return self._log_throttled("priority 0", f"Backup received priority 0 {packet}", now)
@@ -353,7 +354,9 @@ class Actions:
 
     def take_over(self, _: object, now: float) -> list[Effect]:
         if self.awaits_fencing:
-            return self.wait_again(None, now)
+            self._await_master(now)
+            self.is_overdue = True
+            return []
         if self.grouped:  # the group decides: its other members may still be receiving adverts
             self._await_master(now)
             self._group_request_pending = True

@@ -173,12 +173,13 @@ class HeartbeatFailover:
         were_master, self._masters = self._masters, {other.key for other in others if other.peer.is_alive and other.is_master}
         effects: list[Effect] = []
         for other in others:
-            has_resigned = other.key in were_master and other.peer.is_on_time and other.status.priority == PRIORITY_STOP
-            is_known = other.has_resigned and now < other.overdue_at
             machine = other.router.machine
+            has_resigned = other.key in were_master and other.status.priority == PRIORITY_STOP
+            is_known = other.has_resigned and now < other.overdue_at
+            has_restarted = machine.is_overdue and not other.status.master  # before it could be fenced
             # Another master would reply to a real advert with priority 0, but it does not receive this one.
             is_followed = machine.state is State.BACKUP and machine.master_address in ("", other.status.source)
-            if has_resigned and is_followed and not is_known:
+            if other.peer.is_on_time and is_followed and ((has_resigned and not is_known) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
         return effects
 
