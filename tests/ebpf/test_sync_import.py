@@ -383,3 +383,11 @@ def test_master_keeps_its_entry_unless_the_received_one_is_newer(
     importer.receive([entry(**received)], 0.0)
     expected = (received.get("state", ES), received.get("to", SERVER[4])) if replaced else (own, SERVER[4])
     assert (director.connection().state, director.connection().server) == (expected[0], director.number(key, expected[1]))
+
+
+def test_open_connection_keeps_its_server_during_a_handover(director: Director, importer: SyncImport) -> None:
+    key = director.serve(4, Protocol.TCP, server(SERVER[4]), server(SECOND[4]))
+    director.insert(key, address=SERVER[4])
+    director.settings.flags |= SettingFlag.SYNC_EAGER
+    importer.receive([entry(to=SECOND[4])], 0.0)
+    assert director.connection().server == director.number(key, SERVER[4])

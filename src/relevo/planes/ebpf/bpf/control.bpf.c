@@ -202,6 +202,8 @@ INLINE int has_precedence(const struct settings *s, const struct connection *e, 
 		return 0;
 	if (keep == KEEP_ALL || (keep == KEEP_OPEN && (e->flags & (CONNECTION_ACTIVE | CONNECTION_TEMPLATE) || e->state == STATE_UDP)))
 		return 1;
+	if (s->flags & SETTING_SYNC_EAGER && e->flags & CONNECTION_ACTIVE && e->server != fresh->server)
+		return 1; /* it is being handed over, and the peer has an earlier connection from its port */
 	return idle(s, e, now) < reported_idle(s, fresh, now);
 }
 
