@@ -747,3 +747,20 @@ def test_master_that_restarts_before_it_is_fenced_is_replaced_after_the_skew_tim
     cluster.run(3.7)
     cluster.hosts["a"].start(cluster.files["a"])
     assert cluster.run(0.7) == "b"
+
+
+def test_backup_with_dead_port_does_not_overtake_third_node_after_a_resignation():
+    cluster = Cluster((150, 100, 50), cable=True)
+    cluster.lan.cut = {"b"}
+    cluster.hosts["a"].stop()
+    assert cluster.run(1.5) == "c"
+
+
+def test_paused_master_that_was_preempted_does_not_announce_when_it_resumes():
+    cluster = Cluster()
+    cluster.hosts["a"].observe_source(FailoverRequested("V"))
+    cluster.run(2.0)
+    cluster.hosts["a"].observe_source(FailoverRequested("V", back=True))
+    cluster.pause("b", 5.0)
+    cluster.hosts["b"].announced.clear()
+    assert (cluster.run(1.0), cluster.hosts["b"].announced) == ("a", [])

@@ -74,6 +74,7 @@ def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed:
     extra_s += (faults - 1) * scenario.advert_int  # after the first fault, the adverts of the two runs are out of phase
     if TradeOff.FENCING in allowed and scenario.fence != "none":
         extra_s += faults * scenario.advert_int  # the wait begins at the last heartbeat instead of the last advert
+        extra_moves += faults * (len(scenario.nodes) > 2)  # and it may end in another order for two backups
 
     for client, outage_s in heartbeats.outage_s.items():
         if outage_s - isolated_s.get(client, 0.0) > plain.outage_s[client] + extra_s:

@@ -7,7 +7,7 @@ from here follows VRRP, so missing information gives the same behaviour as witho
 from __future__ import annotations
 
 import math
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from msgspec.structs import replace
 
@@ -35,6 +35,9 @@ from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire.heartbeat import MAX_INSTANCES, InstanceStatus
 from relevo.wire.vrrp import PRIORITY_STOP, Advert
 
+FRESH_STATUS_S: Final = 0.05
+"""Seconds after a stall within which the peers reply to a poll with their current status."""
+
 
 class HeartbeatFailover:
     INPUTS: ClassVar[tuple[type, ...]] = (PeerLiveness, Fenced, Stalled)
@@ -52,6 +55,7 @@ class HeartbeatFailover:
         self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
         self._bidirectional: set[str] = set()  # peers
         self._is_enabled = False
+        self._stale_until = -math.inf
         # From the last evaluation:
         self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
         self._followed: dict[Key, tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
@@ -85,7 +89,7 @@ class HeartbeatFailover:
             self.network.probes.restart(now)
             if observed.seconds > SHORTEST_LOSS_S and self.evidence.others:  # a peer may have taken over and stepped down unseen
                 self._possible_masters.update(other.key for other in self.evidence.others)
-                self._context.needs_reconcile = True
+                self._context.needs_reconcile, self._stale_until = True, now + FRESH_STATUS_S
         elif observed.is_bidirectional:
             self._bidirectional.add(observed.address)
         elif observed.address in self._bidirectional:
@@ -179,7 +183,10 @@ class HeartbeatFailover:
             has_restarted = machine.is_overdue and not other.status.master  # before it could be fenced
             # Another master would reply to a real advert with priority 0, but it does not receive this one.
             is_followed = machine.state is State.BACKUP and machine.master_address in ("", other.status.source)
-            if other.peer.is_on_time and is_followed and ((has_resigned and not is_known) or has_restarted):
+            # This backup's own link may have lost the advert. It must not overtake another backup that has received it.
+            backups = (each for each in self.evidence.alive(machine.instance.name) if each is not other and each.status.priority)
+            may_be_first = other.shares_path or not any(backups)
+            if other.peer.is_on_time and is_followed and may_be_first and ((has_resigned and not is_known) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
         return effects
 
@@ -201,7 +208,8 @@ class HeartbeatFailover:
                 is_possible = was_possible or other.peer.liveness is Liveness.LOST
             else:
                 is_being_replaced = now < min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)
-                is_possible = other.status.master and (was_possible or not is_being_replaced)
+                may_be_stale = was_possible and not self._update.has_passed(self._stale_until, now)
+                is_possible = may_be_stale or (other.status.master and (was_possible or not is_being_replaced))
             if is_possible:
                 self._possible_masters.add(other.key)
             elif was_possible or other.key in were_cut_off:
