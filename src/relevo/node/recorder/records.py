@@ -137,8 +137,8 @@ class InputInterner:
         """Write an input without interning it, and return its number. This is for configurations, which do not repeat."""
         fields: dict[str, Any] = {}
         shared: dict[str, int] = {}
-        for name in observed.__struct_fields__:
-            field_value = getattr(observed, name)
+        for attribute, name in zip(observed.__struct_fields__, observed.__struct_encode_fields__, strict=True):
+            field_value = getattr(observed, attribute)
             is_compound = isinstance(field_value, msgspec.Struct | frozenset | tuple)
             if field_value and is_compound and (number := self._share(field_value)):
                 shared[name] = number
