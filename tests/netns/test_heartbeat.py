@@ -98,3 +98,17 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
             (tmp_path / "works").touch()
             wait_until(lambda: rig.takeovers() == 1, 15, "b takes over")
     assert set((tmp_path / "runs").read_text().split()) == {"10.71.0.1"}
+
+
+@pytest.mark.full
+def test_hanging_fence_script_is_reported_and_terminated_when_the_master_returns(tmp_path):
+    script = tmp_path / "fence"
+    script.write_text(f"#!/bin/sh\necho $$ > {tmp_path}/pid\nexec sleep 100\n")
+    script.chmod(0o700)
+    with Rig("relevo", extra_config=f"fence_script {script} root") as rig:
+        rig.settle(0.5)
+        with rig.unplugged("a"):
+            wait_until(lambda: "fence_script is still running" in rig.problems("b"), 20, "b reports the script")
+        process = Path("/proc", (tmp_path / "pid").read_text().strip())
+        wait_until(lambda: not process.exists(), 10, "the script has ended")
+        assert (rig.holders(), rig.takeovers()) == ("a", 0)

@@ -759,8 +759,17 @@ def test_backup_with_dead_port_does_not_overtake_third_node_after_a_resignation(
 def test_paused_master_that_was_preempted_does_not_announce_when_it_resumes():
     cluster = Cluster()
     cluster.hosts["a"].observe_source(FailoverRequested("V"))
-    cluster.run(2.0)
+    cluster.run(7.0)  # until its second round of announcements is over
     cluster.hosts["a"].observe_source(FailoverRequested("V", back=True))
     cluster.pause("b", 5.0)
     cluster.hosts["b"].announced.clear()
     assert (cluster.run(1.0), cluster.hosts["b"].announced) == ("a", [])
+
+
+def test_fence_script_is_terminated_when_the_master_returns():
+    cluster, runs = with_fence_script()
+    cluster.hosts["b"].fence_s, cluster.lan.cut = 5.0, {"a"}
+    cluster.run(7.0)
+    assert cluster.problems("b") == [("not_fenced", "fence_script_running")]
+    cluster.lan.cut = set()
+    assert (cluster.run(5.0), runs, cluster.problems("b")) == ("a", [], [])

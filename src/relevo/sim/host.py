@@ -82,6 +82,7 @@ class Host(HostNetwork):
         self.listener: Callable[[do.Effect], None] = lambda effect: None  # called after each effect is executed
 
         self._problems = ProblemRegistry()  # turns problems into log lines, as in the supervisor
+        self._fencing: dict[str, do.Fence] = {}  # the running scripts, by peer
         self._woke_at = 0.0  # when the engine was last called
         self._due: float | None = None  # the engine's deadline, cached as it is read far more often than it changes
         self._watched: frozenset[str] = frozenset()  # the addresses of ``WatchAddresses``
@@ -158,6 +159,7 @@ class Host(HostNetwork):
         self.engine = None
         self._close(*self._sockets, *self._senders)
         self.heartbeats.crash()
+        self._fencing.clear()
 
     def unpause(self) -> None:
         """End a pause. The engine receives the changes since then, and a stall report if a worker would detect the stall."""
@@ -249,8 +251,10 @@ class Host(HostNetwork):
                 return inputs.Confirmed()
             case do.ListNeighbours(link=link):
                 return self.neighbours.get(link.name) or inputs.NeighboursListed(link.name, (), ())
-            case do.Fence(address=address):
-                self.simulation.at(self.simulation.now + self.fence_s, partial(self._finish_fencing, self.engine, address))
+            case do.Fence(address=address, cancel=cancel):
+                self._fencing[address] = effect  # a cancellation replaces the running script
+                if not cancel:
+                    self.simulation.at(self.simulation.now + self.fence_s, partial(self._finish_fencing, effect))
             case do.SendGarp() | do.ProbeAddress() | do.WatchAddresses():
                 self._handle_arp(effect)
             case do.PublishInstanceStatus(statuses=statuses):
@@ -259,9 +263,9 @@ class Host(HostNetwork):
                 self._record(effect)
         return None
 
-    def _finish_fencing(self, started_by: VrrpEngine | None, address: str) -> None:
-        if self.engine is started_by:  # the script ends with its daemon
-            self._send_input(inputs.Fenced(address, self.fence(address)))
+    def _finish_fencing(self, started: do.Fence) -> None:
+        if self._fencing.get(started.address) is started:
+            self._send_input(inputs.Fenced(started.address, self.fence(started.address)))
 
     def _use_socket(self, effect: do.OpenSocket | do.CloseSocket | do.LimitSenders | do.SendPacket) -> Input | None:
         match effect:

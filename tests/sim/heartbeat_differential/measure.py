@@ -186,6 +186,8 @@ class _Run:
                 self._check_step_down(node, effect)
                 self.result.isolations += str(reason).startswith("isolated")
                 self.result.lost_quorum |= str(Reason(FaultKind.NO_QUORUM)) in str(reason)
+            case Fence(address=address, cancel=True):
+                del self.fencing_until[node, self.nodes_by_address[address]]
             case Fence(address=address):
                 self._on_fence(node, self.nodes_by_address[address])
             case RaiseProblem(kind=Kind.NOT_FENCED, why=why):

@@ -68,6 +68,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         self.failover_reasons = FailoverReasons(daemon)
         self.masters: set[str] = set()
         self.handed_over: set[str] = set()
+        self._fence_tasks: dict[str, asyncio.Task[None]] = {}  # by peer
         self._state_changed = asyncio.Event()
         self._placed: frozenset[tuple[int, str, int]] = frozenset()  # the addresses that the worker last reported as set
         self._plane_ready = not daemon.configuration.virtual_servers  # with services, VIPs wait for the data plane
@@ -140,8 +141,10 @@ class VrrpComponent(WorkerComponent[ToWorker]):
                 self.failover_reasons.amend(message)
             case LocalAddresses(placed=placed):
                 self._placed = placed
-            case Fence(address=address):
-                self.daemon.start_task(self._fence(address), "fence_script")
+            case Fence(address=address, cancel=False):
+                self._fence_tasks[address] = self.daemon.start_task(self._fence(address), "fence_script")
+            case Fence(address=address) if address in self._fence_tasks and self._fence_tasks.pop(address).cancel():
+                self.daemon.log(f"peer {address} is reachable again: terminating fence_script", Severity.NOTICE)
             case LinkCreated(name=name):
                 self._allow_ipv6(name)
             case SessionChanged(name=name, up=up):

@@ -169,6 +169,8 @@ class Fence(msgspec.Struct, frozen=True, tag=True):
     """Run ``fence_script`` for the peer at ``address``; the result is ``Fenced``."""
 
     address: str
+    cancel: bool = False
+    """Terminate the running script instead, which has no result."""
 
 
 class Confirm(msgspec.Struct, frozen=True):

@@ -1,7 +1,8 @@
 """Runs ``fence_script`` for a silent master, and reports why a takeover waits for it.
 
 The script starts when adverts and heartbeats have both been missing for the master-down time, and only if a witness replies:
-without that, this node may be the isolated one.
+without that, this node may be the isolated one. The script is terminated if the peer returns, because the peer may
+be the next to fence.
 
 If each of two nodes is master of an instance, each may want to fence the other. They then take turns. The node with the highest
 address in ``directors`` is fenced first, and a turn is long enough for the script to run into ``script_timeout``.
@@ -74,6 +75,10 @@ class Fencing:
         for other in others:
             until = self._master_until.get(other.key, -math.inf)
             self._master_until[other.key] = math.inf if other.router.machine.has_addresses else min(until, now)
+        for peer in self._context.peers.heartbeats():
+            if peer.is_alive and peer.address in self._attempts and self._attempts[peer.address].ended_at is None:
+                del self._attempts[peer.address]
+                effects.append(Fence(peer.address, cancel=True))
         for address in dict.fromkeys(other.peer.address for other in waiting):
             its_instances = _of_peer(others, address)
             if not self._is_overdue(_of_peer(waiting, address), now):
