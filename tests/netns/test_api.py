@@ -54,10 +54,10 @@ def worker(cluster: Cluster, role: str) -> int:
     return next(each.pid for each in cluster.snapshot(cluster.topology.directors[0]).workers if each.role == role)
 
 
-def test_only_the_control_socket_listens_by_default(start_example: StartExample) -> None:
+def test_only_the_control_socket_and_configured_connection_sync_listen(start_example: StartExample) -> None:
     cluster = start_example()
     master = cluster.topology.directors[0]
-    assert listeners(cluster, master) == set()
+    assert listeners(cluster, master) == {"224.0.0.81%eth0:8848"}  # the example has lvs_sync_daemon
     sockets = [path for path in cluster.run_dir(master).rglob("*") if path.is_socket()]
     assert [(path.name, path.stat().st_mode & 0o777) for path in sockets] == [("control.sock", 0o600)]
 

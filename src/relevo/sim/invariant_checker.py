@@ -21,6 +21,7 @@ from relevo.fsm.vrrp import State
 from relevo.model import VrrpInstance
 from relevo.node.vrrp.effects import InstanceChanged
 from relevo.node.vrrp.engine import startup_hold_s
+from relevo.node.vrrp.shared_context import RESTORE_PAUSE_S
 from relevo.sim import invariants
 from relevo.sim.cluster_description import Cluster, VirtualRouter
 from relevo.sim.fault_events import Event, Fault
@@ -57,6 +58,7 @@ class InvariantChecker:
         self._is_settled = False
         # SCRIPTS: by node, the last state that each instance's notify scripts received.
         self._notified: dict[str, dict[str, str]] = {node: {} for node in sim.hosts}
+        self._removed_at: dict[str, float] = {}  # by node: when another program last removed a VIP
         # NEIGHBOURS: whether such a fault has occurred since the ARP caches were last correct.
         self._stale_arp_allowed = False
 
@@ -67,6 +69,8 @@ class InvariantChecker:
     def before_event(self, event: Event, now: float, *, begins: bool) -> None:
         self._check_limits(now)
         self._event_at = now
+        if event.trouble is Fault.ADDRESS_REMOVED:
+            self._removed_at[event.node] = now
         if event.trouble in _ARP_FAULTS:
             self._stale_arp_allowed = True
         if not (self._is_settled and self._is_harmless(event, begins=begins)):
@@ -129,7 +133,8 @@ class InvariantChecker:
             self.record_violation(
                 Invariant.SCRIPTS, now, f"the notify scripts of {name} on {node} do not receive {machine.state}"
             )
-        self._record_violations(Invariant.SCRIPTS, now, invariants.misplaced_address(self._sim, node, router, machine.state))
+        if now > self._removed_at.get(node, -math.inf) + RESTORE_PAUSE_S:  # a VIP that is removed again is not restored at once
+            self._record_violations(Invariant.SCRIPTS, now, invariants.misplaced_address(self._sim, node, router, machine.state))
 
     def _check_neighbours(self, router: VirtualRouter, now: float) -> bool:
         """Return whether the neighbours send to the master. Any other receiver is a violation, unless a fault explains it."""

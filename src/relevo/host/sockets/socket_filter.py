@@ -24,7 +24,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from relevo.model.vrrp import PRIORITY_OWNER
-from relevo.wire import ah, ndp, vrrp
+from relevo.wire import ndp, vrrp
 
 SO_ATTACH_FILTER: Final = 26
 SO_DETACH_FILTER: Final = 27
@@ -128,7 +128,7 @@ def accept_owners(addresses: Sequence[str], shared: Sequence[str]) -> list[Instr
     return [
         Instruction(_LOAD_BYTE, 0, 0, _PROTOCOL_IN_IPV4),  # first, and by the fast plain load: this sees every packet
         Instruction(_JUMP_EQUAL, 2, 0, vrrp.PROTOCOL),
-        Instruction(_JUMP_EQUAL, 1, 0, ah.PROTOCOL),
+        Instruction(_JUMP_EQUAL, 1, 0, socket.IPPROTO_AH),
         _REJECT,
         *_require(_LOAD_WORD, _ETHERTYPE, _IPV4),
         *_reject_if(_LOAD_WORD, _PACKET_TYPE, _OUTGOING),
