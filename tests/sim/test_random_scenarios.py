@@ -62,6 +62,7 @@ def test_invariants_hold_in_random_scenarios(part, heartbeats):
         pytest.param(7089, id="preempt delay starts before the master's better connectivity is known"),
         pytest.param(20254, id="group fails back from a backup that is isolated too"),
         pytest.param(22849, id="preempt delay starts before heartbeats report a higher priority"),
+        pytest.param(8000163, id="backup is isolated while heartbeats substitute for adverts"),
         pytest.param(850500690, id="each node of a group cannot send on a different network"),
         pytest.param(850500613, id="group moves to a node whose heartbeats are blocked"),
         pytest.param(850500901, id="preempt delay with both a higher and a lower master"),

@@ -275,7 +275,7 @@ def garp_repeat_s(cluster: Cluster) -> float:
 
 
 def phase_of(sim: SimulatedCluster) -> Phase | None:
-    """Return the phase of the running daemons; ``None`` while a link change is delayed, or fencing is about to start."""
+    """Return the phase of the running daemons; ``None`` while a link change is delayed, or a heartbeat decision is pending."""
     phase: list[InstancePhase] = []
     for node, host in sim.hosts.items():
         engine = sim.engine(node)
@@ -283,7 +283,7 @@ def phase_of(sim: SimulatedCluster) -> Phase | None:
             continue
         if any(link.up != host.kernel.links[name].up for name, link in engine.network.links.items()):
             return None
-        if engine.heartbeat_failover.has_timer and any(router.machine.awaits_fencing for router in engine.routers.values()):
+        if engine.heartbeat_failover.is_waiting:
             return None
         phase += _instance_phases(engine, sim.simulation.now)
     return tuple(phase)

@@ -39,7 +39,7 @@ class EvidenceCollector:
         """The local instances that have stepped down."""
         self._advertising_peers: set[str] = set()  # their heartbeats have stopped, but their adverts have not
         self._master_since: dict[Key, float] = {}
-        self._worse_since: dict[Key, float] = {}
+        self.worse_since: dict[Key, float] = {}
         self._recheck_until: dict[Key, float] = {}
         self._not_silent: set[Key] = set()  # the probes have not confirmed the current silence
 
@@ -61,7 +61,7 @@ class EvidenceCollector:
         silent = (other for other in self.others if not other.peer.is_alive and self._is_master_without_adverts(other, now))
         self.silent = {other.key: other for other in silent if other.router.machine.state is State.BACKUP}
         self._not_silent &= self.silent.keys()
-        self._worse_since = {key: at for key, at in self._worse_since.items() if key in self.partitioned}
+        self.worse_since = {key: at for key, at in self.worse_since.items() if key in self.partitioned}
         return self.others
 
     def _is_master_without_adverts(self, other: PeerInstance, now: float) -> bool:
@@ -130,7 +130,7 @@ class EvidenceCollector:
     def _is_isolated(self, other: PeerInstance, now: float, *, worse: bool) -> bool:
         machine, recheck_until = other.router.machine, self._recheck_until.pop(other.key, None)
         if not (worse and other.status.priority):
-            self._worse_since.pop(other.key, None)
+            self.worse_since.pop(other.key, None)
             return False
         if machine.instance.name in self.isolated:
             return True
@@ -138,7 +138,7 @@ class EvidenceCollector:
             is_due = other.status.master or other.status.misses_adverts
         else:  # this node is about to take over
             is_due = self.has_timed_out(other, now, early_s=machine.skew_s() + RECHECK_S)
-        if not (self._update.has_passed(self._worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now) and is_due):
+        if not (self._update.has_passed(self.worse_since.setdefault(other.key, now) + ISOLATED_AFTER_S, now) and is_due):
             return False
         if recheck_until is None:
             self._network.probes.recheck(now)

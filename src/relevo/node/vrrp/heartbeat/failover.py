@@ -99,9 +99,10 @@ class HeartbeatFailover:
         return []
 
     @property
-    def has_timer(self) -> bool:
-        """Whether the passage of time alone may change a decision."""
-        return self._update.at is not None
+    def is_waiting(self) -> bool:
+        """Whether fencing or an isolation will begin when a time has passed."""
+        awaits_fencing = any(router.machine.awaits_fencing for router in self._context.routers.values())
+        return self._update.at is not None and (awaits_fencing or bool(self.evidence.worse_since))
 
     def deadline(self) -> float | None:
         overdue = (other.overdue_at for other in self._advertising)
