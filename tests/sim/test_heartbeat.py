@@ -773,3 +773,23 @@ def test_fence_script_is_terminated_when_the_master_returns():
     assert cluster.problems("b") == [("not_fenced", "fence_script_running")]
     cluster.lan.cut = set()
     assert (cluster.run(5.0), runs, cluster.problems("b")) == ("a", [], [])
+
+
+def test_failed_fence_script_is_not_retried_right_after_a_pause():
+    cluster, runs = with_fence_script()
+    cluster.lan.cut = {"a"}
+    cluster.run(4.0)
+    cluster.lan.cut = set()
+    cluster.pause("b", 8.0)
+    assert (cluster.run(5.0), runs) == ("a", ["10.0.0.1"])
+
+
+def test_planned_failover_during_a_short_outage_leaves_correct_arp_caches():
+    cluster = Cluster(cable=True)
+    cluster.lan.cut = {"b"}
+    cluster.hosts["a"].observe_source(FailoverRequested("V"))
+    cluster.run(0.7)
+    cluster.lan.cut = set()
+    # The reload makes b send an advert before the failover times out.
+    cluster.hosts["b"].reload(replace(cluster.files["b"], vrrp_instances=(replace(cluster.machine("b").instance, priority=101),)))
+    assert (cluster.run(0.3), cluster.lan.arp_cache[VIP]) == ("b", "b")

@@ -60,6 +60,7 @@ class HeartbeatFailover:
         self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
         self._followed: dict[Key, tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
         self._masters: set[Key] = set()
+        self._resigned: set[Key] = set()  # the masters whose advert with priority 0 was lost, until they are backup
         self._possible_masters: set[Key] = set()  # those that may hold the VIPs of a local master
         self._still_cut_off: set[Key] = set()  # former possible masters whose neighbours cannot be reached yet
         self._published: tuple[InstanceStatus, ...] = ()
@@ -189,6 +190,11 @@ class HeartbeatFailover:
             may_be_first = other.shares_path or not any(backups)
             if other.peer.is_on_time and is_followed and may_be_first and ((has_resigned and not is_known) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
+                self._resigned.add(other.key)
+            elif other.key in self._resigned and other.status.priority:
+                self._resigned.remove(other.key)
+                if machine.state is State.MASTER and not other.status.master:  # the first announcement may have been lost too
+                    self._announcements.announce_all(other.router, machine.instance.garp.lower_prio_repeat, now)
         return effects
 
     def _substitute_advert(self, other: PeerInstance, priority: int, now: float) -> list[Effect]:

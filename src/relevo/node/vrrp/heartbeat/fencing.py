@@ -32,7 +32,7 @@ RETRY_S: Final = 5.0
 SLOW_S: Final = 2.5
 """Seconds after which a running script is reported as a problem."""
 STALL_REPORT_S: Final = 0.01
-"""Seconds before an overdue master is fenced. The driver reports a stall only after the first inputs that follow it."""
+"""Seconds before each start of the script. The driver reports a stall only after the first inputs that follow it."""
 
 
 class _Attempt(msgspec.Struct):
@@ -48,7 +48,7 @@ class Fencing:
         self._context = context
         self._network = network
         self.stalled_at = -math.inf  # when this node last missed packets because it did not run
-        self._overdue_since: dict[str, float] = {}
+        self._ready_since: dict[str, float] = {}  # when the last obstacle went away
         self._attempts: dict[str, _Attempt] = {}
         self._problems: dict[str, Reason] = {}  # as last reported
         self._update = update
@@ -71,7 +71,7 @@ class Fencing:
         """Fence the masters that backups are ``waiting`` to replace."""
         effects: list[Effect] = []
         problems: dict[str, Reason] = {}
-        were_overdue, self._overdue_since = self._overdue_since, {}
+        were_ready, self._ready_since = self._ready_since, {}
         for other in others:
             until = self._master_until.get(other.key, -math.inf)
             self._master_until[other.key] = math.inf if other.router.machine.has_addresses else min(until, now)
@@ -83,14 +83,14 @@ class Fencing:
             its_instances = _of_peer(others, address)
             if not self._is_overdue(_of_peer(waiting, address), now):
                 continue
-            self._overdue_since[address] = were_overdue.get(address, now)
-            if not self._update.has_passed(self._overdue_since[address] + STALL_REPORT_S, now):
-                continue
             if (obstacle := self._obstacle(its_instances, now)) is None:
                 previous = self._current_attempt(its_instances)
-                self._attempts[address] = _Attempt(now, failure=previous.failure if previous else "")
-                effects.append(Fence(address))
-                obstacle = self._obstacle(its_instances, now)
+                obstacle = previous.failure if previous else ""
+                self._ready_since[address] = were_ready.get(address, now)
+                if self._update.has_passed(self._ready_since[address] + STALL_REPORT_S, now):
+                    self._attempts[address] = _Attempt(now, failure=obstacle)
+                    effects.append(Fence(address))
+                    obstacle = self._obstacle(its_instances, now)
             if obstacle:
                 problems[f"director {address}"] = obstacle if isinstance(obstacle, Reason) else Reason(Why.TEXT, (obstacle,))
         if problems != self._problems:
