@@ -212,6 +212,10 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         """Return the addresses that VRRP moves between nodes."""
         return frozenset(virtual.address for instance in self.vrrp_instances for virtual in instance.all_addresses)
 
+    def members_with(self, instance: str) -> tuple[str, ...]:
+        """Return the members of an instance's sync group, or only the instance if it has no group."""
+        return next((group.members for group in self.sync_groups if instance in group.members), (instance,))
+
     def possible_servers(self) -> Iterator[RealServer]:
         return (server for service in self.virtual_servers for server in service.possible_servers)
 

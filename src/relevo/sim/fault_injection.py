@@ -224,8 +224,7 @@ class SimulatedCluster:
     def group(self, node: str, router: VirtualRouter) -> list[VirtualRouter]:
         """Return the routers in the same sync group on a node, including ``router`` itself."""
         name = router.instances[node].name
-        groups = self.cluster.nodes[node].configuration.sync_groups
-        members = next((group.members for group in groups if name in group.members), (name,))
+        members = self.cluster.nodes[node].configuration.members_with(name)
         return [other for other in self.cluster.routers if node in other.instances and other.instances[node].name in members]
 
 

@@ -205,7 +205,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
         """Fail an instance over at the request of ``requester``. Raise ``ControlError`` if no peer takes over."""
         self.failover_reasons.begin_failover(instance, requester)
         self.send(FailoverRequested(instance))
-        members = self._members_with(instance)
+        members = self.daemon.configuration.members_with(instance)
         intervals = (router.advert_interval_s for router in self.daemon.configuration.vrrp_instances if router.name in members)
         limit_s = max(FAILOVER_TIMEOUT_S, 2 * max(intervals, default=0.0))
         try:
@@ -221,12 +221,8 @@ class VrrpComponent(WorkerComponent[ToWorker]):
 
     def undo_failover(self, instance: str) -> None:
         """Allow an instance to take over by its priority again."""
-        self.handed_over.difference_update(self._members_with(instance))
+        self.handed_over.difference_update(self.daemon.configuration.members_with(instance))
         self.send(FailoverRequested(instance, back=True))
-
-    def _members_with(self, instance: str) -> tuple[str, ...]:
-        groups = self.daemon.configuration.sync_groups
-        return next((group.members for group in groups if instance in group.members), (instance,))
 
 
 # ``fence_script`` runs in the supervisor, because the VRRP process cannot start programs.

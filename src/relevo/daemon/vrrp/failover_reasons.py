@@ -71,8 +71,7 @@ class FailoverReasons:
 
         Call this before the advert with priority 0 is sent, so that the new master's alert includes the name.
         """
-        groups = (group.members for group in self._daemon.configuration.sync_groups if instance in group.members)
-        for name in self._master_vrids.keys() & next(groups, (instance,)):
+        for name in self._master_vrids.keys() & self._daemon.configuration.members_with(instance):
             self._step_downs[name] = _StepDown(
                 self._master_vrids[name], Reason(Why.HANDED_OVER_BY, (requester,)), time.monotonic()
             )

@@ -83,9 +83,8 @@ class BalancerRecorder(Recorder):
         self.balancer = Balancer(self.recorded_source(draw))
         self.balancer.resume(state, now)
         self._now = 0.0
-        self._draining = (
-            state.drained
-        )  # while BGP routes are drained, decisions depend on the traffic counters, so they are recorded
+        # While BGP routes are drained, decisions depend on the traffic counters, so the counters are recorded.
+        self._draining = state.drained
         self._configuration: Configuration | None = None  # at the last recorded ``TableRead``
         self._operations: list[Operation] = []  # likewise
 

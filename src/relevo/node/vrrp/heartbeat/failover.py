@@ -55,7 +55,7 @@ class HeartbeatFailover:
         self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
         self._bidirectional: set[str] = set()  # peers
         self._is_enabled = False
-        self._stale_until = -math.inf
+        self._stale_until = -math.inf  # until then, the peers' statuses may predate a stall of this node
         # From the last evaluation:
         self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
         self._followed: dict[Key, tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
@@ -243,10 +243,8 @@ class HeartbeatFailover:
                 master_source=next((other.status.source for other in alive if other.is_master), ""),
             )
             if counterpart := next((other for other in (*missed, *alive) if other.key in self.evidence.partitioned), None):
-                reach, connected = (
-                    self.network.reach.get(machine.instance.interface),
-                    self.evidence.is_connected(counterpart, now),
-                )
+                reach = self.network.reach.get(machine.instance.interface)
+                connected = self.evidence.is_connected(counterpart, now)
                 status = replace(status, counterpart=counterpart.status.source, reach=reach, counterpart_reachable=connected)
             if machine.own_address:
                 statuses.append(status)
