@@ -160,6 +160,9 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
     rs_init_notifies: bool = False
     log_unknown_vrids: bool = False
     disable_local_igmp: bool = False
+    enable_dbus: bool = False
+    dbus_service_name: str = "org.keepalived.Vrrp1"
+    dbus_no_interface_name: str = "none"
     dumps: DumpFiles = DumpFiles()
     vrrp_startup_delay_s: float = 0.0
     vrrp_delay_after_boot_s: float = 0.0

@@ -53,7 +53,6 @@ def not_implemented(name: str, argument: Argument[Any], help_text: str, why: str
 # -- global_defs -----------------------------------------------------------------------------------------------------
 
 _SNMP: Final = "there is no SNMP agent; 'relevo status -j' prints all states and counters"
-_DBUS: Final = "there is no D-Bus interface; use 'relevo status -j' and notify scripts"
 _BUFFERS: Final = "if kernel events are lost, the kernel's state is read again"
 _FIREWALL: Final = "no_accept is implemented with Relevo's own nftables rules"
 _BFD: Final = "BFD runs in the VRRP process, so the settings of that process apply"
@@ -78,13 +77,6 @@ SNMP: Final = (
     no_effect("snmp_vs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches virtual server statistics", _SNMP),
     no_effect("snmp_rs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches real server statistics", _SNMP),
 )  # fmt: skip
-DBUS: Final = (
-    no_effect("enable_dbus", flag(), "enables the D-Bus interface", _DBUS),
-    no_effect("dbus_service_name", text("a name"), "name of the D-Bus service", _DBUS),
-    no_effect(
-        "dbus_no_interface_name", text("a name"), "interface name to use on D-Bus for an instance that has no interface", _DBUS
-    ),
-)
 BUFFERS: Final = tuple(
     no_effect(f"{name}{force}", boolean() if force else BUFFER, f"{effect} {socket}", _BUFFERS)
     for name, socket in (
@@ -130,7 +122,6 @@ BFD_PROCESS: Final = (
 )
 GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     *SNMP,
-    *DBUS,
     *BUFFERS,
     *FIREWALL,
     *BFD_PROCESS,

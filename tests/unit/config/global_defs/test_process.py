@@ -102,10 +102,6 @@ def test_out_of_range_value_is_reported(line):
         ("notify_fifo_script /r", "error: notify_fifo_script requires notify_fifo: ignored"),
         ("notify_fifo /a\nvrrp_notify_fifo /a", "error: FIFO /a is already used by another keyword: vrrp_notify_fifo is ignored"),
         ("process_name much-too-long-a-name", "warning: process name 'much-too-long-a-name' is truncated to 15 characters"),
-        (
-            "enable_dbus",
-            "note: 'enable_dbus' has no effect in Relevo: there is no D-Bus interface; use 'relevo status -j' and notify scripts",
-        ),
         ("reload_file reading", "warning: 'reading' is not an absolute path: /reading is used, as in keepalived"),
         ("include_check", "note: 'include_check' has no effect in Relevo: every failed include is reported"),
     ],
