@@ -793,3 +793,15 @@ def test_planned_failover_during_a_short_outage_leaves_correct_arp_caches():
     # The reload makes b send an advert before the failover times out.
     cluster.hosts["b"].reload(replace(cluster.files["b"], vrrp_instances=(replace(cluster.machine("b").instance, priority=101),)))
     assert (cluster.run(0.3), cluster.lan.arp_cache[VIP]) == ("b", "b")
+
+
+def test_paused_backup_does_not_follow_heartbeats_from_before_its_pause():
+    cluster = Cluster()
+    cluster.hosts["b"].paused_at = cluster.simulation.now
+    cluster.crash("a")
+    cluster.run(8.0)
+    cluster.hosts["b"].unpause()
+    cluster.hosts["b"].kernel.set_up("eth1", False)  # any input makes the engine evaluate
+    cluster.hosts["b"].observe()
+    assert cluster.machine("b").deadline() <= cluster.simulation.now + 1.25
+    assert cluster.run(1.3) == "b"

@@ -162,20 +162,19 @@ class Host(HostNetwork):
         self._fencing.clear()
 
     def unpause(self) -> None:
-        """End a pause. The engine receives the changes since then, and a stall report if a worker would detect the stall."""
+        """End a pause. The engine receives a stall report if a worker would detect the stall, and then the changes since."""
         paused_at, self.paused_at = self.paused_at, None
-        woke_at, due, now = self._woke_at, self.deadline(), self.simulation.now  # before the inputs below change them
+        woke_at, due, now = self._woke_at, self.deadline(), self.simulation.now
+        if paused_at is not None and due is not None:
+            # A worker repeatedly sleeps for half the time to its deadline, and detects a stall when it wakes late. The
+            # simulation has no such idle wake-ups, so the last one before the pause is computed here.
+            while woke_at < wake_time(woke_at, due) < paused_at:
+                woke_at = wake_time(woke_at, due)
+            if now - wake_time(woke_at, due) > STALL_S:
+                self._send_input(inputs.Stalled(now - woke_at))
         self.observe()
         for (kind, name), value in self.sources.items():
             self._send_input(Observation(kind, value, name))
-        if paused_at is None or due is None:
-            return
-        # A worker repeatedly sleeps for half the time to its deadline, and detects a stall when it wakes late. The simulation
-        # has no such idle wake-ups, so the last one before the pause is computed here.
-        while woke_at < wake_time(woke_at, due) < paused_at:
-            woke_at = wake_time(woke_at, due)
-        if now - wake_time(woke_at, due) > STALL_S:
-            self._send_input(inputs.Stalled(now - woke_at))
 
     def conditions(self) -> list[Condition]:
         """Return the engine's active problems."""

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from relevo.sim.fault_events import Fault
 from tests.sim.heartbeat_differential.generate import MoreFaults, Scenario, generate
-from tests.sim.heartbeat_differential.measure import SAMPLE_S, Result, measure
+from tests.sim.heartbeat_differential.measure import SAMPLE_S, Result, measure, sample_s
 
 TOLERANCE_S = 2.1 * SAMPLE_S
 """Tolerance of an outage per fault: two samples."""
@@ -84,7 +84,8 @@ def _differences(scenario: Scenario, plain: Result, heartbeats: Result, allowed:
             found.append(f"{instance}: {moves} VIP moves instead of {plain.moves[instance]}")
     for client, lost in heartbeats.lost.items():
         # A connection is worth nothing without service: one that VRRP keeps only through a longer outage does not count.
-        if lost > plain.lost[client] + extra_moves and heartbeats.outage_s[client] > plain.outage_s[client] - SAMPLE_S / 2:
+        has_shorter_outage = heartbeats.outage_s[client] < plain.outage_s[client] - sample_s(scenario) / 2
+        if lost > plain.lost[client] + extra_moves and not has_shorter_outage:
             found.append(f"{client}: {lost} lost connections instead of {plain.lost[client]}")
     skew_s = scenario.advert_int * (256 - 150) / 256
     if heartbeats.script_lead_s < min(plain.script_lead_s, skew_s) - 0.01 and faults == 1:

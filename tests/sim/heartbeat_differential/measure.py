@@ -18,6 +18,7 @@ from tests.sim.heartbeat_differential.generate import MoreFaults, Scenario
 from tests.sim.heartbeat_differential.network import Neighbour, Network
 
 SAMPLE_S = 0.1
+"""The longest time between two samples."""
 ARP_TIMEOUT_S = 5.0
 """Seconds without service after which a client sends a new ARP request."""
 
@@ -45,6 +46,11 @@ class Result(msgspec.Struct):
     errors: list[str] = []
     """Events that are wrong whatever VRRP does."""
     timeline: list[str] = []
+
+
+def sample_s(scenario: Scenario) -> float:
+    """Return the time between two samples. It must resolve the outages of fast adverts, which are shorter than ``SAMPLE_S``."""
+    return min(SAMPLE_S, scenario.advert_int / 4)
 
 
 def measure(scenario: Scenario, seed: int, *, heartbeats: bool, phase: float = 0.0) -> Result:
@@ -115,8 +121,8 @@ class _Run:
 
     def _sample_until(self, end: float) -> None:
         while self.simulation.now < end:
-            self.simulation.run(self.simulation.now + SAMPLE_S)
-            self._sample(SAMPLE_S)
+            self.simulation.run(self.simulation.now + sample_s(self.scenario))
+            self._sample(sample_s(self.scenario))
 
     def _sample(self, duration_s: float) -> None:
         now = self.simulation.now

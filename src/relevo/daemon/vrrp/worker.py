@@ -12,6 +12,7 @@ epoll object, which does not limit their number, and ``select`` waits on that ob
 
 from __future__ import annotations
 
+import math
 import random
 import select
 import socket
@@ -137,6 +138,7 @@ class VrrpWorker:
         self._effects_of_reload: list[do.Effect] | None = None  # collected during a reload, for its report
         self._deadline: float | None = None  # the engine's deadline, cached by ``_due``
         self._deadline_is_stale = True
+        self._ran_at = self._wake_at = math.inf  # the end of the last loop iteration or stall, and the next planned wake-up
 
         configuration = configuration.with_advert_keys(self._keys)
         network = self._network.observe(configuration, NetworkState())
@@ -151,14 +153,13 @@ class VrrpWorker:
         """Run until a stop is complete. The supervisor's exit also causes a stop."""
         self._execute(self._recorder.start(time.monotonic()))
         self._maintain_addresses()
-        now = time.monotonic()
+        now = self._ran_at = time.monotonic()
         while not self.engine.finished:
             due = self._due()
             wake_at = earliest((None if due is None else wake_time(now, due), self.peers.deadline(), self._lifetimes.deadline))
+            self._wake_at = math.inf if wake_at is None else wake_at
             self._wait(wake_at)
-            before, now = now, time.monotonic()
-            if wake_at is not None and now - max(before, wake_at) > STALL_S:
-                self._execute(self._recorder.receive(inputs.Stalled(now - before), now))
+            now = self._ran_at = self._now()
             self.peers.expire(now)
             if (due := self._due()) is not None and due <= now:
                 self._execute(self._recorder.expire(now))
@@ -168,6 +169,15 @@ class VrrpWorker:
             if self.channel.unsent:
                 self.channel.flush()
         self._maintain_addresses()
+
+    def _now(self) -> float:
+        """Return the time for an input. A stall is reported first, so that the engine does not act on outdated information."""
+        now = time.monotonic()
+        if now - max(self._ran_at, self._wake_at) > STALL_S:
+            seconds, self._ran_at = now - self._ran_at, now
+            self._execute(self._recorder.receive(inputs.Stalled(seconds), now))
+            return time.monotonic()
+        return now
 
     def _due(self) -> float | None:
         """Return the engine's deadline. It is cached because most iterations handle heartbeats and do not involve the engine."""
@@ -187,7 +197,7 @@ class VrrpWorker:
         if not readable:
             return
         ready = [descriptor for descriptor, _ in self._epoll.poll(0)]
-        self.peers.read(ready, time.monotonic())  # before the adverts: a hello may have the reason for a priority 0
+        self.peers.read(ready, self._now())  # before the adverts: a hello may have the reason for a priority 0
         for descriptor in ready:
             if descriptor == self.channel.socket.fileno():
                 self._read_supervisor()
@@ -195,15 +205,15 @@ class VrrpWorker:
                 drain(self._network.monitor)
                 self._observe()
             elif self._bfd is not None and descriptor == self._bfd.fileno():
-                self._execute(self._recorder.receive_all([*self._bfd.receive()], time.monotonic()))
+                self._execute(self._recorder.receive_all([*self._bfd.receive()], self._now()))
             elif packets := self._advert_sockets.read(descriptor):
-                self._execute(self._recorder.receive_all(packets, time.monotonic()))
+                self._execute(self._recorder.receive_all(packets, self._now()))
         self._listeners.read(ready)  # after the adverts: a claim may follow the advert of a new master
 
     # -- inputs ------------------------------------------------------------------------------------------------
 
     def _feed(self, observed: inputs.Input) -> None:
-        self._execute(self._recorder.receive(observed, time.monotonic()))
+        self._execute(self._recorder.receive(observed, self._now()))
 
     def _feed_owner_advert(self, interface: str, advert: ReceivedPacket) -> None:
         """Process a captured advert if its source is a local address. All others have already reached the advert sockets."""

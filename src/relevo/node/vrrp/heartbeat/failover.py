@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from relevo.fsm import vrrp
 from relevo.fsm.base import NextUpdate, earliest
 from relevo.fsm.faults import Fault, FaultKind
-from relevo.fsm.heartbeat import ECHO_TOLERANCE_S, SHORTEST_LOSS_S, Liveness, PeerLiveness
+from relevo.fsm.heartbeat import DOUBTED_AFTER, ECHO_TOLERANCE_S, POLL_INTERVAL_S, SHORTEST_LOSS_S, Liveness, PeerLiveness
 from relevo.fsm.reporting import set_problems
 from relevo.fsm.vrrp import State
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -35,8 +35,8 @@ from relevo.node.vrrp.virtual_routers import VirtualRouters
 from relevo.wire.heartbeat import MAX_INSTANCES, InstanceStatus
 from relevo.wire.vrrp import PRIORITY_STOP, Advert
 
-FRESH_STATUS_S: Final = 0.05
-"""Seconds after a stall within which the peers reply to a poll with their current status."""
+FRESH_STATUS_S: Final = (DOUBTED_AFTER + 2) * POLL_INTERVAL_S
+"""Seconds after a stall within which each peer either replies to a poll with its current status, or is doubted."""
 
 
 class HeartbeatFailover:
@@ -169,7 +169,9 @@ class HeartbeatFailover:
         """Pass the followed masters' heartbeats to the state machines, at the interval of the missing adverts."""
         effects: list[Effect] = []
         for key, (other, at) in self._followed.items():
-            if at <= now:
+            if at <= now < self._stale_until:
+                self._followed[key] = other, self._stale_until
+            elif at <= now:
                 self._followed[key] = other, now + other.router.machine.master_interval_s
                 effects += self._substitute_advert(other, other.status.priority, now)
         return effects

@@ -31,8 +31,6 @@ RETRY_S: Final = 5.0
 """Seconds after which a script that has failed may run again."""
 SLOW_S: Final = 2.5
 """Seconds after which a running script is reported as a problem."""
-STALL_REPORT_S: Final = 0.01
-"""Seconds before each start of the script. The driver reports a stall only after the first inputs that follow it."""
 
 
 class _Attempt(msgspec.Struct):
@@ -48,7 +46,6 @@ class Fencing:
         self._context = context
         self._network = network
         self.stalled_at = -math.inf  # when this node last missed packets because it did not run
-        self._ready_since: dict[str, float] = {}  # when the last obstacle went away
         self._attempts: dict[str, _Attempt] = {}
         self._problems: dict[str, Reason] = {}  # as last reported
         self._update = update
@@ -71,7 +68,6 @@ class Fencing:
         """Fence the masters that backups are ``waiting`` to replace."""
         effects: list[Effect] = []
         problems: dict[str, Reason] = {}
-        were_ready, self._ready_since = self._ready_since, {}
         for other in others:
             until = self._master_until.get(other.key, -math.inf)
             self._master_until[other.key] = math.inf if other.router.machine.has_addresses else min(until, now)
@@ -85,12 +81,9 @@ class Fencing:
                 continue
             if (obstacle := self._obstacle(its_instances, now)) is None:
                 previous = self._current_attempt(its_instances)
-                obstacle = previous.failure if previous else ""
-                self._ready_since[address] = were_ready.get(address, now)
-                if self._update.has_passed(self._ready_since[address] + STALL_REPORT_S, now):
-                    self._attempts[address] = _Attempt(now, failure=obstacle)
-                    effects.append(Fence(address))
-                    obstacle = self._obstacle(its_instances, now)
+                self._attempts[address] = _Attempt(now, failure=previous.failure if previous else "")
+                effects.append(Fence(address))
+                obstacle = self._obstacle(its_instances, now)
             if obstacle:
                 problems[f"director {address}"] = obstacle if isinstance(obstacle, Reason) else Reason(Why.TEXT, (obstacle,))
         if problems != self._problems:
