@@ -200,8 +200,7 @@ class Outbox(ABC):
         self.spool.remove(*effect.numbers)
         if effect.delivered:
             self.delivered += count
-            sent = f"{self.label} successfully sent." if count == 1 else f"{count} {self.label}s successfully sent together."
-            self._report(Log(sent))
+            self._report(Log(f"{self.label} successfully sent{'' if count == 1 else f' ({count} alerts in one message)'}."))
             self._report(ClearProblem(Kind.ALERTS_LOST, self.destination))
         else:
             self.dropped += count

@@ -70,7 +70,7 @@ class WebhookOutbox(Outbox):
         except (OSError, h11.ProtocolError, ValueError, ConfigurationError) as error:
             return Failed(number, getattr(error, "strerror", None) or str(error) or "the connection was lost")
         self.last_status = status
-        if 200 <= status <= 299:
+        if 200 <= status <= 299 or status == HTTPStatus.SEE_OTHER:  # 303: the request was processed (RFC 9110 §15.4.4)
             return Sent(number)
         reason = f"status {status}"
         if status == HTTPStatus.UNAUTHORIZED and urlsplit(url).username:

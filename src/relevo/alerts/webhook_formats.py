@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import enum
 import re
+from bisect import bisect_right
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -16,9 +18,11 @@ import msgspec
 from relevo.alerts.alert_texts import StoredAlert
 
 MAX_LISTED_ALERTS: Final = 15
-"""Maximum number of alerts listed in one chat message; the rest are only counted."""
+"""Maximum number of alerts listed in one message for Teams or Google Chat; the rest are only counted."""
 MAX_LINE_LENGTH: Final = 200
 """Maximum characters in a subject or reason. Even at four bytes each, a message fits Teams (28 kB) and Google Chat (32 kB)."""
+MAX_SLACK_TEXT: Final = 39_900
+"""Maximum characters of the alerts listed for Slack, which truncates a text at 40,000. The rest is room for the last line."""
 _NO_MARKUP: Final = str.maketrans({"<": "\N{SINGLE LEFT-POINTING ANGLE QUOTATION MARK}", "`": "'"})
 """Google Chat has no escapes: ``<users/all>`` notifies all users, ``<URL|words>`` is a link, a backquote ends a code block."""
 _ENTITIES: Final = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;"})
@@ -56,7 +60,7 @@ def request_body(receiver: Receiver, alerts: Sequence[StoredAlert], router_id: s
             fields = _for_generic(alerts, router_id)
         case Receiver.SLACK:  # with ``mrkdwn`` off, ``_`` in a name does not start italics
             fields = _for_generic(alerts, router_id)
-            fields |= {"text": fields["text"].translate(_ENTITIES), "mrkdwn": False}
+            fields |= {"text": _slack_text(alerts, router_id), "mrkdwn": False}
         case Receiver.TEAMS_WORKFLOW:  # Teams reads only the card; a custom workflow may read the other fields
             fields = _for_generic(alerts, router_id) | _for_teams(alerts, router_id)
         case Receiver.TEAMS_CONNECTOR:
@@ -73,6 +77,13 @@ def _for_generic(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any
         {"at": alert.when.isoformat(timespec="milliseconds"), "subject": alert.subject, "body": alert.body} for alert in alerts
     ]
     return {"text": text, "router_id": router_id, "alerts": entries}
+
+
+def _slack_text(alerts: Sequence[StoredAlert], router_id: str) -> str:
+    """Return the escaped subjects that fit into one message, and the number of the others."""
+    lines = [f"[{router_id}] {alert.subject}".translate(_ENTITIES) for alert in alerts]
+    listed = bisect_right(list(accumulate(len(line) + 1 for line in lines)), MAX_SLACK_TEXT)
+    return "\n".join(lines if listed == len(lines) else [*lines[:listed], _omitted(len(lines) - listed)])
 
 
 def _for_teams(alerts: Sequence[StoredAlert], router_id: str) -> dict[str, Any]:
@@ -99,8 +110,12 @@ def _lines(alerts: Sequence[StoredAlert], router_id: str) -> list[str]:
     """Return the lines of a chat message: each subject, followed by its reason if it has one."""
     lines = [line for alert in alerts[:MAX_LISTED_ALERTS] for line in (f"[{router_id}] {alert.subject}", alert.reason) if line]
     if len(alerts) > MAX_LISTED_ALERTS:
-        lines.append(f"and {len(alerts) - MAX_LISTED_ALERTS} more: see relevo events")
+        lines.append(_omitted(len(alerts) - MAX_LISTED_ALERTS))
     return [_truncate(line) for line in lines]
+
+
+def _omitted(count: int) -> str:
+    return f"and {count} more: see relevo events"
 
 
 def _truncate(line: str) -> str:

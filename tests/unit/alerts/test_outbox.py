@@ -132,12 +132,13 @@ def test_next_batch_follows_after_pause_or_immediately_on_flush(
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
-            box, _ = outbox(tmp_path, server)
+            box, log = outbox(tmp_path, server)
             send(box, *"abcde")
             if flushed:
                 await box.flush(10.0)
             await until(lambda: box.delivered == 5, "five alerts")
         assert inbox.subjects == labelled("a", "2 alerts, the first: b", "2 alerts, the first: d")
+        assert log[-1] == "SMTP alert successfully sent (2 alerts in one message)."
 
     run(test())
 

@@ -142,6 +142,19 @@ def test_after_failures_alerts_arrive_once_and_in_order(tmp_path: Path) -> None:
     run(test())
 
 
+def test_status_303_counts_as_delivered_and_other_redirects_are_retried(tmp_path: Path) -> None:
+    async def test() -> None:
+        receiver = Receiver(response(303), response(307))
+        async with listening(receiver) as url:
+            box, _ = outbox(tmp_path, url)
+            for subject in "ab":
+                queue(box, Alert(subject, ""))
+            await until(lambda: box.delivered == 2, "both alerts")
+        assert receiver.subjects == ["a", "b", "b"]
+
+    run(test())
+
+
 def test_retry_after_is_honoured(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver(b"HTTP/1.1 429 x\r\nRetry-After: 30\r\nContent-Length: 0\r\n\r\n")

@@ -77,3 +77,12 @@ def test_text_is_escaped_for_slack_but_not_for_generic_receivers() -> None:
     assert (slack["text"], slack["mrkdwn"]) == ("[lb1] &lt;!channel&gt; &amp; &lt;https://a.example|here&gt;", False)
     assert slack["alerts"][0]["subject"] == subject
     assert json.loads(posted("https://a.example/services/alerts/lb/in", subject=subject))["text"] == f"[lb1] {subject}"
+
+
+def test_slack_text_lists_the_alerts_that_fit_and_counts_the_others() -> None:
+    body = json.loads(posted("https://hooks.slack.com/services/T01/B02/x", subject="<&>" * 30, count=1000))
+    *listed, last = body["text"].splitlines()
+    assert 39_000 < len(body["text"]) <= 40_000
+    assert set(listed) == {"[lb1] " + "&lt;&amp;&gt;" * 30}
+    assert last == f"and {1000 - len(listed)} more: see relevo events"
+    assert len(body["alerts"]) == 1000

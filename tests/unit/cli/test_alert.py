@@ -11,7 +11,10 @@ from relevo.observe.snapshot import MailSnapshot
 from tests.unit.cli.test_completion import SHOWN
 
 
-@pytest.mark.parametrize(("status", "message"), [(200, "accepted\n"), (202, "received (HTTP 202), "), (0, "received, but ")])
+@pytest.mark.parametrize(
+    ("status", "message"),
+    [(200, "accepted\n"), (202, "received (HTTP 202), "), (303, "received (HTTP 303), "), (0, "received, but ")],
+)
 def test_webhook_result_depends_on_the_http_status(status: int, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     after = replace(SHOWN, mail=MailSnapshot(delivered=1), webhook=MailSnapshot(delivered=1, last_status=status))
     answers = iter([SHOWN, None, after])
