@@ -29,6 +29,8 @@ DEFAULT_INTERVAL_S: Final = 10.0
 RETRY_S: Final = 2.0
 AUTH_BACKOFF_S: Final = (5.0, 55.0, 300.0)
 """Backoff in seconds after an authentication error: four attempts in ten minutes, where fail2ban allows five."""
+RESTART_ATTEMPTS: Final = 12
+"""Attempts with the shortest backoff after status 403 for a token that has worked. A server may be loading its access rules."""
 MAX_TEXT: Final = 300
 """Maximum length of an error text in characters. A server may send megabytes, which would otherwise all be logged."""
 MAX_ERROR_BODY: Final = 4096
@@ -77,14 +79,26 @@ def poll_interval(source: Source) -> float:
 
 
 class Backoff:
-    """The delay after a failed request. It grows while the server keeps rejecting the credentials."""
+    """The delay after a failed request. It grows while the server keeps rejecting the credentials, if it ``may_ban``."""
 
-    def __init__(self, token: Token) -> None:
+    def __init__(self, token: Token, *, may_ban: bool = True) -> None:
         self._token = token
+        self._may_ban = may_ban
         self._auth_failures = 0
+        self._restart_attempts = 0
+        self._accepted = ""  # the credential of the last successful request
 
     def reset(self) -> None:
-        self._auth_failures = 0
+        """Record a successful request."""
+        self._auth_failures, self._restart_attempts, self._accepted = 0, RESTART_ATTEMPTS, self._token()
+
+    def auth_delay(self, error: AuthError) -> float:
+        """Count a rejection of the credential, and return the seconds until the next attempt."""
+        if isinstance(error, Forbidden) and self._restart_attempts and self._token() == self._accepted:
+            self._restart_attempts -= 1
+            return AUTH_BACKOFF_S[0]
+        self._auth_failures += 1
+        return AUTH_BACKOFF_S[min(self._auth_failures, len(AUTH_BACKOFF_S)) - 1 if self._may_ban else 0]
 
     async def wait(self, error: BaseException) -> None:
         """Wait before the next attempt. A changed credential ends a long delay early."""
@@ -93,8 +107,7 @@ class Backoff:
         await asyncio.sleep(RETRY_S)
         if not isinstance(error, AuthError):
             return
-        delay_s = AUTH_BACKOFF_S[min(self._auth_failures, len(AUTH_BACKOFF_S) - 1)]
-        self._auth_failures += 1
+        delay_s = self.auth_delay(error)
         while self._token() == credential and clock() < started_at + delay_s:
             await asyncio.sleep(RETRY_S)
 

@@ -29,7 +29,7 @@ Slices = dict[str, dict[str, Any]]
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
     """Yield the endpoints of all slices, initially and after every change. Errors are yielded too, and retried indefinitely."""
-    backoff = Backoff(token)
+    backoff = Backoff(token, may_ban=False)  # an API server that is starting rejects valid tokens, and it bans no client
     last_error = ""
     while True:
         answer: Answer = ""

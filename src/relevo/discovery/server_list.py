@@ -1,4 +1,4 @@
-"""Parses a list of servers from a file, a command, a URL or etcd: as lines of text, JSON, or Prometheus's ``file_sd`` format.
+"""Parses a list of servers from a file, a command, a URL or etcd: as lines of text, JSON, or Prometheus's ``file_sd`` JSON.
 
     10.0.0.1:80 5                # a weight may follow
     [2001:db8::1]:80
@@ -35,6 +35,7 @@ _NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*\.?", re.I
 _BRACKETS: Final = re.compile(r"\[[0-9a-f.]*:[0-9a-f:.]*\]", re.IGNORECASE)
 """An IPv6 address in brackets. This distinguishes a plain list that begins with one from a JSON array."""
 _WITH_PORT: Final = re.compile(r"(^[^:]*|\]):\d+$")
+_YAML_ITEM: Final = re.compile(r"^[ \t]*-\s", re.MULTILINE)
 
 
 def parse_server_list(data: bytes) -> Answer:
@@ -52,6 +53,8 @@ def parse_server_list(data: bytes) -> Answer:
         for number, line in enumerate(text.splitlines(), 1):
             if words := line.partition("#")[0].split():
                 _read_line(words, f"line {number}", collector)
+        if not collector.servers and _YAML_ITEM.search(text):
+            raise ValueError("the server list is YAML, which is not supported: use JSON, or one server per line")
     return collector.result()
 
 
@@ -101,10 +104,20 @@ def _from_json(entry: Any) -> FoundServer:
         case str():
             return parse_server(entry)
         case {"address": str(address)}:
-            port = entry.get("port", 0)
-            return parse_server(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", entry.get("weight"))
+            server, port = parse_server(address, _without_fraction(entry.get("weight"))), _without_fraction(entry.get("port"))
+            if port is None:
+                return server
+            number = parse_server(f"[{server.address}]:{port}" if ":" in server.address else f"{server.address}:{port}").port
+            if server.port and number and server.port != number:
+                raise ValueError(f"server '{address[:60]}' has a second port, {number}")
+            return FoundServer(server.address, number or server.port, server.weight)
         case _:
             raise ValueError(f"invalid server {json.dumps(entry)[:80]}")
+
+
+def _without_fraction(value: object) -> object:
+    """Convert 8080.0 to 8080. JSON has one number type, and some encoders write every number with a fraction."""
+    return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
 def parse_server(text: str, weight: object = None) -> FoundServer:

@@ -505,7 +505,7 @@ class SourceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     source: str
     """The source, as written in its ``discover`` line."""
     servers: int
-    """Number of servers that the source lists."""
+    """Number of servers that the source lists, without addresses of an IP version that the virtual server cannot use."""
     changed_at: float | None
     """When the server list last changed; ``None`` before the first response."""
     problem: str = ""

@@ -5,7 +5,18 @@ import msgspec
 import pytest
 
 from relevo.daemon.discovery.ipc_messages import FromWorker, SourceResult
-from relevo.discovery.base import MAX_ERROR_BODY, MAX_TEXT, _error_message, error_text, normalise_weights, sanitise_result
+from relevo.discovery.base import (
+    MAX_ERROR_BODY,
+    MAX_TEXT,
+    RESTART_ATTEMPTS,
+    AuthError,
+    Backoff,
+    Forbidden,
+    _error_message,
+    error_text,
+    normalise_weights,
+    sanitise_result,
+)
 from relevo.model.discovery import FoundServer, Source, SourceKind
 from relevo.node.discovery.validate_servers import MAX_DISCOVERED, normalise
 from relevo.wire.ipc_framing import decoder
@@ -61,3 +72,17 @@ def test_invalid_token_is_not_leaked_in_the_error_text():
 
 def test_deeply_nested_error_body_is_treated_as_text():
     assert _error_message(b"[" * MAX_ERROR_BODY) == "[" * MAX_ERROR_BODY
+
+
+def test_backoff_is_short_only_for_status_403_to_a_token_that_has_worked():
+    def delays(error, count, token_after="a"):
+        token = "a"
+        backoff = Backoff(lambda: token)
+        backoff.reset()
+        token = token_after
+        return [backoff.auth_delay(error) for _ in range(count)]
+
+    assert delays(Forbidden(), RESTART_ATTEMPTS + 4) == [5] * RESTART_ATTEMPTS + [5, 55, 300, 300]
+    assert delays(AuthError(), 4) == delays(Forbidden(), 4, token_after="b") == [5, 55, 300, 300]
+    unproven = Backoff(lambda: "")
+    assert [unproven.auth_delay(Forbidden()) for _ in range(3)] == [5, 55, 300]

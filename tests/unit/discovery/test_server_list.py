@@ -17,6 +17,8 @@ ONE, TWO = FoundServer("10.0.0.1", 80), FoundServer("2001:db8::1", 8080, 5)
         "# web\r\n10.0.0.1:80   # the first\r\n\r\n[2001:db8::1]:8080 5",
         '["10.0.0.1:80", {"address": "2001:db8::1", "port": 8080, "weight": 5}]',
         '{"servers": ["10.0.0.1:80", {"address": "2001:db8::1", "port": "8080", "weight": 5}]}',
+        '[{"address": "10.0.0.1:80", "port": null}, {"address": "2001:db8::1", "port": 8080.0, "weight": 5.0}]',
+        '[{"address": "10.0.0.1:80", "port": 80}, {"address": "[2001:db8::1]:8080", "weight": 5}]',
     ],
 )
 def test_text_and_json_formats(text):
@@ -82,6 +84,10 @@ def test_empty_json_list_is_valid_but_empty_text_is_an_error():
         ("10.0.0.1:70000", "invalid server '"),
         ("10.0.0.1 many", "invalid server '10.0.0.1' with weight many"),
         ("10.0.0.1 -1", "invalid server '"),
+        ('[{"address": "10.0.0.1:80", "port": 81}]', "entry 1: server '10.0.0.1:80' has a second port, 81"),
+        ('[{"address": "10.0.0.1", "port": 80.5}]', "entry 1: invalid server '10.0.0.1:80.5'"),
+        ("- targets:\n    - 10.0.0.1:80\n  labels:\n    job: web\n", "the server list is YAML"),
+        ("---\n- targets: ['10.0.0.1:80']\n", "the server list is YAML"),
         ("[5]", "entry 1: invalid server 5"),
         ("<html>", "line 1: invalid server '<html>'"),
         ("5\n" * 9, "line 1: invalid server '5'; line 2: invalid server '5'; line 3: invalid server '5'; and 6 more"),

@@ -332,6 +332,15 @@ def test_replaced_kubernetes_endpoint_stays_replaced_when_the_watch_fails(watche
     assert results[2].servers == results[1]
 
 
+def test_backoff_does_not_grow_while_kubernetes_rejects_the_token(watched, delays, monkeypatch):
+    monkeypatch.setattr("relevo.discovery.base.AUTH_BACKOFF_S", (0.0, 3600.0))
+    slices = {"metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": "a"}, "endpoints": [{"addresses": ["::1"]}]}]}
+    fake_responses(monkeypatch, kubernetes, (401, {}, [{}]), *[(403, {}, [{}])] * 3, (200, {}, [slices]))
+    source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web")
+    watched(kubernetes, source, lambda answer: not isinstance(answer, str))
+    assert len(delays) == 4
+
+
 def test_kubernetes_port_is_not_part_of_the_service_name(monkeypatch):
     requests = fake_responses(monkeypatch, kubernetes, (200, {}, [{"items": [], "metadata": {"resourceVersion": "7"}}]))
     asyncio.run(kubernetes._list(Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web:http"), str))

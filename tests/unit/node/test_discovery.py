@@ -271,7 +271,10 @@ def test_addresses_are_normalised():
 
 def test_other_ip_version_and_oversized_answers_are_ignored():
     scenario = Scenario()
-    scenario.deliver((*found(1), FoundServer("2001:db8::1")))
+    assert scenario.deliver((*found(1), FoundServer("2001:db8::1"))) == [
+        f"VS {NAME}: {DNS} lists 1 servers, 1 of them new; ignoring 1 addresses of the other IP version"
+    ]
+    assert scenario.deliver("timed out") == [f"VS {NAME}: {DNS}: timed out; keeping 1 servers"]
     assert scenario.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
     (line,) = scenario.deliver(tuple(FoundServer(f"10.1.{n // 250}.{n % 250}") for n in range(MAX_DISCOVERED + 1)))
     assert f"the maximum is {MAX_DISCOVERED}" in line

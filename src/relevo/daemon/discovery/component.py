@@ -48,6 +48,7 @@ from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, S
 from relevo.model.problem_kinds import IncidentKind, Kind, Level
 from relevo.node.balancer.inputs import UseConfiguration
 from relevo.node.discovery.discovered_servers import DiscoveredServers
+from relevo.node.discovery.validate_servers import count_usable
 from relevo.observe.snapshot import SourceSnapshot
 
 MIN_UPDATE_INTERVAL_S: Final = 1.0
@@ -157,13 +158,13 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
     async def snapshot(self) -> Mapping[str, Any]:
         sources = tuple(
             SourceSnapshot(
-                service=name,
+                service=service.name,
                 source=str(source),
-                servers=len(state.servers),
+                servers=count_usable(service, state.servers),
                 changed_at=None if state.changed_at is None else state.changed_at + self.daemon.clock.offset,
                 problem=state.problem,
             )
-            for name, source, state in self._discovered.sources()
+            for service, source, state in self._discovered.sources()
         )
         return {"sources": sources, **await super().snapshot()}
 

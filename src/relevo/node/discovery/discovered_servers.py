@@ -73,11 +73,11 @@ class DiscoveredServers:
                 return True
         return False
 
-    def sources(self) -> Iterator[tuple[str, Source, SourceState]]:
-        """Yield every source with the name of its virtual server."""
-        for name, service in self._services.items():
+    def sources(self) -> Iterator[tuple[VirtualServer, Source, SourceState]]:
+        """Yield every source with its virtual server."""
+        for service in self._services.values():
             for source, state in service.sources.items():
-                yield name, source, state
+                yield service.declared, source, state
 
     def saved_state(self) -> dict[str, dict[str, tuple[FoundServer, ...]]]:
         """Return the servers by virtual server and source, to be stored for the next start."""

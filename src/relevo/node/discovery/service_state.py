@@ -27,6 +27,7 @@ from relevo.node.discovery.validate_servers import (
     Key,
     Servers,
     count_same,
+    count_usable,
     real_server,
     too_many_servers_error,
     usable_endpoints,
@@ -208,7 +209,7 @@ class ServiceDiscovery(msgspec.Struct):
         for key, server in before.items():
             if key not in after:
                 self.draining[key] = (server, now + DRAIN_S)
-        return len(after.keys() - before.keys())
+        return count_usable(self.declared, after.keys() - before.keys())
 
     # -- time --------------------------------------------------------------------------------------------------
 
@@ -309,7 +310,9 @@ class ServiceDiscovery(msgspec.Struct):
             self.pending_sources.discard(source)
             self.changes += 1
             new = self.drain_missing(before, now)
-            log.append(Log(f"VS {self.declared.name}: {source} lists {len(servers)} servers, {new} of them new"))
+            usable = count_usable(self.declared, servers)
+            ignored = f"; ignoring {len(servers) - usable} addresses of the other IP version" if usable < len(servers) else ""
+            log.append(Log(f"VS {self.declared.name}: {source} lists {usable} servers, {new} of them new{ignored}"))
         if defect:
             log += self._warn(source, defect, now, accepted=True)
         return log
@@ -330,10 +333,11 @@ class ServiceDiscovery(msgspec.Struct):
         if problem == state.problem:
             return []
         state.problem, state.warned_at = problem, now
-        if not state.servers:
+        in_use = count_usable(self.declared, state.servers)
+        if not in_use:
             consequence = "no servers from this source are in use"
         elif accepted:
-            consequence = f"using {len(state.servers)} servers"
+            consequence = f"using {in_use} servers"
         else:
-            consequence = f"keeping {len(state.servers)} servers"
+            consequence = f"keeping {in_use} servers"
         return [ProblemLog(f"VS {self.declared.name}: {source}: {problem}; {consequence}", kind=Kind.SOURCE_UNUSABLE)]

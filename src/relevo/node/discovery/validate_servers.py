@@ -70,12 +70,21 @@ def too_many_servers_error(count: int) -> str:
     return f"the source lists {count} servers, but the maximum is {MAX_DISCOVERED}"
 
 
-def real_server(service: VirtualServer, listed: FoundServer) -> RealServer | None:
-    """Return the real server for a listed one; ``None`` if its IP version differs from the service's and no tunnel is used."""
+def is_usable(service: VirtualServer, address: str) -> bool:
+    """Whether a service can use a listed address: it has the IP version of the service, or a tunnel is used."""
     template = service.discovered
-    if template is None:
-        return None
-    if (":" in listed.address) != (":" in service.endpoint.address) and template.forwarding is not Forwarding.TUN:
+    same_version = (":" in address) == (":" in service.endpoint.address)
+    return template is not None and (same_version or template.forwarding is Forwarding.TUN)
+
+
+def count_usable(service: VirtualServer, servers: Iterable[Key]) -> int:
+    return sum(is_usable(service, address) for address, _ in servers)
+
+
+def real_server(service: VirtualServer, listed: FoundServer) -> RealServer | None:
+    """Return the real server for a listed one; ``None`` if the service cannot use its address."""
+    template = service.discovered
+    if template is None or not is_usable(service, listed.address):
         return None
     service_port = 0 if service.group else service.endpoint.port  # each member of a group has its own port
     server_port = listed.port or template.endpoint.port or service_port
