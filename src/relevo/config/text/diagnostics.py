@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
 
 import msgspec
@@ -81,6 +82,8 @@ class Diagnostics:
         """Whether nothing was read because the files are too large."""
         self.added = 0
         """The number of diagnostics so far, including those that were only counted."""
+        self._strict_failure_index: int | None = None
+        self._advisory = False
         self._counts: Counter[Severity] = Counter()
         self._first_omitted: dict[Severity, Position] = {}
 
@@ -94,18 +97,37 @@ class Diagnostics:
             masked = {line: secrets.masked(line) for line in set(lines)}  # once per distinct line: large files repeat their lines
             lines[:] = [masked[line] for line in lines]
 
+    @contextmanager
+    def advisory(self) -> Iterator[None]:
+        """Report the diagnostics of the ``with`` block as usual, but do not let them fail ``relevo run --strict``.
+
+        This is required for every diagnostic about a file that an earlier release accepted: after an upgrade, the daemon must
+        start again. The severities ``FATAL`` and ``MISSING`` always prevent a start.
+        """
+        outer, self._advisory = self._advisory, True
+        try:
+            yield
+        finally:
+            self._advisory = outer
+
     def add(
         self, severity: Severity, position: Position, message: str, hint: str = "", keyword: str = "", *, public: bool = False
     ) -> None:
         """Record a diagnostic, masking its line's secrets unless it is ``public``; beyond ``MAX_DIAGNOSTICS`` only count it."""
         self.added += 1
         self._counts[severity] += 1
-        if self._counts[severity] > MAX_DIAGNOSTICS:
+        if self._strict_failure_index is None and severity is not Severity.NOTE and not self._advisory:
+            self._strict_failure_index = len(self.items)  # kept even beyond the limit
+        elif self._counts[severity] > MAX_DIAGNOSTICS:
             self._first_omitted.setdefault(severity, position)
             return
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
         self.items.append(Diagnostic(severity, position, message, hint, keyword))
+
+    def strict_failure(self) -> Diagnostic | None:
+        """Return the first recorded diagnostic that fails ``relevo run --strict``: neither a note nor advisory."""
+        return None if self._strict_failure_index is None else self.items[self._strict_failure_index]
 
     def summarise_omitted(self) -> None:
         """Add a summary for each severity of which some diagnostics were omitted."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.config import Compiled, PositionIndex, Severity, compile_text, exit_status, flatten
+from relevo.config import Compiled, PositionIndex, Severity, compile_text, flatten
 from relevo.host.files.configuration_file import read_configuration
 from relevo.host.files.host_facts import collect_host_facts
 from relevo.host.files.read_includes import read_included
@@ -32,7 +32,6 @@ def blocking_error(compiled: Compiled, *, strict: bool) -> str:
     for diagnostic in compiled.diagnostics.in_order():
         if diagnostic.severity in BLOCKING:
             return f"{diagnostic.position}: {diagnostic.message}"
-    if strict and exit_status(compiled.diagnostics):
-        worst = compiled.diagnostics.in_order()[0]
-        return f"{worst.position}: {worst.message} (--strict)"
+    if strict and (failure := compiled.diagnostics.strict_failure()):
+        return f"{failure.position}: {failure.message} (--strict)"
     return ""
