@@ -21,6 +21,7 @@ from relevo.config.services.checkers.http import HAS_CA
 from relevo.config.services.groups import LOCAL_GROUPS, SERVICE_GROUPS, named_groups
 from relevo.config.services.keywords import SERVICES
 from relevo.config.services.tls import SSL, tls_client
+from relevo.config.snmp.keywords import ENABLE_SNMP
 from relevo.config.text.diagnostics import Severity
 from relevo.config.text.macro_definitions import EMPTY_ENVIRONMENT, HostEnvironment
 from relevo.config.text.parse_tree import Statement
@@ -52,7 +53,8 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     defaults[SESSIONS] = trackers.weights[TrackerKind.BFD].keys()
     defaults[HAS_CA] = bool(tls.authorities)
     pools = named_groups(root, LOCAL_GROUPS)
-    virtual_servers = services(root.given(SERVICES, []), defaults, named_groups(root, SERVICE_GROUPS), pools, positions)
+    service_groups = named_groups(root, SERVICE_GROUPS)
+    virtual_servers, service_blocks = services(root.given(SERVICES, []), defaults, service_groups, pools, positions)
 
     sync_daemon = defaults.given(SYNC_DAEMON) or instances.sync_daemon
     routes = None
@@ -71,6 +73,13 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
     check_script_security(root, defaults)
     if not built and not virtual_servers and not root.diagnostics.too_large:
         _report_nothing_to_run(root)
+    subagent = None
+    if environment.snmp or any(map(defaults.effective, ENABLE_SNMP)):
+        from relevo.config.snmp.build_model import snmp
+
+        vrrp_blocks = [(instance, instances.blocks[instance.name]) for instance in built]
+        with_blocks = ((service, service_blocks[service.name]) for service in virtual_servers)
+        subagent = snmp(defaults, trackers, vrrp_blocks, groups, service_groups, with_blocks, all_mibs=environment.snmp)
     return Configuration(
         global_defs=global_defs(root, defaults, sync_daemon, root.given(INSTANCES, [])),
         vrrp_instances=built,
@@ -83,6 +92,7 @@ def configuration(root: Fields, positions: PositionIndex, environment: HostEnvir
         tls=tls,
         web=_web(root),
         bgp=routes,
+        snmp=subagent,
     )
 
 

@@ -58,6 +58,10 @@ class Options(msgspec.Struct, frozen=True):
     """Overrides the setting of the file."""
     umask: int | None = None
     """Overrides the setting of the file."""
+    snmp: bool = False
+    """Whether every SNMP MIB is served, regardless of the file."""
+    snmp_socket: str = ""
+    """Overrides the setting of the file."""
     facility: str = ""
     """The syslog facility; empty for ``daemon``."""
     log_file: str = ""
@@ -103,6 +107,8 @@ def apply_options(configuration: Configuration, options: Options) -> Configurati
         processes = replace(processes, net_namespace=namespace, umask=umask)
         global_defs = replace(configuration.global_defs, processes=processes)
         configuration = replace(configuration, global_defs=global_defs)
+    if options.snmp_socket and configuration.snmp is not None:
+        configuration = replace(configuration, snmp=replace(configuration.snmp, socket=options.snmp_socket))
     match options.scope:
         case Scope.VRRP:
             return replace(configuration, virtual_servers=())

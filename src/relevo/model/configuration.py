@@ -16,6 +16,7 @@ from relevo.model.routes import Route, Rule
 from relevo.model.script import Script
 from relevo.model.secret import WithSecrets
 from relevo.model.services import RealServer, VirtualServer
+from relevo.model.snmp import Snmp
 from relevo.model.sysctls import Sysctl
 from relevo.model.tls import TlsClient
 from relevo.model.trackers import Trackers
@@ -203,6 +204,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     tls: TlsClient = TlsClient()
     web: Web | None = None
     bgp: Bgp | None = None
+    snmp: Snmp | None = None
 
     @property
     def directors(self) -> Directors:

@@ -131,7 +131,7 @@ def _test_log(path: str) -> contextlib.AbstractContextManager[TextIO]:
 
 def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> Start:
     """Return the daemon's start parameters; exit with keepalived's status if the daemon must not start."""
-    loaded = _read_or_exit(file, config_id)
+    loaded = _read_or_exit(file, config_id, snmp=arguments.has("snmp"))
     pid_files = pid_files_of(arguments, loaded.configuration.global_defs.processes)
     with contextlib.suppress(OSError):  # the daemon also runs without a PID file, and logs that it cannot write it
         pid_files["main"].parent.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -150,9 +150,9 @@ def _prepare_start(arguments: Arguments, file: str, config_id: str | None) -> St
     )
 
 
-def _read_or_exit(file: str, config_id: str | None) -> LoadResult:
+def _read_or_exit(file: str, config_id: str | None, *, snmp: bool) -> LoadResult:
     """Load the configuration and print its diagnostics; exit if the daemon cannot start with it."""
-    loaded = load_in_child(file, config_id, strict=False)
+    loaded = load_in_child(file, config_id, strict=False, snmp=snmp)
     if loaded.error:
         _fail(f"keepalived: {loaded.error}", EXIT_NO_CONFIG)
     for diagnostic in loaded.rendered:
@@ -184,6 +184,8 @@ def _options(arguments: Arguments, file: str, config_id: str | None, loaded: Loa
         respawn=not arguments.has("dont-respawn"),
         net_namespace=arguments.value("namespace"),
         umask=umask,
+        snmp=arguments.has("snmp"),
+        snmp_socket=arguments.value("snmp-agent-socket"),
         facility=arguments.value("log-facility"),
         in_place_of_keepalived=True,
         directory_suffix=name,

@@ -49,6 +49,8 @@ OPTIONS: Final = {
     "pid": Option("p", Value.REQUIRED),
     "vrrp_pid": Option("r", Value.REQUIRED),
     "checkers_pid": Option("c", Value.REQUIRED),
+    "snmp": Option("x"),
+    "snmp-agent-socket": Option("A", Value.REQUIRED),
     "namespace": Option("s", Value.REQUIRED),
     "core-dump": Option("m"),
     "config-id": Option("i", Value.REQUIRED),
@@ -65,8 +67,6 @@ OPTIONS: Final = {
     "all-config": Option(
         "e", no_effect_reason="an unreadable include file is always reported, and the other files are still used"
     ),
-    "snmp": Option("x", no_effect_reason="there is no SNMP agent"),
-    "snmp-agent-socket": Option("A", Value.REQUIRED, no_effect_reason="there is no SNMP agent"),
     "core-dump-pattern": Option("M", Value.OPTIONAL, no_effect_reason="the system's core dump pattern is always used"),
     "flush-log-file": Option(no_effect_reason="every log line is written immediately"),
     "no-mem-check": Option(no_effect_reason="there is no memory checker"),
@@ -105,6 +105,8 @@ HELP: Final = f"""Usage: keepalived [OPTION...]     (Relevo {__version__} in pla
   -p, --pid=FILE               PID file of the parent process
   -r, --vrrp_pid=FILE          PID file of the VRRP process
   -c, --checkers_pid=FILE      PID file of the checkers process
+  -x, --snmp                   Serve all SNMP MIBs through snmpd
+  -A, --snmp-agent-socket=ADDR AgentX address of snmpd (overrides config)
   -s, --namespace=NAME         Run in network namespace NAME (overrides config)
   -m, --core-dump              Produce core dump if terminate abnormally
   -i, --config-id=ID           Skip lines beginning '@' that don't match ID

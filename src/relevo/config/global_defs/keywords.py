@@ -35,6 +35,7 @@ from relevo.config.language.argument_types import (
 from relevo.config.language.evaluate import in_braces
 from relevo.config.language.no_effect_keywords import GLOBALS as NO_EFFECT_KEYWORDS
 from relevo.config.language.registry import ASSEMBLED, RELEVO_ONLY, Block, Keyword, Repeat
+from relevo.config.snmp.keywords import GLOBAL_KEYWORDS as SNMP_KEYWORDS
 from relevo.config.vrrp.advanced_keywords import GLOBAL_KEYWORDS as ADVANCED_KEYWORDS
 from relevo.config.vrrp.advert_keywords import GLOBAL_KEYWORDS as ADVERT_KEYWORDS
 from relevo.config.vrrp.garp import GLOBAL_KEYWORDS as GARP_KEYWORDS
@@ -43,6 +44,7 @@ from relevo.model import GarpPolicy, GlobalDefs, Mail
 from relevo.model.configuration import HEARTBEAT_TIMEOUT_S, DumpFiles, Firewall
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.script import DEFAULT_USER
+from relevo.model.snmp import Snmp
 
 DEFAULT_INTERFACE: Final = Keyword(
     "default_interface", interface(), "interface for `static_ipaddress` entries that have no `dev`", default="eth0"
@@ -136,9 +138,10 @@ GLOBAL_DEFS: Final = Block(
         *LINK_KEYWORDS,
         *PLANE_KEYWORDS,
         *PROCESS_KEYWORDS,
+        *SNMP_KEYWORDS,
         *NO_EFFECT_KEYWORDS,
     ),
-    models=(GlobalDefs, Mail, Processes, NotifyFifos, ReloadSettings, DumpFiles, Firewall, GarpPolicy),
+    models=(GlobalDefs, Mail, Processes, NotifyFifos, ReloadSettings, DumpFiles, Firewall, GarpPolicy, Snmp),
 )  # fmt: skip
 GLOBALS: Final[Keyword[Any]] = Keyword(
     "global_defs",

@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from relevo.config.language.argument_cursor import Cursor
-from relevo.config.language.argument_types import Argument, boolean, entries, flag, integer, seconds, text
+from relevo.config.language.argument_types import Argument, boolean, entries, flag, integer, text
 from relevo.config.language.evaluate import in_braces, read_name
 from relevo.config.language.registry import Block, Keyword, SupportLevel
 
@@ -52,7 +52,6 @@ def not_implemented(name: str, argument: Argument[Any], help_text: str, why: str
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
 
-_SNMP: Final = "there is no SNMP agent; 'relevo status -j' prints all states and counters"
 _BUFFERS: Final = "if kernel events are lost, the kernel's state is read again"
 _FIREWALL: Final = "no_accept is implemented with Relevo's own nftables rules"
 _BFD: Final = "BFD runs in the VRRP process, so the settings of that process apply"
@@ -60,23 +59,6 @@ _TABLES: Final = "routing table names are read from the standard iproute2 direct
 _RX_BUFFERS: Final = "the VRRP process reads each socket as soon as packets arrive"
 _NO_MARKS: Final = "each address of a group is a separate service, so no firewall marks are needed"
 
-SNMP: Final = (
-    *(
-        no_effect(name, flag(), f"enables {feature}", _SNMP)
-        for name, feature in (
-            ("enable_snmp_vrrp", "keepalived's SNMP MIB for VRRP"),
-            ("enable_snmp_keepalived", "keepalived's SNMP MIB for VRRP (deprecated name of enable_snmp_vrrp)"),
-            ("enable_snmp_checker", "keepalived's SNMP MIB for virtual servers and health checks"),
-            ("enable_snmp_rfc", "the SNMP MIBs for VRRPv2 (RFC 2787) and VRRPv3 (RFC 6527)"),
-            ("enable_snmp_rfcv2", "the SNMP MIB for VRRPv2 (RFC 2787)"),
-            ("enable_snmp_rfcv3", "the SNMP MIB for VRRPv3 (RFC 6527)"),
-            ("enable_traps", "SNMP traps"),
-        )
-    ),
-    no_effect("snmp_socket", text("an address"), "address of the SNMP master agent", _SNMP),
-    no_effect("snmp_vs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches virtual server statistics", _SNMP),
-    no_effect("snmp_rs_stats_update_interval", seconds(0, 30, "an interval"), "how long SNMP caches real server statistics", _SNMP),
-)  # fmt: skip
 BUFFERS: Final = tuple(
     no_effect(f"{name}{force}", boolean() if force else BUFFER, f"{effect} {socket}", _BUFFERS)
     for name, socket in (
@@ -121,7 +103,6 @@ BFD_PROCESS: Final = (
     no_effect("bfd_rt_priority", integer(1, 99, "a real-time priority"), "real-time priority of the BFD process", _BFD),
 )
 GLOBALS: Final[tuple[Keyword[Any], ...]] = (
-    *SNMP,
     *BUFFERS,
     *FIREWALL,
     *BFD_PROCESS,
@@ -175,7 +156,6 @@ INSTANCE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
 
 SERVICE_KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
     no_effect("hashed", flag(), "undocumented keepalived flag for the IPVS service", "it has no effect in keepalived either"),
-    no_effect("snmp_name", text("a name"), "name under which SNMP reports the server", _SNMP),
     no_effect(
         "persistence_engine",
         text("a name"),

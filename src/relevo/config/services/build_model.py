@@ -61,8 +61,12 @@ def services(
     groups: Mapping[str, Group],
     local_groups: Mapping[str, Group],
     positions: PositionIndex,
-) -> tuple[VirtualServer, ...]:
-    """Return the usable services. ``groups`` are the ``virtual_server_group``s by name, ``local_groups`` those for FULLNAT."""
+) -> tuple[tuple[VirtualServer, ...], dict[str, Fields]]:
+    """Return the usable services, and the first block of each by its name.
+
+    ``groups`` are the ``virtual_server_group``s by name, ``local_groups`` those for FULLNAT.
+    """
+    used: dict[str, Fields] = {}
     table = _ServiceTable()
     service_enclosing = server_enclosing = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
@@ -73,7 +77,8 @@ def services(
         service = None if declared is None else table.add(declared, fields)
         if service is not None:
             positions.record(_positions(fields, service))
-    return tuple(table.by_declared_keys.values())
+            used.setdefault(service.name, fields)
+    return tuple(table.by_declared_keys.values()), used
 
 
 # -- conflicts between services ------------------------------------------------------------------------------------------

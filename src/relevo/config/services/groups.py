@@ -55,6 +55,8 @@ class Member(msgspec.Struct, frozen=True):
 class Group(msgspec.Struct, frozen=True):
     name: str
     members: tuple[Member, ...]
+    lines: tuple[tuple[Member, Member], ...]
+    """The first and the last member of each line."""
 
 
 def addresses(cursor: Cursor) -> list[str]:
@@ -153,9 +155,12 @@ def _local_members(line: Cursor) -> Iterator[Member]:
 def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Located[Group]:
     name = str(cursor.word("a name"))
     listed: dict[Member, None] = {}  # an ordered set: the first member determines the IP version
+    lines = []
     for line in entries(cursor):
         with suppress(Rejected):  # the line is reported and skipped; the group remains
-            for member in members(line):
+            of_line = list(members(line))
+            lines.append((of_line[0], of_line[-1]))
+            for member in of_line:
                 if member in listed:
                     line.warn(f"duplicate member {member.mark or member.endpoint}: ignored", word=1)
                 listed[member] = None
@@ -164,7 +169,7 @@ def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Loc
         raise cursor.reject(message, "use a firewall mark instead")
     if not listed:
         cursor.warn(f"group '{name}' is empty", "add at least one address", word=1)
-    return Located(Group(name, tuple(listed)), cursor.statement)
+    return Located(Group(name, tuple(listed), tuple(lines)), cursor.statement)
 
 
 def named_groups(root: Fields, keyword_def: Keyword[Any]) -> dict[str, Group]:

@@ -25,7 +25,7 @@ from relevo.config.language.argument_types import (
 )
 from relevo.config.language.block_values import Fields
 from relevo.config.language.evaluate import in_braces
-from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS, no_effect
+from relevo.config.language.no_effect_keywords import SERVICE_KEYWORDS
 from relevo.config.language.registry import RELEVO_ONLY, Block, Keyword, Repeat
 from relevo.config.services.checkers import CHECK_TYPES
 from relevo.config.services.checks import CHECKS, CONNECT_TIMEOUT, DELAY, DELAY_LOOP
@@ -34,6 +34,7 @@ from relevo.config.services.flood_protection import FLOOD_PROTECTION_KEYWORDS
 from relevo.config.services.forwarding import METHOD_ARGUMENT, Method
 from relevo.config.services.groups import PORT_RANGE, mark
 from relevo.config.services.persistence import GRANULARITY, PERSISTENCE
+from relevo.config.snmp.keywords import SNMP_NAME
 from relevo.config.text.diagnostics import Severity
 from relevo.model import Endpoint, RealServer, Shield, VirtualServer
 from relevo.model.discovery import ANY, Discovery
@@ -140,7 +141,7 @@ REAL_SERVER: Final = Block(
         LTHRESHOLD,
         Keyword("notify_up", script(), "script to run when the real server comes up", repeat=Repeat.FIRST),
         Keyword("notify_down", script(), "script to run when the real server goes down", repeat=Repeat.FIRST),
-        no_effect("snmp_name", text("a name"), "name in the SNMP MIB", "Relevo has no SNMP agent"),
+        SNMP_NAME,
         *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, repeat=Repeat.EACH, since=kind.since) for kind in CHECK_TYPES.values()),
     ),
     models=(RealServer,),
@@ -362,6 +363,7 @@ _SERVICE_KEYWORDS: tuple[Keyword[Any], ...] = (
     DISCOVER,
     MAX_LEAVING,
     Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=RELEVO_ONLY),
+    SNMP_NAME,
     REAL_SERVERS,
     *SERVICE_KEYWORDS,
 )  # fmt: skip

@@ -51,6 +51,8 @@ class HostEnvironment(msgspec.Struct, frozen=True):
     """The numbers of routing tables by name."""
     random: Callable[[int | None], RandomInt] = lambda seed: lambda low, high: low
     """Creates the generator for ``${_RANDOM}`` from ``random_seed``, which may be ``None``."""
+    snmp: bool = False
+    """Whether the command line enables every SNMP MIB (``--snmp``)."""
 
 
 EMPTY_ENVIRONMENT: Final = HostEnvironment()

@@ -52,6 +52,7 @@ COMPILER: Final = sandbox.Role(
         "ipaddress",
         "random",
         "relevo.config.bgp.build_model",
+        "relevo.config.snmp.build_model",
         "relevo.config.web.build_model",
         "relevo.config.language.keepalived_keywords",
         "relevo.config.language.suggestions",
@@ -73,6 +74,7 @@ def serve(job: LoadRequest, sock: socket.socket) -> None:
     from relevo.host.files.host_facts import collect_host_facts
 
     environment = collect_host_facts(job.file, job.config_id)  # before the sandbox: routing table names are read from files
+    environment = replace(environment, snmp=job.snmp)
     gc.disable()  # the process is too short-lived to need garbage collection
     sandbox_errors = _confine()
     reader, positions = _Reader(sock), PositionIndex()

@@ -71,6 +71,7 @@ class LoadRequest(msgspec.Struct, frozen=True):
     config_id: str | None  # selects the lines with ``@id``
     strict: bool  # whether any diagnostic blocks the file
     check_host: bool = False  # whether to run the host checks
+    snmp: bool = False  # whether the command line enables SNMP
 
     @property
     def file(self) -> str:

@@ -46,10 +46,10 @@ _decode_result: Final = decoder(LoadResult)
 # -- in the caller ---------------------------------------------------------------------------------------------------
 
 
-def load_in_child(file: str, config_id: str | None, *, strict: bool) -> LoadResult:
+def load_in_child(file: str, config_id: str | None, *, strict: bool, snmp: bool = False) -> LoadResult:
     """Read and compile ``file`` in child processes, and wait for the result."""
     try:
-        pid, sock = fork_reader(LoadRequest(file, config_id, strict))
+        pid, sock = fork_reader(LoadRequest(file, config_id, strict, snmp=snmp))
     except OSError as error:
         return fork_failure(error)
     try:

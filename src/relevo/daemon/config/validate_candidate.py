@@ -56,7 +56,7 @@ def _restart_required(previous: Configuration, new: Configuration) -> str:
 async def load_async(file: str | SourceFiles, options: Options) -> LoadResult:
     """Read and compile ``file`` and run the host checks in child processes, without blocking the event loop."""
     try:
-        pid, sock = fork_reader(LoadRequest(file, options.config_id, options.strict, check_host=True))
+        pid, sock = fork_reader(LoadRequest(file, options.config_id, options.strict, check_host=True, snmp=options.snmp))
     except OSError as error:
         return fork_failure(error)
     sock.setblocking(False)

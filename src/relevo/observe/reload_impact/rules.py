@@ -41,6 +41,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "virtual_servers": services.service_added_or_removed,
         "tls": checks.covered_by_trial,
         "web": web,
+        "snmp": no_impact,
     },
     GlobalDefs: {
         **_all(no_impact, "router_id no_email_faults no_checker_emails log_unknown_vrids"),

@@ -73,7 +73,7 @@ def keepalived(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
         ("-Z", "", 1, "", "Unknown option -Z"),
         ("-t", "", 0, "", ""),
         ("-t one two", "", 0, "Unexpected argument(s): one two \n", ""),
-        ("-t -x", "", 0, "", "option 'x' has no effect in Relevo"),
+        ("-t -X", "", 0, "", "option 'X' has no effect in Relevo"),
         ("-t", "nonsense 5\n", 5, "", "unknown keyword 'nonsense'"),
         ("-t -i lb1", "@lb1 nonsense 5\n", 5, "", "nonsense"),
         ("-t -i lb2", "@lb1 nonsense 5\n", 0, "", ""),

@@ -21,6 +21,8 @@ from relevo.config.language.inheritance import plan_of
 from relevo.config.language.keyword_reference import PLACEHOLDER, entry, explain
 from relevo.config.language.registry import Block, Keyword, SupportLevel
 from relevo.config.root_block import ROOT
+from relevo.config.snmp.keywords import ENABLE_SNMP
+from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.config.text.parse_tree import parse
 from relevo.daemon import balancer, vrrp
 from relevo.web import access_control
@@ -245,8 +247,9 @@ def patcher(monkeypatch: pytest.MonkeyPatch) -> Iterator[DefaultPatcher]:
     found.restore()
 
 
-def compiled() -> tuple[Any, list[str]]:
-    found = compile_text(FILE, "f")
+def compiled(row: Keyword[Any]) -> tuple[Any, list[str]]:
+    """Compile ``FILE``. SNMP is on, so that its settings are in the model, unless ``row`` is a keyword that turns it on."""
+    found = compile_text(FILE, "f", environment=HostEnvironment(snmp=row not in ENABLE_SNMP))
     return msgspec.to_builtins(found.configuration), [diagnostic.message for diagnostic in found.diagnostics]
 
 
@@ -260,9 +263,9 @@ KEYWORDS = [
 
 @pytest.mark.parametrize(("block", "row"), KEYWORDS)
 def test_a_default_is_changed_in_one_place(block, row, patcher):
-    program, manual = compiled(), entry(block, row).default
+    program, manual = compiled(row), entry(block, row).default
     patcher.change(default_declarations(block, row))
-    assert compiled() != program
+    assert compiled(row) != program
     assert entry(block, row).default != manual
 
 

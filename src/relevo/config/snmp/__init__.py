@@ -1,0 +1,1 @@
+"""SNMP: the keywords of the AgentX subagent, and its model."""
