@@ -13,8 +13,7 @@ from relevo.cli.output import echo, json_of
 from relevo.config import PositionIndex, exit_status, render
 from relevo.config.tools.diagnostics_export import diagnostic_as_dict
 from relevo.config.tools.generate_peer_config import generate_peer
-from relevo.config.tools.pair_check import check_pair
-from relevo.config.tools.pair_node import Node
+from relevo.config.tools.pair_check import Node, check_pair
 from relevo.errors import ConfigurationError
 from relevo.host.files.configuration_file import read_decoded_configuration
 from relevo.host.files.host_facts import collect_host_facts
@@ -34,7 +33,7 @@ def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> 
     standard error.
 
     With OTHER, the peer's existing file, report settings that are inconsistent between the two files: virtual_router_id, version,
-    authentication, addresses, intervals, priorities, weights and services.
+    authentication, addresses, intervals, unicast peers and TTLs, priorities, weights, connection sync and services.
 
     Exit 0 if there are no warnings or errors, 4 if a file cannot be read, and 5 if FILE and OTHER are inconsistent.
     """

@@ -5,8 +5,7 @@ from functools import partial
 import pytest
 
 from relevo.config import Included, PositionIndex, compile_text
-from relevo.config.tools.pair_check import check_pair
-from relevo.config.tools.pair_node import Node
+from relevo.config.tools.pair_check import Node, check_pair
 from tests.unit.complexity import grows_linearly
 from tests.unit.config.compile_shortcuts import SECURED
 

@@ -8,9 +8,11 @@ from msgspec.structs import replace
 
 from relevo.config import compile_text
 from relevo.fsm.check import Failure, Result
-from relevo.model import Configuration
+from relevo.model import Configuration, VrrpInstance, shared_settings
+from relevo.model.configuration import Directors
 from relevo.model.reason import Reason, Why
 from relevo.model.reload_plan import Certainty, Step, StepAction
+from relevo.model.vrrp import Authentication
 from relevo.observe import reload_impact
 from relevo.observe.reload_impact import checks
 from relevo.observe.reload_impact.change import ReloadContext
@@ -98,6 +100,19 @@ def test_every_rule_refers_to_an_existing_field():
     assert [(kind, field) for kind, rules in RULES.items() for field in rules if field not in kind.__struct_fields__] == []
 
 
+@pytest.mark.parametrize(
+    ("settings", "blocks"),
+    [
+        (shared_settings.INSTANCE_SETTINGS, (VrrpInstance, Authentication)),
+        (shared_settings.DIRECTORS_SETTINGS, (Directors,)),
+    ],
+)
+def test_every_shared_setting_refers_to_existing_fields(settings, blocks):
+    assert all(setting.fields for setting in settings)
+    fields = {field for setting in settings for field in setting.fields.split()}
+    assert fields <= {field for block in blocks for field in block.__struct_fields__}
+
+
 def test_setting_without_rule_is_listed_as_unknown():
     (consequence,) = predict("router_id A", "router_id A\n lvs_timeouts tcp 5")
     assert (consequence.certainty, consequence.subjects) == (NOT_KNOWN, ("global_defs lvs_timeouts",))
@@ -120,6 +135,7 @@ def test_changed_file_content_is_assessed_by_purpose():
         ("version 3", "version"),
         ("authentication { auth_type PASS\n auth_pass hush }", "auth_pass"),
         ("unicast_peer { 10.0.0.2 }", "unicast_peer"),
+        ("unicast_ttl 64", "min_ttl"),
     ],
 )
 def test_setting_that_must_match_on_all_nodes_is_named(line, keyword):

@@ -4,32 +4,70 @@ A diagnostic points into the second file, and gives the value and the line in th
 
     b.conf:7: error: virtual_router_id of 'VI_1' is 52 here but 51 at a.conf:7: the nodes ignore each other's adverts …
 
-Each file is valid by itself. A difference is an error if the nodes cannot work together: both become master, or connections are
-not synchronised. It is a warning if it affects traffic after a failover. Each topic is a function that yields its diagnostics;
-``pair_check_vrrp`` compares the VRRP instances.
+Each file is valid by itself. ``model.shared_settings`` lists the settings that must agree. This module pairs the blocks of the two
+files, applies that table, and checks what must differ: priorities, router IDs and the nodes' own addresses.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Final
+from typing import Final, Generic, TypeVar
 
+import msgspec
+
+from relevo.config.compile import Compiled
 from relevo.config.text.diagnostics import Diagnostic, Diagnostics, Severity
+from relevo.config.text.position import Position, PositionIndex
+from relevo.config.tools.lint_weights import ineffective_weights
 from relevo.config.tools.own_addresses import own_addresses
-from relevo.config.tools.pair_check_vrrp import Side, compare_instances
-from relevo.config.tools.pair_node import Node
-from relevo.model import SyncDaemon, VrrpInstance
+from relevo.model import Configuration, VrrpInstance, shared_settings
+from relevo.model.shared_settings import SharedSetting
+from relevo.model.vrrp import PRIORITY_OWNER
 
-SERVICE_FIELDS: Final = {"lb_algo": "scheduler", "lb_kind": "forwarding", "persistence_timeout": "persistence_timeout_s"}
-"""Keywords of a virtual server whose values should be the same, and their fields in the model."""
-_USE_SAME_SETTING: Final = "use the same setting on both nodes"
-_USE_SAME_LIST: Final = "use the same list on both nodes"
+T = TypeVar("T")
+
 _DECLARE_ON_BOTH: Final = "declare it on both nodes"
 
 Pairs = list[tuple[VrrpInstance, VrrpInstance]]
 """Instances of the first node, each with its counterpart on the second."""
+
+
+class Node(msgspec.Struct, frozen=True):
+    """The compiled configuration of one node."""
+
+    file: str
+    compiled: Compiled
+    positions: PositionIndex
+
+    @property
+    def configuration(self) -> Configuration:
+        return self.compiled.configuration
+
+    def position(self, *path: str) -> Position:
+        """Return the position of a declaration; the top of the file if there is none."""
+        return self.positions.of(*path) or Position(self.file, 1)
+
+    def diagnostic(self, severity: Severity, message: str, hint: str, *path: str, keyword: str = "") -> Diagnostic:
+        """Return a diagnostic at a declaration. Its ``keyword`` is by default the end of ``path``."""
+        return Diagnostic(severity, self.position(*path), message, hint, keyword or path[-1])
+
+
+class Side(msgspec.Struct, Generic[T], frozen=True):
+    """A block in the file of a node, and the keyword path of its declaration."""
+
+    node: Node
+    block: T
+    path: tuple[str, ...]
+
+    def where(self, keyword: str) -> str:
+        """Return ``file:line`` of a keyword of the block."""
+        position = self.node.position(*self.path, keyword)
+        return f"{position.file}:{position.line}"
+
+    def diagnostic(self, severity: Severity, keyword: str, message: str, hint: str) -> Diagnostic:
+        return self.node.diagnostic(severity, message, hint, *self.path, keyword)
 
 
 def check_pair(first: Node, second: Node) -> Diagnostics:
@@ -40,12 +78,29 @@ def check_pair(first: Node, second: Node) -> Diagnostics:
         _instances(first, second, pairs),
         _own_addresses(first, second),
         _sync_groups(first, second, pairs),
-        _cluster_settings(first, second),
+        _directors(first, second),
         _sync_daemons(first, second),
         _services(first, second),
     ):
         diagnostics.add(diagnostic.severity, diagnostic.position, diagnostic.message, diagnostic.hint, diagnostic.keyword)
     return diagnostics
+
+
+def _compare(settings: Iterable[SharedSetting[T]], first: Side[T], second: Side[T], subject: str = "") -> Iterator[Diagnostic]:
+    """Yield the settings on which two blocks do not agree. ``subject`` names the block in messages."""
+    has_directors = bool(first.node.configuration.directors.addresses and second.node.configuration.directors.addresses)
+    for setting in settings:
+        if not setting.applies(first.block, second.block) or (setting.needs_directors and not has_directors):
+            continue
+        severity, line = Severity(setting.severity), setting.line or setting.keywords
+        if setting.value is not None and (there := setting.value(first.block)) != (here := setting.value(second.block)):
+            name = f"{setting.keywords} of {subject}" if subject else setting.keywords
+            difference = "differs from the one" if setting.hidden else f"is {here} here but {there}"
+            message = f"{name} {difference} at {first.where(line)}: {setting.consequence}"
+            yield second.diagnostic(severity, line, message, setting.hint)
+        for own, peer in (second, first), (first, second):
+            if setting.conflict is not None and (message := setting.conflict(own.block, peer.block)):
+                yield own.diagnostic(severity, line, message, setting.hint)
 
 
 def _pair_instances(first: Node, second: Node) -> Pairs:
@@ -78,7 +133,31 @@ def _instances(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic]:
     yield from _unpaired(first, second, {in_first.name for in_first, _ in pairs})
     yield from _unpaired(second, first, {in_second.name for _, in_second in pairs})
     for in_first, in_second in pairs:
-        yield from compare_instances(Side(first, in_first), Side(second, in_second))
+        one = Side(first, in_first, ("vrrp_instance", in_first.name))
+        other = Side(second, in_second, ("vrrp_instance", in_second.name))
+        yield from _compare(shared_settings.INSTANCE_SETTINGS, one, other, f"'{in_second.name}'")
+        yield from _priorities(one, other)
+        for own, peer in (one, other), (other, one):
+            for weight in ineffective_weights(own.block, peer.block):
+                yield own.node.diagnostic(weight.severity, weight.message, weight.hint, *weight.path, keyword=weight.keyword)
+
+
+def _priorities(first: Side[VrrpInstance], second: Side[VrrpInstance]) -> Iterator[Diagnostic]:
+    name, priority = second.block.name, second.block.priority
+    if first.block.priority == priority:
+        equal = f"priority of '{name}' is {priority} both here and at {first.where('priority')}"
+        hint = "give the preferred master a higher priority"
+        if priority == PRIORITY_OWNER:
+            yield second.diagnostic(
+                Severity.ERROR, "priority", f"{equal}: both nodes are the address owner, so both become master", hint
+            )
+        else:  # RFC 9568 §6.4.3: the source address of the adverts decides
+            yield second.diagnostic(
+                Severity.WARNING, "priority", f"{equal}: the node with the higher IP address becomes master", hint
+            )
+    elif first.block.starts_as_master and second.block.starts_as_master:
+        message = f"'{name}' has state MASTER on both nodes: both start as master until the priority decides"
+        yield second.diagnostic(Severity.NOTE, "state", message, "set state BACKUP on the node with the lower priority")
 
 
 def _unpaired(node: Node, other: Node, paired: set[str]) -> Iterator[Diagnostic]:
@@ -117,57 +196,24 @@ def _sync_groups(first: Node, second: Node, pairs: Pairs) -> Iterator[Diagnostic
         message = (
             f"no vrrp_sync_group in {other.file} has the same members as '{name}': they do not fail over together on that node"
         )
-        yield node.diagnostic(Severity.WARNING, message, _USE_SAME_LIST, "vrrp_sync_group", name, "group")
+        yield node.diagnostic(Severity.WARNING, message, "use the same list on both nodes", "vrrp_sync_group", name, "group")
 
 
-def _cluster_settings(first: Node, second: Node) -> Iterator[Diagnostic]:
-    one, other = first.configuration.directors, second.configuration.directors
-    for keyword, differs, consequence in (
-        ("directors", set(one.addresses) != set(other.addresses), "the nodes may not receive each other's heartbeats"),
-        ("directors_key", bool(one.key_file) != bool(other.key_file), "each node rejects the other's heartbeats"),
-        (
-            "witness",
-            set(one.witnesses) != set(other.witnesses),
-            "in a network partition, the nodes use different witnesses to determine the quorum",
-        ),
-        ("heartbeat_timeout", one.heartbeat_timeout_s != other.heartbeat_timeout_s, "the failover time depends on the node"),
-        ("no_quorum_policy", one.yields_without_proof != other.yields_without_proof, "a network partition may cause split brain"),
-    ):
-        if differs:
-            message = f"{keyword} differs from {first.file}: {consequence}"
-            yield second.diagnostic(Severity.WARNING, message, _USE_SAME_SETTING, "global_defs", keyword)
+def _directors(first: Node, second: Node) -> Iterator[Diagnostic]:
+    one, other = (Side(node, node.configuration.directors, ("global_defs",)) for node in (first, second))
+    return _compare(shared_settings.DIRECTORS_SETTINGS, one, other)
 
 
 def _sync_daemons(first: Node, second: Node) -> Iterator[Diagnostic]:
-    one, other = first.configuration.global_defs.lvs_sync_daemon, second.configuration.global_defs.lvs_sync_daemon
-    if one is None and other is None:
-        return
-    if one is None or other is None:
+    one, other = (shared_settings.resolved_sync_daemon(node.configuration) for node in (first, second))
+    if one is not None and other is not None:
+        path = ("global_defs",)
+        yield from _compare(shared_settings.SYNC_SETTINGS, Side(first, one, path), Side(second, other, path))
+    elif one is not None or other is not None:
         message = (
             f"lvs_sync_daemon is missing from {first.file if one is None else second.file}: connections do not survive a failover"
         )
         yield second.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "global_defs", "lvs_sync_daemon")
-        return
-    values = {"port": (one.port, other.port), "group": (one.group, other.group)}
-    if one.sync_id is not None or other.sync_id is not None:  # else both are virtual router ids, which are compared anyway
-        values["sync_id"] = (_sync_id(one, first), _sync_id(other, second))
-    for name, (in_first, in_second) in values.items():
-        if in_first != in_second:
-            message = (
-                f"lvs_sync_daemon: {name} is {in_second} here but {in_first} in {first.file}: connections are not synchronised"
-            )
-            yield second.diagnostic(Severity.ERROR, message, _USE_SAME_SETTING, "global_defs", "lvs_sync_daemon")
-    if bool(one.key_file) != bool(other.key_file):
-        message = "only one node has lvs_sync_key: it rejects the sync messages of the other"
-        yield second.diagnostic(Severity.ERROR, message, "use the same key on both nodes", "global_defs", "lvs_sync_key")
-
-
-def _sync_id(daemon: SyncDaemon, node: Node) -> int:
-    """Return the id that is written, else the virtual router id of the daemon's instance, else 0."""
-    if daemon.sync_id is not None:
-        return daemon.sync_id
-    router_ids = {instance.name: instance.virtual_router_id for instance in node.configuration.vrrp_instances}
-    return router_ids.get(daemon.instance, 0)
 
 
 def _services(first: Node, second: Node) -> Iterator[Diagnostic]:
@@ -179,12 +225,7 @@ def _services(first: Node, second: Node) -> Iterator[Diagnostic]:
             node, without = (second, first) if one is None else (first, second)
             message = f"virtual server {name} is missing from {without.file}: it is unavailable after a failover to that node"
             yield node.diagnostic(Severity.WARNING, message, _DECLARE_ON_BOTH, "virtual_server", name)
-            continue
-        if {server.endpoint for server in one.real_servers} != {server.endpoint for server in other.real_servers}:
-            message = f"virtual server {name} has different real servers in {first.file}"
-            yield second.diagnostic(Severity.WARNING, message, _USE_SAME_LIST, "virtual_server", name)
-        for keyword, field in SERVICE_FIELDS.items():
-            in_first, in_second = getattr(one, field), getattr(other, field)
-            if in_first != in_second:
-                message = f"{keyword} of virtual server {name} is {in_second} here but {in_first} in {first.file}"
-                yield second.diagnostic(Severity.WARNING, message, _USE_SAME_SETTING, "virtual_server", name, keyword)
+        else:
+            path = ("virtual_server", name)
+            sides = Side(first, one, path), Side(second, other, path)
+            yield from _compare(shared_settings.SERVICE_SETTINGS, *sides, f"virtual server {name}")

@@ -1,11 +1,14 @@
 """Maps each model field to its impact rule. A field that is not listed, including a new one, has unknown impact.
 
 A type that has rules is compared field by field. The rule of a field of such a type applies when a value is added or removed.
+The settings on which the nodes must agree come from ``model.shared_settings``; a more specific rule takes precedence.
 """
 
 from __future__ import annotations
 
 from typing import Final
+
+import msgspec
 
 from relevo.model import checks as check
 from relevo.model.configuration import Configuration, Directors, DumpFiles, GlobalDefs, Mail
@@ -13,6 +16,7 @@ from relevo.model.process import ReloadSettings
 from relevo.model.reason import Why
 from relevo.model.reload_plan import Certainty
 from relevo.model.services import RealServer, VirtualServer
+from relevo.model.shared_settings import DIRECTORS_SETTINGS, INSTANCE_SETTINGS
 from relevo.model.trackers import Trackers
 from relevo.model.vrrp import Authentication, SyncGroup, VrrpInstance, VrrpNotify
 from relevo.model.web import Web
@@ -28,6 +32,15 @@ directors: Final = always(Certainty.NOT_KNOWN, Why.DIRECTORS_MUST_AGREE)
 
 def _all(rule: Rule, fields: str) -> dict[str, Rule]:
     return dict.fromkeys(fields.split(), rule)
+
+
+def _must_agree(block: type[msgspec.Struct]) -> dict[str, Rule]:
+    """Return a rule for each field of an instance, or of a block in it, on which the nodes must agree."""
+    keywords: dict[str, dict[str, None]] = {}  # ordered sets
+    for setting in INSTANCE_SETTINGS:
+        for field in filter(block.__struct_fields__.__contains__, setting.fields.split()):
+            keywords.setdefault(field, {}).update(dict.fromkeys(setting.keywords.split(", ")))
+    return {field: routers.must_match(", ".join(names)) for field, names in keywords.items()}
 
 
 def _trial_rules(fields: str = "") -> dict[str, Rule]:
@@ -52,30 +65,18 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     Mail: _all(no_impact, "recipients sender server connect_timeout_s helo_name security user password_file webhook"),
     DumpFiles: _all(no_impact, "state stats json"),
     ReloadSettings: _all(no_impact, "time_file repeat marker"),
-    Directors: _all(directors, "addresses key_file witnesses yields_without_proof fence heartbeat_timeout_s"),
+    Directors: _all(directors, " ".join(setting.fields for setting in DIRECTORS_SETTINGS)),
     Web: _all(web, "listen sockets certificate key read_token write_token host_names keepalived_metrics"),
     # -- VRRP
     VrrpInstance: {
+        **_must_agree(VrrpInstance),
         **_all(routers.election, "priority preempt preempt_delay_s preempt_when_synced_s"),
         **_all(no_impact, "starts_as_master smtp_alert promote_secondaries"),
         **_all(always(Certainty.NOT_KNOWN, Why.ADDRESSES_MUST_AGREE), "addresses excluded_addresses"),
         "advert_interval_s": routers.interval,
         **_all(routers.tracked, "tracked preempt_failing_master"),
-        "interface": routers.must_match("interface"),
-        "virtual_router_id": routers.must_match("virtual_router_id"),
-        "version": routers.must_match("version"),
-        "authentication": routers.must_match("auth_type, auth_pass"),
-        "auth_hmac": routers.must_match("auth_hmac"),
-        "source_address": routers.must_match("unicast_src_ip, unicast_peer"),
-        "unicast_peers": routers.must_match("unicast_peer"),
-        "check_unicast_src": routers.must_match("unicast_src_ip, unicast_peer"),
-        "multicast_group": routers.must_match("mcast_dst_ip"),
-        "transport": routers.must_match("vrrp_transport"),
-        "checksum_with_pseudo_header": routers.must_match("v3_checksum_as_v2"),
-        "old_unicast_checksum": routers.must_match("old_unicast_checksum"),
-        **_all(routers.must_match("unicast_ttl, min_ttl, max_ttl"), "unicast_ttl peer_limits"),
     },
-    Authentication: {"type": routers.must_match("auth_type"), "password": routers.must_match("auth_pass")},
+    Authentication: _must_agree(Authentication),
     VrrpNotify: _all(script, "master backup fault stop any deleted lower_priority"),
     SyncGroup: {"smtp_alert": no_impact},
     Trackers: _all(routers.tracked, "scripts files processes"),

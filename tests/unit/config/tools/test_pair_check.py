@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import random
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
 from relevo.config import PositionIndex, compile_text, render
-from relevo.config.tools.pair_check import check_pair
-from relevo.config.tools.pair_node import Node
+from relevo.config.tools.pair_check import Node, check_pair
 from relevo.fsm.tracker import evaluate
+from relevo.fsm.vrrp import VrrpMachine
+from relevo.model import VrrpInstance
+from relevo.node.balancer.config_consistency import declared_digest
+from relevo.node.vrrp.build_and_check_adverts import AdvertCodec
+from relevo.wire.vrrp import Advert, Envelope
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 
@@ -100,12 +106,14 @@ def test_the_examples_agree(name: str) -> None:
         (
             "lb_algo rr",
             "lb_algo wlc",
-            "other:19: warning: lb_algo of virtual server [192.0.2.10]:tcp:80 is wlc here but rr in one",
+            "other:19: warning: lb_algo of virtual server [192.0.2.10]:tcp:80 is wlc here but rr at one:19: after a "
+            "failover, clients may reach a different real server",
         ),
         (
             "real_server 10.0.0.1",
             "real_server 10.0.0.2",
-            "other:17: warning: virtual server [192.0.2.10]:tcp:80 has different real servers in one",
+            "other:20: warning: real_server of virtual server [192.0.2.10]:tcp:80 differs from the one at one:20: after a "
+            "failover, clients may reach a different real server",
         ),
     ],
 )
@@ -179,9 +187,7 @@ def test_connection_sync_settings_must_match() -> None:
     daemon = "global_defs {\nlvs_sync_daemon eth0 VI_1 id 5\n"
     assert "connections do not survive" in mismatches(changed("global_defs {\n", daemon, ONE), OTHER)[0]
     both = changed("global_defs {\n", daemon, ONE), changed("global_defs {\n", daemon.replace("id 5", "id 6"))
-    assert mismatches(*both) == [
-        "other:2: error: lvs_sync_daemon: sync_id is 6 here but 5 in one: connections are not synchronised"
-    ]
+    assert mismatches(*both) == ["other:2: error: lvs_sync_daemon id is 6 here but 5 at one:2: connections are not synchronised"]
 
 
 @pytest.mark.parametrize(("written", "diagnostics"), [("id 5", 1), ("id 51", 0)])
@@ -291,4 +297,114 @@ def test_same_local_address_in_both_files_is_reported() -> None:
 def test_quorum_settings_must_match(line):
     both = "global_defs {{\ndirectors 192.0.2.1 192.0.2.2\n{}\n}}\n"
     (diagnostic,) = mismatches(ONE + both.format(""), OTHER + both.format(line))
-    assert f"{line.split()[0]} differs from one" in str(diagnostic)
+    assert f": warning: {line.split()[0]} " in diagnostic
+
+
+def unicast(text: str, own: int, peer: str, more: str = "") -> str:
+    source = f"unicast_src_ip 10.1.0.{own}\n" if own else ""
+    return changed("interface eth0\n", f"interface eth0\n{source}unicast_peer {{\n10.1.0.{peer}\n}}\n{more}\n", text)
+
+
+@pytest.mark.parametrize(
+    ("source", "ttl", "peers", "expected"),
+    [
+        (1, 64, "1 min_ttl 255", "TTL 64, which is below min_ttl 255"),
+        (0, 64, "1 min_ttl 255", "TTL 64, which is below min_ttl 255"),
+        (1, 255, "1 max_ttl 64", "TTL 255, which is above max_ttl 64"),
+        (1, 255, "1 min_ttl 254 max_ttl 254", ""),  # one router between the nodes
+        (1, 64, "1\n10.1.0.3 min_ttl 255", ""),
+        (0, 64, "1\n10.1.0.3 min_ttl 255", ""),
+    ],
+)
+def test_ttl_is_reported_only_if_no_path_can_bring_it_into_range(source: int, ttl: int, peers: str, expected: str) -> None:
+    found = mismatches(unicast(ONE, source, "2", f"unicast_ttl {ttl}"), unicast(OTHER, 2, peers))
+    assert [line.rpartition("sent with ")[2] for line in found] == ([expected] if expected else [])
+
+
+def test_copied_unicast_peer_without_source_address_is_reported() -> None:
+    assert mismatches(unicast(ONE, 0, "2"), unicast(OTHER, 0, "1")) == []
+    assert "lists only 10.1.0.2 on both nodes" in mismatches(unicast(ONE, 0, "2"), unicast(OTHER, 0, "2"))[0]
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"),
+    [
+        ("peer 10.1.0.2", "peer 10.1.0.1 group 224.0.0.82", ""),
+        ("peer 10.1.0.2", "", "is multicast to 224.0.0.81 here but unicast"),
+        ("peer 10.1.0.2", "peer 10.1.0.2", "has only the peer 10.1.0.2 on both nodes"),
+        ("", "port 8849", "port is 8849 here but 8848"),
+    ],
+)
+def test_connection_sync_destinations_must_fit(one: str, other: str, expected: str) -> None:
+    daemon = "global_defs {{\nlvs_sync_daemon eth0 VI_1 {}\n}}\n"
+    found = "".join(mismatches(ONE + daemon.format(one), OTHER + daemon.format(other)))
+    assert expected in found
+    assert bool(found) == bool(expected)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("lb_algo rr", "lb_algo sh\nsh-port"),
+        ("lb_algo rr", "lb_algo rr\npersistence_timeout 5"),
+        ("10.0.0.1 80 {", "10.0.0.1 80 {\nweight 2"),
+        ("10.0.0.1 80 {", "10.0.0.1 80 {\nlb_kind NAT"),
+        ("lb_algo rr", "lb_algo rr\ndiscover file /servers"),
+    ],
+)
+def test_difference_that_the_running_nodes_would_report_is_found(old: str, new: str) -> None:
+    directors = "global_defs {\ndirectors 192.0.2.1 192.0.2.2\n}\n"
+    one, other = ONE + directors, changed(old, new) + directors
+    assert declared_digest(node("one", one).configuration) != declared_digest(node("other", other).configuration)
+    assert len(mismatches(one, other)) == 1
+
+
+def test_weights_may_differ_without_directors() -> None:
+    assert mismatches(ONE, changed("10.0.0.1 80 {", "10.0.0.1 80 {\nweight 2")) == []
+
+
+# -- comparison with the code that sends and receives adverts ------------------------------------------------------------
+
+ADVERT_SETTINGS = (
+    ("", "version 3"),
+    ("", "advert_int 2"),
+    ("", "unicast_ttl 64", "unicast_ttl 0"),
+    ("", "old_unicast_checksum"),
+    ("", "v3_checksum_as_v2"),
+    ("", "check_unicast_src"),
+    ("", "vrrp_transport udp 8112"),
+    ("", *(f"authentication {{\nauth_type PASS\nauth_pass {word}\n}}" for word in ("hush", "12345678a", "12345678b"))),
+    ("", *(f"auth_hmac {{\nkey 1 hex:{byte * 32}\nactive_key 1\nmode permissive\n}}" for byte in ("a1", "b2"))),
+    ("", *(f"unicast_peer {{\nPEER {limit}\n}}" for limit in ("", "", "min_ttl 255", "min_ttl 64", "max_ttl 254"))),
+)
+
+
+def accepts(receiver: VrrpInstance, sender: VrrpInstance) -> bool:
+    """Whether a node on the same link accepts an advert of the other."""
+    sending, receiving = (AdvertCodec(VrrpMachine(each, each.source_address), lambda: 1e9) for each in (sender, receiver))
+    (destination,) = sending.destinations
+    ttl = None if sender.transport.udp_port else (sender.unicast_ttl or 1) if sender.unicast_peers else 255
+    advert = receiving.decode(sending.packet(sender.priority, destination), Envelope(sender.source_address, destination, ttl))
+    return sender.transport == receiver.transport and isinstance(advert, Advert)
+
+
+def test_pair_has_an_error_exactly_if_a_node_drops_the_adverts_of_the_other() -> None:
+    rng, outcomes = random.Random(1), Counter[bool]()
+    for _ in range(400):
+        lines = [rng.choice(choices) if rng.random() < 0.6 else "" for choices in ADVERT_SETTINGS[:-1]]
+        lines.append(rng.choice(ADVERT_SETTINGS[-1]))
+        others = [
+            rng.choice(choices) if rng.random() < 0.2 else line for line, choices in zip(lines, ADVERT_SETTINGS, strict=True)
+        ]
+        texts = [
+            f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\npriority {own}\nunicast_src_ip 10.1.0.{own}\n"
+            + "\n".join(settings).replace("PEER", f"10.1.0.{3 - own}")
+            + "\nvirtual_ipaddress {\n10.1.0.9/24\n}\n}\n"
+            for own, settings in ((1, lines), (2, others))
+        ]
+        instances = [instance for text in texts for instance in node("f", text).configuration.vrrp_instances]
+        if len(instances) == 2:  # the compiler rejects some combinations
+            works = accepts(*instances) and accepts(*reversed(instances))
+            assert works != any(": error: " in line for line in mismatches(*texts)), texts
+            outcomes[works] += 1
+    assert min(outcomes[True], outcomes[False]) > 80
