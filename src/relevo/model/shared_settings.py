@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address, ip_network
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
 import msgspec
 
@@ -27,7 +27,7 @@ PASSWORD_BYTES: Final = 8
 """The part of ``auth_pass`` that is used (RFC 2338 §5.3.10)."""
 
 
-class SharedSetting(msgspec.Struct, Generic[T], frozen=True):
+class SharedSetting(NamedTuple, Generic[T]):
     """A setting of a block of type ``T``. Without ``value`` and ``conflict``, two files do not show whether the nodes agree."""
 
     keywords: str
@@ -339,7 +339,7 @@ SERVICE_SETTINGS: Final[tuple[SharedSetting[VirtualServer], ...]] = (
         applies=lambda one, other: bool(one.persistence_timeout_s and other.persistence_timeout_s),
     ),
     SharedSetting(
-        "weight or lb_kind of a real server",
+        "weight or lvs_method of a real server",
         lambda service: {(server.endpoint, server.weight, server.forwarding) for server in service.possible_servers},
         _DIGESTS_DIFFER,
         "warning",

@@ -348,7 +348,7 @@ def test_connection_sync_destinations_must_fit(one: str, other: str, expected: s
         ("lb_algo rr", "lb_algo sh\nsh-port"),
         ("lb_algo rr", "lb_algo rr\npersistence_timeout 5"),
         ("10.0.0.1 80 {", "10.0.0.1 80 {\nweight 2"),
-        ("10.0.0.1 80 {", "10.0.0.1 80 {\nlb_kind NAT"),
+        ("10.0.0.1 80 {", "10.0.0.1 80 {\nlvs_method TUN"),
         ("lb_algo rr", "lb_algo rr\ndiscover file /servers"),
     ],
 )
