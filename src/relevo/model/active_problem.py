@@ -41,7 +41,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     advice: str = ""
     """Suggested remedy; may be empty."""
     others: tuple[str, ...] = ()
-    """Other subjects that have the same problem with the same cause."""
+    """Other subjects that have the same problem with the same cause. Only the first problem of such a group lists them."""
 
     @classmethod
     def of(

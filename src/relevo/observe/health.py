@@ -54,12 +54,13 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Number of servers that receive traffic before their first health check. Their status is unknown, which is not a problem."""
 
 
-def health_of(snapshot: Snapshot) -> NodeHealth:
+def health_of(snapshot: Snapshot, *, every_subject: bool = False) -> NodeHealth:
+    """Return the node's health. Problems with one cause share an entry, unless ``every_subject`` is set, as for the API."""
     raised = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
     derived = []
     for condition in derived_problems(snapshot):
         derived.append(_merge_raised(condition, raised.pop((condition.kind, condition.subject), None), snapshot))
-    problems = group_by_cause([*derived, *raised.values()])
+    problems = group_by_cause([*derived, *raised.values()], every_subject=every_subject)
     problems.sort(key=lambda problem: (problem.level is not Level.CRITICAL, -(problem.since_at or 0.0)))
     unchecked = sum(any(check.awaited for check in server.checks) for server in snapshot.balancer.servers)
     return NodeHealth(level=problems[0].level if problems else Level.OK, problems=tuple(problems), unchecked=unchecked)

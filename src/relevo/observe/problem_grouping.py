@@ -20,8 +20,11 @@ MIN_GROUP_SIZE: Final = 3
 """Minimum number of problems that are grouped. Two are listed separately, which is as short and names both."""
 
 
-def group_by_cause(conditions: Iterable[Condition]) -> list[Condition]:
-    """Merge problems with the same kind, level and reason into the first one, which lists the other subjects."""
+def group_by_cause(conditions: Iterable[Condition], *, every_subject: bool = False) -> list[Condition]:
+    """Merge problems with the same kind, level and reason into the first one, which lists the other subjects.
+
+    With ``every_subject``, the other problems also remain in the result.
+    """
     causes: dict[tuple[Kind, Level, str], list[Condition]] = {}
     for condition in conditions:
         causes.setdefault((condition.kind, condition.level, condition.reason), []).append(condition)
@@ -32,6 +35,8 @@ def group_by_cause(conditions: Iterable[Condition]) -> list[Condition]:
             continue
         since_at = min((member.since_at for member in (first, *others) if member.since_at is not None), default=None)
         grouped.append(replace(first, since_at=since_at, others=tuple(member.subject for member in others)))
+        if every_subject:
+            grouped += others
     return grouped
 
 

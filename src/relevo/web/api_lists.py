@@ -139,7 +139,7 @@ def servers(cached: CachedSnapshot, query: ServerListArguments) -> ServerList:
 
 
 def summary(cached: CachedSnapshot, query: SummaryArguments) -> Summary:
-    health = health_of(cached.snapshot)
+    health = health_of(cached.snapshot, every_subject=True)
     routers, services = cached.snapshot.director.instances, cached.snapshot.balancer.services
     return Summary(
         router_id=cached.snapshot.router_id,

@@ -68,7 +68,7 @@ def _state(cached: CachedSnapshot, query: NameArguments) -> Snapshot | bytes:
 
 
 def _health(cached: CachedSnapshot, query: HealthArguments) -> NodeHealth:
-    return health_of(_selected(cached, query.name) if query.name else cached.snapshot)
+    return health_of(_selected(cached, query.name) if query.name else cached.snapshot, every_subject=True)
 
 
 def _selected(cached: CachedSnapshot, name: str) -> Snapshot:

@@ -48,6 +48,15 @@ def test_health_returns_503_for_critical_problems():
         assert msgspec.json.decode(response.body, type=NodeHealth).level == level
 
 
+def test_health_lists_every_subject_of_a_shared_cause_and_keeps_others():
+    ports = (80, 81, 82)
+    client = FakeClient(FakeDaemon(node(*(service(server(1), server(2, port=port, **DOWN), port=port) for port in ports))))
+    first, second, third = (f"TCP 192.0.2.80:{port}" for port in ports)
+    problems = msgspec.json.decode(client(f"{BASE}/health").body)["problems"]
+    assert {problem["subject"]: problem["others"] for problem in problems} == {first: [second, third], second: [], third: []}
+    assert msgspec.json.decode(client(f"{BASE}/summary").body)["problems"] == 3
+
+
 def test_health_level_warning_returns_503_for_warnings():
     client = FakeClient(FakeDaemon(node(service(server(1), server(2, **DOWN)))))
     assert [client(f"{BASE}/health?level={level}").status for level in ("critical", "warning")] == [200, 503]
