@@ -220,6 +220,8 @@ class MiscCheck(AnyCheck, frozen=True, kw_only=True, tag="MISC_CHECK"):
     script: Script
     timeout_s: float
     dynamic: bool = False
+    user_optional: bool = False
+    """Whether the script's user and group are ignored if either does not exist, because the words may be unquoted arguments."""
 
     @property
     def attempt(self) -> str:

@@ -4,6 +4,7 @@ tests/interop/config_differential compares with the real program.
 
 import pytest
 
+from relevo.host.processes.resolve_script import script_of
 from relevo.model import Endpoint, Forwarding, Script, Tunnel
 from tests.unit.config.compile_shortcuts import compiled, instance, messages, server, service, with_server
 
@@ -74,9 +75,21 @@ def test_misc_check_timeout_defaults_to_the_service_delay_loop(line: str) -> Non
     assert check.limit_s == 9
 
 
-def test_word_after_misc_path_is_not_a_user() -> None:
-    (check,) = server("MISC_CHECK {\nmisc_path /bin/true 10.0.0.1\n}").checks
-    assert check.script == Script(("/bin/true",))
+@pytest.mark.parametrize(
+    ("words", "user", "group"),
+    [
+        ("10.0.0.1", "", ""),
+        ("-v nobody", "", ""),
+        ("no-such-user", "", ""),
+        ("root no-such-group", "", ""),
+        ("nobody", "nobody", ""),
+        ("nobody root", "nobody", "root"),
+        ("nobody\nuser no-such-user", "no-such-user", ""),
+    ],
+)
+def test_word_after_misc_path_is_ignored_unless_it_names_an_existing_user(words: str, user: str, group: str) -> None:
+    (check,) = server(f"MISC_CHECK {{\nmisc_path /bin/true {words}\n}}").checks
+    assert script_of(check) == Script(("/bin/true",), user, group)
 
 
 def test_absolute_url_is_requested_unchanged() -> None:

@@ -11,7 +11,7 @@ from typing import Final
 from relevo.daemon.balancer.ipc_messages import CancelCheck, CheckEnded, RunCheck
 from relevo.errors import HostError
 from relevo.fsm.reporting import Reporter, raise_or_clear
-from relevo.host.processes.resolve_script import Command, prepare, start_error
+from relevo.host.processes.resolve_script import Command, prepare, script_of, start_error
 from relevo.host.processes.run_command import CommandResult, Outcome, run_command
 from relevo.model import Configuration, Script
 from relevo.model.checks import MiscCheck
@@ -50,7 +50,7 @@ class MiscCommands:
             for name, check in check_names(server)
             if isinstance(check, MiscCheck)
         }
-        scripts = {_name(check.script): check.script for check in self._checks.values()}
+        scripts = {_name(check.script): script_of(check) for check in self._checks.values()}
         for name in self._unusable - scripts.keys():
             self._report_problem(name, "")
         for script in scripts.values():  # report problems now: the first run may be a minute away
@@ -87,7 +87,7 @@ class MiscCommands:
             await asyncio.wait(running)
 
     async def _run(self, number: int, check: MiscCheck) -> None:
-        command = self._prepared(check.script)
+        command = self._prepared(script_of(check))
         if command is None:
             self._send(CheckEnded(number, None, "the command cannot run"))
             return

@@ -11,8 +11,6 @@ The compiler does no I/O, so it cannot run these checks. ``relevo check --offlin
 
 from __future__ import annotations
 
-import grp
-import pwd
 from ipaddress import ip_address
 from typing import Final
 
@@ -24,8 +22,9 @@ from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_file
 from relevo.errors import HostError, PlaneError
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses, local_networks
-from relevo.host.processes.resolve_script import needs_shell, prepare, start_error
+from relevo.host.processes.resolve_script import missing_identity, needs_shell, prepare, script_of, start_error
 from relevo.model import Configuration, Forwarding, GlobalDefs, HttpCheck, Script
+from relevo.model.checks import MiscCheck
 from relevo.model.script import DEFAULT_USER
 
 LOOKUP_TIMEOUT_S: Final = 3.0
@@ -99,11 +98,16 @@ class HostChecks:
     def _check_scripts(self) -> None:
         """Report the users that do not exist, and the scripts that cannot run, each once."""
         defaults = self.model.global_defs
-        missing_default = _missing_identity(defaults.script_user, defaults.script_group)
+        missing_default = missing_identity(defaults.script_user, defaults.script_group)
         if missing_default:
             message = f"{missing_default} of script_user does not exist on this host: scripts cannot run"
             hint = f"create it, or specify another one; {OFFLINE_HINT}"
             self._add(Severity.WARNING, message, hint, "global_defs", "script_user")
+        for check, path in list_references.checks(self.model):
+            if isinstance(check, MiscCheck) and script_of(check) != check.script:
+                missing = missing_identity(check.script.user, check.script.group)
+                message = f"the words after the command of misc_path are ignored: {missing} does not exist on this host"
+                self._add_at(path, Severity.WARNING, message, "write the command with its arguments in quotes", "misc_path")
         inspected: set[Script] = set()
         runs_without_user = False
         for script, keyword, path in list_references.scripts(self.model):
@@ -112,7 +116,7 @@ class HostChecks:
             inspected.add(script)
             if self._check_script(script, keyword, path) and not (script.user or defaults.script_user):
                 runs_without_user = True
-        if runs_without_user and defaults.enable_script_security and _missing_identity(DEFAULT_USER, ""):
+        if runs_without_user and defaults.enable_script_security and missing_identity(DEFAULT_USER, ""):
             # keepalived never ran these scripts (get_default_script_user), so they start running after the migration.
             message = (
                 f"user '{DEFAULT_USER}' does not exist on this host: scripts run as the daemon's user; keepalived ignores them"
@@ -284,25 +288,9 @@ class HostChecks:
 
 def _runnable_program(script: Script, defaults: GlobalDefs) -> str:
     """Return the program of a script. Raise ``HostError`` if it cannot run on this host."""
-    if missing := _missing_identity(script.user, script.group):
+    if missing := missing_identity(script.user, script.group):
         raise HostError(f"{missing} does not exist on this host")
     command = prepare(script, defaults)
     if problem := start_error(command):
         raise HostError(problem)
     return command.argv[0]
-
-
-def _missing_identity(user: str, group: str) -> str:
-    """Return the user or group that does not exist on this host, or an empty string if both exist or no user is given."""
-    if not user:
-        return ""
-    try:
-        pwd.getpwnam(user)
-    except KeyError:
-        return f"user '{user}'"
-    try:
-        if group:
-            grp.getgrnam(group)
-    except KeyError:
-        return f"group '{group}'"
-    return ""

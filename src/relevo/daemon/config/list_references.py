@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from relevo.host.processes.resolve_script import script_of
 from relevo.model import Check, Configuration, Script, TrackerKind, VrrpInstance, VrrpNotify
 from relevo.model.checks import MiscCheck
 
@@ -104,7 +105,7 @@ def _script_settings(configuration: Configuration) -> Iterator[tuple[Script | No
         yield tracker.script, "script", ("vrrp_script", tracker.name, "script")
     for check, path in checks(configuration):
         if isinstance(check, MiscCheck):
-            yield check.script, "misc_path", path
+            yield script_of(check), "misc_path", path
     for instance in configuration.vrrp_instances:
         yield from _notify_scripts(instance.notify, "vrrp_instance", instance.name)
     for group in configuration.sync_groups:

@@ -22,6 +22,7 @@ import msgspec
 from relevo.errors import HostError
 from relevo.host.files.watched_files import read_head
 from relevo.model import GlobalDefs, Script
+from relevo.model.checks import MiscCheck
 from relevo.model.script import DEFAULT_USER
 from relevo.non_utf8 import decode_lossless, encode_lossless
 
@@ -72,6 +73,12 @@ def prepare(script: Script, defaults: GlobalDefs) -> Command:
     return Command((program, *script.argv[1:]), identity)
 
 
+def script_of(check: MiscCheck) -> Script:
+    """Return the script of a check, without the words after ``misc_path COMMAND`` if they name no user on this host."""
+    script = check.script
+    return Script(script.argv) if check.user_optional and missing_identity(script.user, script.group) else script
+
+
 def identity_of(user: str, group: str, defaults: GlobalDefs) -> Identity | None:
     """Return the user and group of a script or FIFO, or raise ``HostError``. Its own user overrides all of ``script_user``."""
     if not user:
@@ -80,6 +87,22 @@ def identity_of(user: str, group: str, defaults: GlobalDefs) -> Identity | None:
         return find_identity(user, group, supplementary=defaults.processes.supplementary_groups)
     except KeyError as error:
         raise HostError(f"no such user or group: {error}") from None
+
+
+def missing_identity(user: str, group: str) -> str:
+    """Return the user or group that does not exist on this host, or an empty string if both exist or no user is given."""
+    if not user:
+        return ""
+    try:
+        pwd.getpwnam(user)
+    except KeyError:
+        return f"user '{user}'"
+    try:
+        if group:
+            grp.getgrnam(group)
+    except KeyError:
+        return f"group '{group}'"
+    return ""
 
 
 def is_redirection(program: str) -> bool:

@@ -108,7 +108,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
     check.DnsCheck: _trial_rules("domain record_type"),
     check.UdpCheck: _trial_rules("payload require_reply reply ignored min_reply_length max_reply_length"),
     check.AgentCheck: _trial_rules("send"),
-    check.MiscCheck: _all(checks.covered_by_trial, "script timeout_s dynamic"),
+    check.MiscCheck: _all(checks.covered_by_trial, "script timeout_s dynamic user_optional"),
 }
 
 FILE_RULES: Final[dict[str, Rule]] = {

@@ -11,23 +11,41 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
-import msgspec
-
-from relevo.config.language.argument_types import flag, script, user, whole_seconds
+from relevo.config.language.argument_cursor import Cursor
+from relevo.config.language.argument_types import Argument, flag, user, whole_seconds
 from relevo.config.language.block_values import Fields
 from relevo.config.language.registry import Block, Keyword
 from relevo.config.services.checks import CheckType, CommonSettings, register, timing
 from relevo.config.text.diagnostics import Severity
-from relevo.model import Protocol, VirtualServer
+from relevo.model import Protocol, Script, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
 from relevo.model.discovery import ANY
 
+_USER_NAME: Final = r"[^\W\d][\w.@-]*\$?"
+
+
+def _command(cursor: Cursor) -> Script:
+    """Read ``COMMAND [USER [GROUP]]``. keepalived ignores the words after the command, so they may be unquoted arguments."""
+    command = cursor.script()
+    if not command.user:
+        return command
+    if re.fullmatch(_USER_NAME, command.user):
+        message = f"the command runs as '{command.user}' if that user exists; keepalived ignores the word"
+        cursor.report(Severity.NOTE, message, "write a separate 'user' line, or quote the command with its arguments", word=2)
+        return command  # the daemon looks up the user
+    with cursor.diagnostics.advisory():
+        message = f"the words after the command, from '{command.user}' on, are ignored, as in keepalived"
+        cursor.warn(message, "write the command with its arguments in quotes", word=2)
+    return Script(command.argv)
+
+
 PATH: Final = Keyword(
     "misc_path",
-    script(identity=False),
-    "command that the check runs; quote it if it has arguments",
+    Argument(_command, "COMMAND [USER [GROUP]]"),
+    "command that the check runs, quoted if it has arguments; USER and GROUP are ignored if either does not exist",
     default_text="none (required)",
 )
 TIMEOUT: Final = Keyword(
@@ -63,12 +81,12 @@ def _build(fields: Fields, common: CommonSettings) -> MiscCheck | None:
     if command is None:
         fields.report(Severity.ERROR, "", "MISC_CHECK has no misc_path: the check is ignored", "write misc_path COMMAND")
         return None
+    optional = bool(command.user) and USER.key not in fields
     if USER.key in fields:
-        name, group = fields[USER.key]
-        command = msgspec.structs.replace(command, user=name, group=group)
+        command = Script(command.argv, *fields[USER.key])
     # As in keepalived, a shorter delay_loop of the server or the check does not shorten the timeout.
     timeout_s = fields.given(TIMEOUT) or fields.enclosing.value((("virtual_server", "delay_loop"),), _DEFAULT_TIMEOUT_S)
-    return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=timeout_s)
+    return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=timeout_s, user_optional=optional)
 
 
 register(
