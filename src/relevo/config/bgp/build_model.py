@@ -80,7 +80,8 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
                 hint = (
                     "use sorry_server_lvs_method DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
                 )
-                fields.diagnostics.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
+                with fields.diagnostics.advisory():
+                    fields.diagnostics.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
     return tuple(announcements.values())
 
 

@@ -23,6 +23,7 @@ from relevo.config.services.checkers.misc import MISC_CHECK
 from relevo.config.services.checks import CHECKS
 from relevo.config.services.keywords import REAL_SERVERS, SERVICES
 from relevo.config.text.diagnostics import Severity
+from relevo.config.text.parse_tree import Statement
 from relevo.config.trackers.keywords import SCRIPTS
 from relevo.config.vrrp.keywords import INSTANCES, PREEMPT_WHEN_SYNCED
 from relevo.config.vrrp.sync_groups import SYNC_GROUPS
@@ -93,10 +94,14 @@ def check_script_security(root: Fields, defaults: Fields) -> None:
     ]
     servers = [server for fields in blocks for server in fields.given(REAL_SERVERS, [])]
     commands = [check for server in servers for check in server.get(CHECKS, ()) if check.block is MISC_CHECK]
-    blocks += (*servers, *commands, defaults)
-    named = (fields.origin[name] for fields in blocks for name, value in fields.items() if isinstance(value, Script))
-    first = next(named, None)
+    blocking = _first_script((*blocks, *servers))
+    first = blocking or _first_script((*commands, defaults))  # release 0.1.0 accepted these scripts without the keyword
     if first is not None:
         message = "scripts run without enable_script_security: any user who can modify a script can gain root"
         hint = "add enable_script_security and script_user to global_defs"
-        root.diagnostics.add(Severity.SECURITY, first.position(), message, hint, first.keyword)
+        with root.diagnostics.advisory(blocking is None):
+            root.diagnostics.add(Severity.SECURITY, first.position(), message, hint, first.keyword)
+
+
+def _first_script(blocks: Sequence[Fields]) -> Statement | None:
+    return next((fields.origin[name] for fields in blocks for name, value in fields.items() if isinstance(value, Script)), None)

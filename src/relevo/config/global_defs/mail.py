@@ -120,7 +120,8 @@ def _webhook(cursor: Cursor) -> str:
 def _last_webhook(previous: str, url: str, cursor: Cursor) -> str:
     if url != previous:
         hint = "to alert several chats, use a receiver that forwards the alerts"
-        cursor.report(Severity.WARNING, "only one webhook is supported: the earlier webhook receives no alerts", hint, word=0)
+        with cursor.diagnostics.advisory():
+            cursor.warn("only one webhook is supported: the earlier webhook receives no alerts", hint, word=0)
     return url
 
 

@@ -126,7 +126,8 @@ def _service_members(line: Cursor) -> Iterator[Member]:
         message = f"the line has {count} members: the maximum is {MAX_MEMBERS}"
         raise line.reject(message, "use a firewall mark instead, or omit the port to serve all ports")
     if line.has_more():
-        line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
+        with line.diagnostics.advisory():
+            line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
     for address in listed:
         for port in ports:
             yield Member(Endpoint(address, port))

@@ -53,7 +53,9 @@ def _length(cursor: Cursor) -> int:
         if str(network.netmask) == word:  # Python also accepts an inverted netmask
             return network.prefixlen
     # A non-contiguous mask is not a prefix. Per-address persistence never sends a client to another client's server.
-    cursor.report(Severity.ERROR, f"netmask '{word}' is not contiguous: persistence is per address, unlike in keepalived", hint)
+    message = f"netmask '{word}' is not contiguous: persistence is per address, unlike in keepalived"
+    with cursor.diagnostics.advisory():
+        cursor.report(Severity.ERROR, message, hint)
     return 128
 
 
@@ -98,7 +100,8 @@ def _declared_length(fields: Fields, *, ipv6: bool) -> int | None:
     is_length = length > 0 and is_decimal(written, 128)
     if ipv6 and not is_length:
         message = f"invalid IPv6 prefix length '{written}': ignored, as in keepalived"
-        fields.report(Severity.ERROR, GRANULARITY.key, message, "write a length from 1 to 128, such as 64")
+        with fields.diagnostics.advisory():
+            fields.report(Severity.ERROR, GRANULARITY.key, message, "write a length from 1 to 128, such as 64")
         return None
     if not ipv6 and is_length:
         message = f"{length} is treated as a prefix length; keepalived treats it as the netmask 0.0.0.{length}"

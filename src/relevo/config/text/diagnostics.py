@@ -98,13 +98,14 @@ class Diagnostics:
             lines[:] = [masked[line] for line in lines]
 
     @contextmanager
-    def advisory(self) -> Iterator[None]:
+    def advisory(self, condition: bool = True) -> Iterator[None]:
         """Report the diagnostics of the ``with`` block as usual, but do not let them fail ``relevo run --strict``.
 
         This is required for every diagnostic about a file that an earlier release accepted: after an upgrade, the daemon must
-        start again. The severities ``FATAL`` and ``MISSING`` always prevent a start.
+        start again. ``condition`` selects the accepted files, if that release rejected others for the same reason. The
+        severities ``FATAL`` and ``MISSING`` always prevent a start.
         """
-        outer, self._advisory = self._advisory, True
+        outer, self._advisory = self._advisory, self._advisory or condition
         try:
             yield
         finally:

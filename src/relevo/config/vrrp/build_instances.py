@@ -88,7 +88,8 @@ class InstanceBuilder:
                 "connections"
             )
             hint = "use the name of an existing instance, or omit the instance"
-            self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, hint)
+            with self._defaults.diagnostics.advisory():
+                self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, hint)
         return tuple(instances.values())
 
     def _claim_destinations(self, instance: VrrpInstance, fields: Fields) -> bool:
@@ -234,6 +235,7 @@ def _preempt_delay(fields: Fields, starts_as_master: bool) -> float:
     preempts = fields.effective(PREEMPT) or fields.effective(PREEMPT_FAILING) or fields.given(PRIORITY) == PRIORITY_OWNER
     if delay and (starts_as_master or not preempts):
         message = "preempt_delay has no effect with state MASTER or nopreempt: ignored"
-        fields.report(Severity.WARNING, PREEMPT_DELAY.key, message, "use state BACKUP without nopreempt")
+        with fields.diagnostics.advisory(fields.given(PRIORITY) == PRIORITY_OWNER):
+            fields.report(Severity.WARNING, PREEMPT_DELAY.key, message, "use state BACKUP without nopreempt")
         return 0.0
     return delay

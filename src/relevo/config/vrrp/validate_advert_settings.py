@@ -166,7 +166,8 @@ def peers(fields: Fields, *, ipv6: bool) -> tuple[str, ...]:
         if is_ipv6(peer.value.address) != ipv6:
             message = f"peer {peer.value.address} has a different IP version than the VIPs: ignored"
             hint = "use the peer's address of the VIPs' IP version"
-            fields.diagnostics.add(Severity.ERROR, peer.at.position(1), message, hint, PEERS.name)
+            with fields.diagnostics.advisory(not fields.given(ADDRESSES)):
+                fields.diagnostics.add(Severity.ERROR, peer.at.position(1), message, hint, PEERS.name)
         else:
             peer_addresses[peer.value.address] = None
     if declared and not peer_addresses:
