@@ -103,6 +103,11 @@ class Dispatcher:
             self._subjects = set(_subjects_of(self._configuration))
         return subject in self._subjects
 
+    def notified_state(self, name: str) -> str:
+        """Return the last state that an instance's scripts and FIFOs received; empty before its first state."""
+        instance = self._instances.get(name)
+        return "" if instance is None else _reported_state(instance, self._notified.get((INSTANCE, name), ""))
+
     def repeat_states(self) -> None:
         """After a reload, write the states of all instances and groups to the FIFOs again, if configured."""
         if not self._fifos.repeats_states:

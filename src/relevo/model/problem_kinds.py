@@ -89,6 +89,12 @@ class Kind(enum.StrEnum):
     """A line in ``allow_file`` or ``deny_file`` is not a valid address or prefix."""
     WEB_FAILS = "web_fails", "has an error; the dashboard, API and metrics may be unavailable", "fix the error and reload"
     """The listen address of the ``web`` block is unavailable, or a file that the block refers to cannot be read."""
+    DBUS_FAILS = (
+        "dbus_fails",
+        "is unavailable; its clients receive no signals",
+        "check the system bus and its policy; the connection is retried automatically",
+    )
+    """With ``enable_dbus``, the system bus is stopped or hung, its policy does not allow the name, or another process owns it."""
     FLAPPING = "flapping", "is flapping"
     """A VRRP instance or real server changes state repeatedly, or a worker process crashes repeatedly. Run ``relevo events`` to
     find the cause, such as an unstable link or a check timeout that is too short."""

@@ -43,6 +43,12 @@ def test_entry_creates_its_component(entry, tmp_path):
         (SERVICE.format("real_server 10.0.0.1 80 {\n}"), "ipvs", ["balancer"]),
         (SERVICE.format("real_server 10.0.0.1 80 {\n}"), "proxy", ["proxy", "balancer"]),
         (SERVICE.format("discover dns web.example\n real_server * 80 {\n}"), "ipvs", ["balancer", "discovery"]),
+        ("global_defs {\n enable_dbus\n}\n", "ipvs", []),
+        (
+            "global_defs {\n enable_dbus\n}\nvrrp_instance VI {\n interface lo\n virtual_router_id 1\n}\n",
+            "ipvs",
+            ["dbus", "director"],
+        ),
         ("web {\n listen 127.0.0.1 8080\n}\n", "ipvs", ["web"]),
     ],
 )
@@ -58,7 +64,7 @@ def test_roles_are_sorted_by_uid():
 def test_optional_components_are_not_imported():
     script = "import sys, relevo.daemon.supervisor\nprint(*(name for name in sys.modules if name.startswith('relevo.')))"
     loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
-    optional = (f"daemon.{name}.component" for name in ("web", "bgp", "discovery", "proxy"))
+    optional = (f"daemon.{name}.component" for name in ("web", "bgp", "dbus", "discovery", "proxy"))
     unwanted = ("web", "discovery", "config", *optional)
     assert [name for name in loaded if name.startswith(tuple(f"relevo.{each}" for each in unwanted))] == []
 

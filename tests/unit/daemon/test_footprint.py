@@ -15,7 +15,7 @@ from relevo.planes.ebpf import syscall
 
 NOT_IN_THE_SUPERVISOR = (
     # Used by the command line, or by workers that import them after the fork.
-    "aiosmtplib click dns email http jinja2 pyroute2 rich starlette uvicorn",
+    "aiosmtplib click dns email http jeepney jinja2 pyroute2 rich starlette uvicorn",
     "relevo.alerts.outbox relevo.alerts.spool relevo.fsm.mail_queue",
     "relevo.compat relevo.config relevo.lab relevo.sim relevo.web",
     # Easily imported for one function, at 100 kB and more each.

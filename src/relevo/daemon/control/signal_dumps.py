@@ -66,25 +66,29 @@ class DumpsComponent(Component):
         loop.add_signal_handler(CLEAR, lambda: self.daemon.log(NOT_CLEARED, Severity.NOTICE))
 
     def _begin(self, number: int) -> None:
-        self.daemon.start_task(self._write(number), "dump")
+        self.daemon.start_task(self.write(number), "dump")
 
-    async def _write(self, number: int) -> None:
+    async def write(self, number: int) -> str:
+        """Write the files of a dump signal. Return the error, or an empty string."""
         dump, configuration = DUMPS[number], self.daemon.configuration
         snapshot = await self.daemon.snapshot()
         content = msgspec.json.encode(snapshot.director if number == signal.SIGUSR2 else snapshot)
-        self._replace(self.daemon.options.runtime / dump.relevo_file, msgspec.json.format(content, indent=2) + b"\n")
+        error = self._replace(self.daemon.options.runtime / dump.relevo_file, msgspec.json.format(content, indent=2) + b"\n")
         location = dump.declared(configuration.global_defs.dumps)
         if not location and self.daemon.options.in_place_of_keepalived:
             location = f"{os.environ.get('TMPDIR') or '/tmp'}/"  # noqa: S108 - an existing file is replaced, never opened
         if location:
             path = Path(location) / dump.keepalived_file if location.endswith("/") else Path(location)
-            self._replace(path, dump.write(configuration, snapshot))
+            error = self._replace(path, dump.write(configuration, snapshot)) or error
+        return error
 
-    def _replace(self, path: Path, content: bytes) -> None:
-        """Write a file atomically. A symbolic link is replaced, not followed."""
+    def _replace(self, path: Path, content: bytes) -> str:
+        """Write a file atomically, and return any error. A symbolic link is replaced, not followed."""
         try:
             write_atomically(path, content, FILE_MODE)
             self.daemon.log(f"wrote {path}", Severity.NOTICE)
         except OSError as error:
             text = f"cannot write {path}: {error.strerror}"
             self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
+            return text
+        return ""

@@ -20,7 +20,7 @@ from relevo.node.vrrp.effects import (
     SessionChanged,
 )
 from relevo.node.vrrp.hello_exchange import NodeStatus
-from relevo.node.vrrp.inputs import FailoverRequested, Fenced, Observation, PlaneReady, Synced
+from relevo.node.vrrp.inputs import AnnouncementRequested, FailoverRequested, Fenced, Observation, PlaneReady, Synced
 from relevo.observe.failover_cause import Amended
 from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot, VrrpSnapshot
 
@@ -56,4 +56,16 @@ FromWorker = (
     | SnapshotResponse
     | ReloadSteps
 )
-ToWorker = FailoverRequested | NodeStatus | Fenced | Synced | PlaneReady | Observation | TakeSnapshot | Reload | DryRun | Stop
+ToWorker = (
+    AnnouncementRequested
+    | FailoverRequested
+    | NodeStatus
+    | Fenced
+    | Synced
+    | PlaneReady
+    | Observation
+    | TakeSnapshot
+    | Reload
+    | DryRun
+    | Stop
+)

@@ -121,6 +121,12 @@ class FailoverRequested(msgspec.Struct, frozen=True, tag="HandOverRequested"):
     back: bool = False
 
 
+class AnnouncementRequested(msgspec.Struct, frozen=True, tag="AnnouncementRequested"):
+    """The D-Bus method SendGarp: announce each VIP of ``instance`` once, if it is master."""
+
+    instance: str
+
+
 class StopRequested(msgspec.Struct, frozen=True, tag="StopRequested"):
     """Stop gracefully; a second request stops immediately."""
 
@@ -327,5 +333,6 @@ Input = (
     | BfdReceived
     | BfdFailed
     | FailoverRequested
+    | AnnouncementRequested
     | StopRequested
 )

@@ -62,6 +62,7 @@ class VirtualRouters:
         inputs.SocketFailed,
         inputs.SendFailed,
         inputs.FailoverRequested,
+        inputs.AnnouncementRequested,
     )
 
     def __init__(self, context: VrrpContext, announcements: GarpScheduler, state: ResumeState, utc: Callable[[], float]) -> None:
@@ -110,6 +111,11 @@ class VirtualRouters:
                 return self._feed_all(vrrp.StallDetected(seconds), now)
             case inputs.FailoverRequested():
                 return self._start_failover(observed, now)
+            case inputs.AnnouncementRequested(instance=name):
+                router = self._context.routers.get(name)
+                if router is not None and router.machine.state is State.MASTER:
+                    self._announcements.announce_all(router, 1, now)
+                return []
             case inputs.SocketOpened(router=name) | inputs.SocketFailed(router=name) | inputs.SendFailed(router=name):
                 router = self._context.routers.get(name)  # a reload may have removed it meanwhile
                 return [] if router is None else self._socket_result(router, observed, now)

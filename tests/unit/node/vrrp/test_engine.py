@@ -44,6 +44,7 @@ from relevo.node.vrrp.inputs import (
     AddressClaimed,
     AddressOperationFailed,
     AnnouncementFailed,
+    AnnouncementRequested,
     BfdReceived,
     Configure,
     FailoverRequested,
@@ -776,6 +777,20 @@ def test_removed_group_reports_stop_and_its_members_continue():
     before = len(host.events)
     host.reload(configuration_of(*pair()))
     assert host.events[before:] == [GroupChanged("G", "STOP")]
+
+
+def test_requested_announcement_is_sent_once_and_only_by_a_master():
+    host = started(*pair())
+    wait(host, 10.0)
+    host.announced.clear()
+    host._send_input(AnnouncementRequested("V"))
+    host._send_input(AnnouncementRequested("nothing of that name"))
+    wait(host, 1.0)
+    assert [address for _, _, address in host.announced] == ["10.0.0.9"]
+    host._send_input(FailoverRequested("V"))
+    host._send_input(AnnouncementRequested("V"))
+    wait(host, 0.1)
+    assert len(host.announced) == 1
 
 
 def test_group_members_fail_over_together():
