@@ -164,6 +164,50 @@ def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
     assert run(work) == []
 
 
+@pytest.mark.parametrize("on_exit", [":", 'rm "$1"'])
+def test_reload_restarts_unchanged_reader_and_loses_no_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, on_exit: str
+) -> None:
+    """VyOS's reader loads its actions only at its start. Some readers remove the FIFO when they exit."""
+    monkeypatch.setattr(fifo, "EXIT_TIMEOUT_S", 0.2)
+    table, done, script = tmp_path / "table", tmp_path / "done", tmp_path / "reader"
+    loop = f'while read -r line; do echo "$action $line" >>{done}; done <"$1"'
+    script.write_text(f"#!/bin/sh\ntrap '{on_exit}; exit' TERM\naction=$(cat {table})\n{loop}\n")
+    script.chmod(0o755)
+    declared = NotifyFifo(path=str(tmp_path / "pipe"), script=Script((str(script),)))
+
+    async def work(harness: Harness) -> None:
+        table.write_text("old")
+        harness.configure(vrrp=declared)
+        harness.fifos.write_vrrp("INSTANCE", "V", "BACKUP", 0)
+        await wait_for(done.exists)
+        table.write_text("new")
+        for number in (1, 2, 3):  # the later reloads arrive during the restart
+            harness.configure(vrrp=declared)
+            harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", number)
+            await asyncio.sleep(0)
+        await wait_for(lambda: "MASTER 3" in done.read_text())
+
+    assert run(work) == []
+    assert done.read_text().splitlines() == ['old INSTANCE "V" BACKUP 0', *(f'new INSTANCE "V" MASTER {n}' for n in (1, 2, 3))]
+
+
+def test_reader_finishes_a_recent_line_before_a_reload_restarts_it(tmp_path: Path) -> None:
+    started, done, script = tmp_path / "started", tmp_path / "done", tmp_path / "reader"
+    script.write_text(f'#!/bin/sh\nwhile read -r line; do : >{started}; sleep 0.1; echo "$line" >>{done}; done <"$1"\n')
+    script.chmod(0o755)
+    declared = NotifyFifo(path=str(tmp_path / "pipe"), script=Script((str(script),)))
+
+    async def work(harness: Harness) -> None:
+        harness.configure(vrrp=declared)
+        harness.fifos.write_vrrp("INSTANCE", "V", "MASTER", 1)
+        await wait_for(started.exists)
+        harness.configure(vrrp=declared)
+        await wait_for(done.exists)
+
+    assert run(work) == []
+
+
 def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> None:
     path, other = tmp_path / "pipe", tmp_path / "other"
 
