@@ -12,6 +12,8 @@ from tests.system.booted import BootedSystem
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.full]
 
 HELD = 50
+RECORD = "/var/lib/relevo/record"
+"""A file that scripts can write under both units."""
 CONFIGURATION = """
 global_defs {
     lvs_id BOOTED
@@ -111,6 +113,54 @@ def test_service_starts_under_the_name_keepalived(booted: BootedSystem) -> None:
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
     assert "relevo-keepalived" in booted.run("systemctl status keepalived --no-pager")
     booted.run("systemctl reload keepalived; systemctl stop keepalived; systemctl disable relevo-keepalived")
+
+
+@pytest.mark.parametrize(("unit", "user"), [("relevo", "relevo"), ("relevo-keepalived", "relevo-dbus")])
+def test_packaged_policy_allows_the_dbus_service(booted: BootedSystem, unit: str, user: str) -> None:
+    booted.run(f"sed 's/lvs_id BOOTED/enable_dbus/' /root/conf >/etc/keepalived/keepalived.conf; systemctl start {unit}")
+    try:
+        service = "org.keepalived.Vrrp1"
+        state = f"busctl get-property {service} /org/keepalived/Vrrp1/Instance/eth0/51/IPv4 {service}.Instance State"
+        wait_until(lambda: booted.run(state, check=False).strip() == '(us) 2 "Master"', 30, "the bus shows the state")
+        assert booted.run("ps -o user:20= -C relevo-dbus").split() == [user]
+    finally:
+        booted.run(f"systemctl stop {unit}; cp /root/conf /etc/keepalived/keepalived.conf")
+
+
+@pytest.mark.parametrize("stop", ["systemctl stop {}", "relevo stop"])
+@pytest.mark.parametrize("unit", ["relevo", "relevo-keepalived"])
+def test_service_that_a_script_started_gets_sigterm_after_the_stop_script(booted: BootedSystem, unit: str, stop: str) -> None:
+    scripts = {
+        "service": f"trap 'echo terminated >>{RECORD}; exit' TERM; echo started >{RECORD}; while :; do sleep 0.1; done",
+        "master": "setsid /usr/local/bin/service >/dev/null 2>&1 &",
+        "stop": f"sleep 0.5; echo stopped >>{RECORD}",
+    }
+    for name, text in scripts.items():
+        (booted.root / "usr/local/bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+    notify = "notify_master /usr/local/bin/master\nnotify_stop /usr/local/bin/stop"
+    (booted.root / "etc/keepalived/keepalived.conf").write_text(CONFIGURATION.replace("version 3", f"version 3\n{notify}"))
+    try:
+        booted.run(f"chmod 755 /usr/local/bin/*; rm -f {RECORD}; systemctl start {unit}")
+        wait_until(lambda: booted.run(f"cat {RECORD}", check=False) == "started\n", 30, "notify_master has started the service")
+        booted.run(stop.format(unit))
+        wait_until(lambda: booted.run(f"systemctl is-active {unit}", check=False) == "inactive\n", 30, "the unit has stopped")
+        assert booted.run(f"cat {RECORD}").split() == ["started", "stopped", "terminated"]
+    finally:
+        booted.run(
+            f"systemctl stop {unit}; cd /usr/local/bin; rm {' '.join(scripts)}; cp /root/conf /etc/keepalived/keepalived.conf"
+        )
+
+
+def test_keepalived_unit_reads_sysconfig_and_lets_scripts_set_the_hostname(booted: BootedSystem) -> None:
+    script = 'startup_script "/bin/hostname renamed" root'
+    (booted.root / "root/other").write_text(CONFIGURATION.replace("lvs_id BOOTED", script))
+    hostname = booted.run("hostname").strip()
+    booted.run("""mkdir -p /etc/sysconfig; echo 'KEEPALIVED_OPTIONS="-D -f /root/other"' >/etc/sysconfig/keepalived""")
+    try:
+        booted.run("systemctl start relevo-keepalived")
+        assert booted.run("hostname") == "renamed\n"
+    finally:
+        booted.run(f"systemctl stop relevo-keepalived; rm -r /etc/sysconfig; hostname {hostname}")
 
 
 def test_purge_leaves_no_files_processes_or_vips(booted: BootedSystem) -> None:

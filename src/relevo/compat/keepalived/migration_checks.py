@@ -30,7 +30,8 @@ UNIT_PIDS_FILE: Final = Path("/sys/fs/cgroup/system.slice/keepalived.service/cgr
 UNIT_ALIAS: Final = Path("/etc/systemd/system/keepalived.service")
 """The symlink that ``systemctl enable relevo-keepalived`` creates. Drop-ins in its ``.d`` directory then apply to Relevo."""
 DEFAULTS_FILE: Final = Path("/etc/default/keepalived")
-"""The file from which ``relevo-keepalived.service`` reads its options."""
+SYSCONFIG_FILE: Final = Path("/etc/sysconfig/keepalived")
+"""``relevo-keepalived.service`` reads its options from these two files: Debian's, and then that of the RHEL family."""
 LOCAL_CONFIGURATION: Final = f"/usr/local{DEFAULT_CONFIGURATION}"
 """The other file that a keepalived built from source reads without ``-f`` (its core/main.c, OLD_DEFAULT_CONFIG_FILE)."""
 ALWAYS_ON: Final = ("dont-fork", "log-detail")
@@ -53,10 +54,11 @@ def migration_diagnostics(configuration: Configuration, file: str, config_id: st
     yield from _conflicting_units()
     if _effective(running) != _effective(_parsed(_daemon_args()) or Arguments()):
         options = " ".join(word for word in words if word not in ("-n", "--dont-fork"))
+        options_file, variable = _options_location()
         message = (
-            f"keepalived is running with options that differ from those in {DEFAULTS_FILE}, which relevo-keepalived.service uses"
+            f"keepalived is running with options that differ from those in {options_file}, which relevo-keepalived.service uses"
         )
-        yield _diagnostic(Severity.WARNING, message, f'set DAEMON_ARGS="{options}" in that file')
+        yield _diagnostic(Severity.WARNING, message, f'set {variable}="{options}" in that file')
     for name, reason in running.without_effect():
         yield _diagnostic(
             Severity.NOTE, f"keepalived is running with the option '{name}', which has no effect in Relevo: {reason}"
@@ -90,15 +92,20 @@ def _conflicting_units() -> Iterator[ModelDiagnostic]:
         if re.search(r"^\s*ExecStart\s*=(?!.*relevo).*\S", _text(drop_in), re.MULTILINE):
             message = f"{drop_in} also applies to relevo-keepalived.service: its ExecStart would start keepalived again"
             yield _diagnostic(
-                Severity.WARNING, message, f"remove ExecStart from that file, and put the options in {DEFAULTS_FILE}"
+                Severity.WARNING, message, f"remove ExecStart from that file, and put the options in {_options_location()[0]}"
             )
+
+
+def _options_location() -> tuple[Path, str]:
+    """Return the file and the variable in which this host keeps keepalived's options."""
+    return (SYSCONFIG_FILE, "KEEPALIVED_OPTIONS") if SYSCONFIG_FILE.exists() else (DEFAULTS_FILE, "DAEMON_ARGS")
 
 
 def _daemon_args() -> list[str]:
     """Return the options that the unit would pass. systemd removes the quotes and splits their contents at whitespace."""
-    values = re.findall(r"^\s*DAEMON_ARGS\s*=(.*)", _text(DEFAULTS_FILE), re.MULTILINE)
+    values = dict(re.findall(r"^\s*(\w+)\s*=(.*)", f"{_text(DEFAULTS_FILE)}\n{_text(SYSCONFIG_FILE)}", re.MULTILINE))
     try:
-        return " ".join(shlex.split(values[-1])).split() if values else []
+        return " ".join(shlex.split(f"{values.get('DAEMON_ARGS', '')} {values.get('KEEPALIVED_OPTIONS', '')}")).split()
     except ValueError:  # unterminated quote
         return []
 
@@ -123,8 +130,6 @@ def _visible_differences(configuration: Configuration, *, has_umask: bool) -> It
         )
         if any(isinstance(check, MiscCheck) for check, _ in list_references.checks(configuration)):
             yield "the first success of a MISC_CHECK will not send an email, because its server is already up"
-    if any(fifo.script for fifo in (settings.fifos.everything, settings.fifos.vrrp, settings.fifos.services)):
-        yield "a reload will not restart a notify FIFO script"
     if configuration.sync_groups and (settings.fifos.everything.path or settings.fifos.vrrp.path):
         yield (
             "a notify FIFO may list the members of a sync group in a different order; the group's line follows theirs, "

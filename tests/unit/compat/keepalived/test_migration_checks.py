@@ -35,7 +35,8 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
     """Run a strict check of ``usual.conf`` while a fake keepalived runs with the given options and files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(migration_checks, "DEFAULT_CONFIGURATION", "usual.conf")
-    for name, file in ("UNIT_PIDS_FILE", "pid"), ("UNIT_ALIAS", "unit"), ("DEFAULTS_FILE", "defaults"):
+    files = {"UNIT_PIDS_FILE": "pid", "UNIT_ALIAS": "unit", "DEFAULTS_FILE": "defaults", "SYSCONFIG_FILE": "sysconfig"}
+    for name, file in files.items():
         monkeypatch.setattr(migration_checks, name, Path(file))
     Path("unit.d").mkdir()
 
@@ -63,6 +64,8 @@ def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Captu
         ("-n -V", {}, 0, "option 'V', which has no effect in Relevo"),
         ("-n -i high", {"defaults": 'DAEMON_ARGS=""\n'}, 5, '-i high" in that file'),
         ("-n", {"defaults": "DAEMON_ARGS=--vrrp\n"}, 5, "options that differ"),
+        ("-n -S 3 -P", {"defaults": "DAEMON_ARGS=-P\n", "sysconfig": 'KEEPALIVED_OPTIONS="-D -S 3"\n'}, 0, "will print 'alias'"),
+        ("-n -S 3", {"sysconfig": 'KEEPALIVED_OPTIONS="-D"\n'}, 5, 'KEEPALIVED_OPTIONS="/dev/stdin -S 3" in that file'),
         ("-n", {"unit": "[Service]\n"}, 5, "cannot enable"),
         ("-n", {"unit.d/a.conf": "[Service]\nExecStart=\nExecStart=/usr/sbin/keepalived -n\n"}, 5, "start keepalived again"),
         ("-n", {"unit.d/a.conf": "[Service]\nExecStartPre=/bin/true\nRestart=always\n"}, 0, "will print 'alias'"),
@@ -80,7 +83,6 @@ def test_option_and_unit_conflicts_are_reported(
     [
         (MAILS, "additional emails report a shutdown"),
         (MAILS + SERVICE.replace("TCP_CHECK {", "MISC_CHECK {\nmisc_path /bin/true").replace("9.1", "9.2"), "first success"),
-        ("global_defs {\nnotify_fifo /run/fifo\nnotify_fifo_script /bin/cat\n}\n", "notify FIFO script"),
         ("static_routes {\n10.1.0.0/16 dev lo\n}\n", "scope link"),
         (TRACKED, "'web' will attempt its connection"),
         (TRACKED, "added by a reload"),
