@@ -48,14 +48,19 @@ class Transitions:
         """Whether a node that sends entries is a previous or a second master. With both roles, peers send all the time."""
         return self._task is not None and self._task.roles == {SyncRole.MASTER}
 
+    def is_takeover(self, task: SyncTask) -> bool:
+        """Whether ``task`` makes this node master of another instance.
+
+        A later handover must then send the whole table again, because the peer may have restarted since the previous one.
+        """
+        return self._task is not None and bool(task.masters - self._task.masters)
+
     def update(self, task: SyncTask, now: float) -> bool:
         """Record the current task. Return whether this node has stopped being master of an instance."""
-        previous, self._task = self._task, task
-        if previous is None:
-            return False
-        if task.masters - previous.masters:
+        if self.is_takeover(task):
             self._quiet_at, self._limit_at = now + TAKEOVER_S, now + MAX_TRANSFER_S
-        return bool(previous.masters - task.masters)
+        previous, self._task = self._task, task
+        return previous is not None and bool(previous.masters - task.masters)
 
     def record_peer(self, now: float) -> None:
         """Record that entries, or the hello of a master, have arrived from a peer."""

@@ -75,6 +75,7 @@ class SyncDaemon:
         # Changes of the master.
         self._transitions = Transitions()
         self._transfers: set[asyncio.Task[int]] = set()
+        self._is_table_sent = False  # in the current handover
         self._handover_timer: asyncio.TimerHandle | None = None
         self._grace = GracePeriod(instance, table)
         self._grace.update_servers()
@@ -112,6 +113,8 @@ class SyncDaemon:
             self._open_problem = f"{task.interface}: {error.strerror or error}"
         except HostError as error:
             self._open_problem = f"{error}" + (f" ({error.hint})" if error.hint else "")
+        if self._transitions.is_takeover(task):
+            self._is_table_sent = False
         if self._transitions.update(task, time.monotonic()):
             self._start_transfer()
         elif not self._open_problem:
@@ -203,7 +206,7 @@ class SyncDaemon:
         return 0 if transfer.cancelled() else transfer.result()
 
     def _start_transfer(self) -> asyncio.Task[int]:
-        repeated = self._exporter.is_eager
+        repeated, self._is_table_sent = self._is_table_sent, True
         self._exporter.set_eager(on=True)
         if not self._open_problem:
             self._configure_export()
@@ -244,6 +247,7 @@ class SyncDaemon:
         if self._transfers or self._sync_task is not None:
             self._extend_handover()
             return
+        self._is_table_sent = False
         self._exporter.set_eager(on=False)
         self._configure_export()
 

@@ -72,7 +72,7 @@ class Handover:
         else:
             if previous is None:
                 self._filters = dict.fromkeys(_interfaces(task))
-            if not self._in_handover:
+            if not self._in_handover or self._transitions.is_takeover(task):
                 self._sent.clear()
             if self._transitions.update(task, now):
                 self._handover_ends_at = now + HANDOVER_S

@@ -82,7 +82,7 @@ def test_resets_are_dropped_on_a_backup_and_until_shortly_after_its_takeover(mon
     assert events == []
 
 
-def test_released_connections_are_sent_once_and_a_later_one_follows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_each_connection_is_sent_once_per_handover(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(sync, "PROC", tmp_path)
     table = tmp_path / "ip_vs_conn"
     table.write_text(CONNECTIONS)
@@ -97,10 +97,13 @@ def test_released_connections_are_sent_once_and_a_later_one_follows(monkeypatch:
             table.write_text(CONNECTIONS + "TCP 0A010002 0001 0A010064 0050 0A020001 1F90 SYN_RECV 60\n")
             await handover.complete()
             second = await loop.sock_recv(peer, 2000)
+            await handover.configure(replace(backup, masters=frozenset({"W"})))  # the peer restarts, and then preempts
+            await handover.configure(backup)
+            third = await loop.sock_recv(peer, 2000)
         await handover.configure(None)
-        return [len(ipvs_sync.decode(message, 1).entries) for message in (first, second)]
+        return [len(ipvs_sync.decode(message, 1).entries) for message in (first, second, third)]
 
     with socket.socket(type=socket.SOCK_DGRAM) as peer:
         peer.bind(("127.0.0.1", 8848))
         peer.setblocking(False)
-        assert asyncio.run(scenario(peer)) == [6, 1]
+        assert asyncio.run(scenario(peer)) == [6, 1, 7]
