@@ -11,6 +11,12 @@ from tests.sim.heartbeat_differential.compare import compare
 
 SEEDS = seeds(30, 3000)
 PARTS = sized(2, 30)
+REGRESSIONS = {
+    608827: "paused backup with outdated heartbeats",
+    700901: "master returns as backup before it is fenced",
+    702979: "preemption whose gratuitous ARP is lost",
+    703744: "end of an isolation with slow adverts",
+}
 
 
 @pytest.mark.parametrize("part", range(PARTS))
@@ -18,6 +24,12 @@ def test_heartbeats_are_never_worse_than_vrrp(part):
     for seed in SEEDS[part::PARTS]:
         comparison = compare(seed)
         assert not comparison.differences, f"seed {seed}: {comparison.report()}"
+
+
+@pytest.mark.parametrize("seed", REGRESSIONS, ids=REGRESSIONS.get)
+def test_scenario_that_was_worse_than_vrrp_is_fixed(seed):
+    comparison = compare(seed)
+    assert not comparison.differences, comparison.report()
 
 
 @pytest.mark.parametrize(

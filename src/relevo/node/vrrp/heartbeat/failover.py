@@ -62,7 +62,7 @@ class HeartbeatFailover:
         self._masters: set[Key] = set()
         self._resigned: set[Key] = set()  # the masters whose advert with priority 0 was lost, until they are backup
         self._possible_masters: set[Key] = set()  # those that may hold the VIPs of a local master
-        self._still_cut_off: set[Key] = set()  # former possible masters whose neighbours cannot be reached yet
+        self._still_cut_off: dict[Key, InstanceStatus] = {}  # former possible masters whose neighbours cannot be reached yet
         self._published: tuple[InstanceStatus, ...] = ()
         self._problems: dict[str, Reason] = {}
 
@@ -184,13 +184,13 @@ class HeartbeatFailover:
             machine = other.router.machine
             has_resigned = other.key in were_master and other.status.priority == PRIORITY_STOP
             is_known = other.has_resigned and now < other.overdue_at
-            has_restarted = machine.is_overdue and not other.status.master  # before it could be fenced
+            has_restarted = machine.is_overdue and not other.status.master  # it has returned as a backup before it was fenced
             # Another master would reply to a real advert with priority 0, but it does not receive this one.
             is_followed = machine.state is State.BACKUP and machine.master_address in ("", other.status.source)
             # This backup's own link may have lost the advert. It must not overtake another backup that has received it.
             backups = (each for each in self.evidence.alive(machine.instance.name) if each is not other and each.status.priority)
             may_be_first = other.shares_path or not any(backups)
-            if other.peer.is_on_time and is_followed and may_be_first and ((has_resigned and not is_known) or has_restarted):
+            if other.peer.is_on_time and is_followed and ((has_resigned and not is_known and may_be_first) or has_restarted):
                 effects += self._substitute_advert(other, PRIORITY_STOP, now)
                 self._resigned.add(other.key)
             elif other.key in self._resigned and other.status.priority:
@@ -210,21 +210,24 @@ class HeartbeatFailover:
     def _correct_arp_caches(self, others: list[PeerInstance], now: float) -> None:
         """Announce the VIPs when a peer that may have taken over is no longer master. Its adverts may never have arrived."""
         were_possible, were_cut_off = self._possible_masters, self._still_cut_off
-        self._possible_masters, self._still_cut_off = set(), set()
+        self._possible_masters, self._still_cut_off = set(), {}
         for other in (other for other in others if other.router.machine.state is State.MASTER):
             was_possible = other.key in were_possible
             if not other.peer.is_alive:
                 is_possible = was_possible or other.peer.liveness is Liveness.LOST
             else:
-                is_being_replaced = now < min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)
+                replaced_at = min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)  # its status may lag
                 may_be_stale = was_possible and not self._update.has_passed(self._stale_until, now)
-                is_possible = may_be_stale or (other.status.master and (was_possible or not is_being_replaced))
+                is_possible = may_be_stale or (
+                    other.status.master and (was_possible or self._update.has_passed(replaced_at, now))
+                )
             if is_possible:
                 self._possible_masters.add(other.key)
             elif was_possible or other.key in were_cut_off:
-                is_cut_off = self.evidence.is_cut_off(other, now)
-                self._still_cut_off |= {other.key} if is_cut_off else set()
-                if was_possible or not is_cut_off:
+                if self.evidence.is_cut_off(other, now):
+                    self._still_cut_off[other.key] = other.status
+                # A new status, such as the end of its isolation, may be the first sign that the network has been repaired.
+                if was_possible or self._still_cut_off.get(other.key) != were_cut_off[other.key]:
                     self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
 
     # -- reports to the peers and to the operator --------------------------------------------------------------
