@@ -62,8 +62,8 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
         ("length of a line in a `discover` stream", json_stream.MAX_LINE, "bytes", "the source's response is rejected"),
         ("servers per service on the `ebpf` data plane", layout.MAX_SERVERS, "", "further servers are rejected and logged"),
-        ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "further prefixes are ignored and logged"),
-        ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the previous list stays in use"),
+        ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "the file is not applied: the previous list, or none at a start, stays in use"),
+        ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("persistent clients per service on the `proxy` data plane", persistence.MAX_TEMPLATES, "", "further clients have no persistence"),
     ),
     "Alerts, events and clients": (
@@ -93,7 +93,8 @@ def page() -> str:
     """Return the tables."""
     out = [
         "# Limits\n\nThese limits are far above normal use. They prevent a mistake from exhausting the host's CPU time or memory. "
-        "Below them, the time to load and check a file is proportional to its length.\n"
+        "Below them, the time to load and check a file is proportional to its length. "
+        "`relevo check` reports a configuration file, prefix list or `discover` file that exceeds a limit of size or number.\n"
     ]
     for title, rows in SECTIONS.items():
         out.append(f"\n## {title}\n\n| Quantity | Maximum | Above the limit |\n|---|---|---|\n")

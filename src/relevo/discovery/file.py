@@ -29,12 +29,12 @@ async def watch(source: Source, _token: Token) -> AsyncIterator[Answer]:
             state = error_text(error)
         if state != reported and (state == last_seen or last_seen is None):  # the first poll does not wait for a second one
             reported = state
-            yield state if isinstance(state, str) else _read(source.at)
+            yield state if isinstance(state, str) else read_servers(source.at)
         last_seen = state
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-def _read(path: str) -> Answer:
+def read_servers(path: str) -> Answer:
     try:
         with open_regular(path) as file:
             data = file.read(MAX_SIZE + 1)

@@ -60,6 +60,8 @@ OPTIMISTIC: Final = 0x04
 DEPRECATED: Final = 0x20
 """The address is not chosen as the source of new connections."""
 HOME: Final = 0x10
+PERMANENT: Final = 0x80
+"""The address has no lifetime."""
 MANAGE_TEMPORARY: Final = 0x100
 NO_PREFIX_ROUTE: Final = 0x200
 AUTO_JOIN: Final = 0x400
@@ -148,6 +150,8 @@ class Link(msgspec.Struct, frozen=True):
     hardware_address: bytes = b""
     qdisc: str = ""
     """The type of the egress queueing discipline."""
+    master: int = 0
+    """Index of the master, 0 for none."""
 
 
 # -- addresses --------------------------------------------------------------------------------------------------------
@@ -328,6 +332,7 @@ def decode_links(replies: list[Message]) -> Iterator[Link]:
             group=read_u32(attrs.get(_IFLA_GROUP), "link group"),
             hardware_address=bytes(attrs.get(_IFLA_ADDRESS, b"")),
             qdisc=read_text(attrs.get(_IFLA_QDISC)),
+            master=read_u32(attrs.get(_IFLA_MASTER), "master link"),
         )
 
 

@@ -91,7 +91,7 @@ def link(*given):
 def test_link_type_and_master_type_are_decoded():
     name, master = (3, b"veth0\0"), (10, struct.pack("=I", 4))
     veth = link(name, master, (18, attribute(1, b"veth\0") + attribute(4, b"bridge\0")), (37, bytes(4)))
-    assert list(rtnetlink.decode_links([veth])) == [Link(7, "veth0", 1, 1, "veth", "bridge", True, 0)]
+    assert list(rtnetlink.decode_links([veth])) == [Link(7, "veth0", 1, 1, "veth", "bridge", True, 0, master=4)]
     program = (43, attribute(2, b"\1") + attribute(4, struct.pack("=I", 99)))
     assert list(rtnetlink.decode_links([link(name, program)])) == [Link(7, "veth0", 1, 1, "", "", False, 99)]
     assert [each.master_kind for each in rtnetlink.decode_links([link(name, master)])] == ["?"], (

@@ -7,8 +7,10 @@ functions, so that checking a configuration without such files stays fast.
 from __future__ import annotations
 
 import os
+import stat
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from relevo.config import Severity
@@ -17,16 +19,17 @@ from relevo.daemon.config.list_references import KeywordPath
 from relevo.errors import HostError
 from relevo.host.files import run_dir
 from relevo.host.files.secret_files import read_key, read_password, read_token
-from relevo.model import Configuration
+from relevo.host.sockets.unix_socket import MAX_PATH
+from relevo.model import Configuration, Endpoint
 from relevo.model.configuration import is_url
-from relevo.model.discovery import SourceKind
+from relevo.model.discovery import FoundServer, PartialAnswer, SourceKind
 from relevo.model.web import Web
 
 OFFLINE_HINT: Final = "--offline skips this check"
 
 
 def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
-    """Yield a diagnostic for each unusable file. Prefix lists are checked by ``check_prefix_lists``."""
+    """Yield a diagnostic for each unusable file. ``check_prefix_lists`` and ``check_server_lists`` parse the lists."""
     yield from _check_keys(configuration)
     yield from _check_alerts(configuration)
     yield from _check_sources(configuration)
@@ -36,10 +39,30 @@ def check_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
 
 def check_prefix_lists(configuration: Configuration) -> Iterator[ModelDiagnostic]:
     settings = configuration.global_defs
-    for keyword, file in (("deny_file", settings.deny_file), ("allow_file", settings.allow_file)):
+    prefixes: set[int] = set()  # of both files, which share one table
+    for keyword, file in (("allow_file", settings.allow_file), ("deny_file", settings.deny_file)):  # in the daemon's order
         path = ("global_defs", keyword)
-        if file and (diagnostic := permission_note(file, path) or _check_prefix_list(file, path)):
+        if file and (diagnostic := permission_note(file, path) or _check_prefix_list(file, path, prefixes)):
             yield diagnostic
+
+
+def check_server_lists(configuration: Configuration, max_servers: int | None) -> Iterator[ModelDiagnostic]:
+    """Yield the errors in the files of ``discover file``. ``max_servers`` is the data plane's limit for one service."""
+    answers: dict[str, tuple[FoundServer, ...]] = {}  # services may share a file
+    for service in configuration.virtual_servers:
+        path, endpoints = ("virtual_server", service.name, "discover"), {server.endpoint for server in service.real_servers}
+        for source in service.discovery.sources if service.discovery is not None else ():
+            if source.kind is SourceKind.FILE and os.path.isfile(source.at) and os.access(source.at, os.R_OK):
+                if source.at not in answers:
+                    answers[source.at], problem = _read_server_list(source.at)
+                    if problem:
+                        yield ModelDiagnostic(Severity.WARNING, f"{source.at}: {problem}", OFFLINE_HINT, path)
+                endpoints.update(Endpoint(server.address, server.port) for server in answers[source.at])
+        if max_servers is not None and len(service.real_servers) <= max_servers < len(endpoints):
+            message = (
+                f"{service.name} has {len(endpoints)} servers with those of its files, but the data plane uses {max_servers}"
+            )
+            yield ModelDiagnostic(Severity.WARNING, message, "use data_plane ipvs, or fewer servers", path)
 
 
 def permission_note(file: str, path: KeywordPath) -> ModelDiagnostic | None:
@@ -108,9 +131,15 @@ def _check_web(web: Web) -> Iterator[ModelDiagnostic]:
         yield from _check_certificate(web)
     for socket in web.sockets:
         directory = os.path.dirname(socket)
-        if not os.path.isdir(directory) and not directory.startswith("/run/"):  # directories under /run are created at startup
+        if len(os.fsencode(socket)) > MAX_PATH:
+            message = f"the socket's path is longer than {MAX_PATH} bytes"
+        elif not os.path.isdir(directory) and not directory.startswith("/run/"):  # directories under /run are created at startup
             message = f"the socket's directory {directory} does not exist"
-            yield ModelDiagnostic(Severity.WARNING, message, OFFLINE_HINT, ("web", "socket", socket), "socket")
+        elif os.path.exists(socket) and not stat.S_ISSOCK(os.stat(socket).st_mode):
+            message = f"{socket} exists and is not a socket"
+        else:
+            continue
+        yield ModelDiagnostic(Severity.WARNING, message, OFFLINE_HINT, ("web", "socket", socket), "socket")
 
 
 def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
@@ -129,14 +158,57 @@ def _check_certificate(web: Web) -> Iterator[ModelDiagnostic]:
         yield ModelDiagnostic(Severity.WARNING, message, "renew it", path)
 
 
-def _check_prefix_list(file: str, path: KeywordPath) -> ModelDiagnostic | None:
+def _read_server_list(file: str) -> tuple[tuple[FoundServer, ...], str]:
+    """Return the servers that the discovery process would get from a file, and the problem that it would report."""
+    from relevo.daemon import discovery, sandbox
+    from relevo.discovery.base import sanitise_result
+    from relevo.discovery.file import read_servers
+    from relevo.node.discovery.validate_servers import MAX_DISCOVERED, too_many_servers_error
+
+    if os.geteuid() == _user_of_daemon() == 0 and (closed := _closed_by_root(file, *sandbox.identity(discovery.ROLE))):
+        return (), f"the user {discovery.ROLE.user} has no permission for {closed}: no servers are read"
+    answer = read_servers(file)
+    if isinstance(answer, str):
+        return (), f"{sanitise_result(answer)}: no servers are read"
+    servers = tuple(set(answer.servers if isinstance(answer, PartialAnswer) else answer))
+    if (count := len({(server.address, server.port) for server in servers})) > MAX_DISCOVERED:
+        return (), f"{too_many_servers_error(count)}: no servers are read"
+    return servers, f"{sanitise_result(answer.problem)}" if isinstance(answer, PartialAnswer) else ""
+
+
+def _closed_by_root(file: str, user: int, group: int) -> str:
+    """Return the file, or a directory above it, that belongs to root and whose mode excludes a user; empty for none."""
+    target = Path(file).resolve()
+    for path in (target, *target.parents) if user else ():
+        status, needed = path.stat(), stat.S_IROTH if path is target else stat.S_IXOTH
+        # With an access control list, the group bits are its mask (acl(5)). Another owner may be the daemon's user.
+        by_group = status.st_mode & needed << 3 and (status.st_gid == group or "system.posix_acl_access" in _attributes(path))
+        if status.st_uid == 0 and not (status.st_mode & needed or by_group):
+            return str(path)
+    return ""
+
+
+def _attributes(path: Path) -> list[str]:
+    try:
+        return os.listxattr(path)
+    except OSError:  # the file system has no extended attributes
+        return []
+
+
+def _check_prefix_list(file: str, path: KeywordPath, prefixes: set[int]) -> ModelDiagnostic | None:
+    """Return the diagnostic for a list, and add its networks to ``prefixes``."""
     from relevo.host.files.prefix_lists import LineCounts, parse_prefixes, read_chunks
+    from relevo.planes.ebpf.layout import MAX_LISTINGS
 
     counts = LineCounts()
     try:
         for lines in read_chunks(file):
-            for _ in parse_prefixes(lines, counts):
-                pass
+            # One number for each network: its length and its bits without the host part.
+            prefixes.update(int.from_bytes(address) >> 128 - bits << 8 | bits for bits, address in parse_prefixes(lines, counts))
+            if len(prefixes) > MAX_LISTINGS:
+                prefixes.clear()  # they are not applied, so they do not count towards the next file
+                message = f"{file}: deny_file and allow_file have more than {MAX_LISTINGS:,} prefixes: this file is not applied"
+                return ModelDiagnostic(Severity.WARNING, message, "merge adjacent prefixes, or shorten the lists", path)
     except OSError as error:
         message = f"cannot read {file}: {error.strerror or error}" if os.path.exists(file) else f"{file} does not exist"
         hint = f"the file is read at startup and by relevo reload; {OFFLINE_HINT}"

@@ -1,4 +1,4 @@
-"""Local addresses and networks for ``relevo check``. Importing ``addresses`` instead would load the VRRP state machines."""
+"""Local addresses, networks and links for ``relevo check``. Importing ``addresses`` would load the VRRP state machines."""
 
 from __future__ import annotations
 
@@ -12,18 +12,25 @@ from relevo.wire.netlink import Malformed
 
 def local_addresses() -> set[str]:
     """Return the addresses of this node; ``HostError`` if they cannot be listed."""
-    return {listed.address for listed in _listed()}
+    return {listed.address for listed in list_addresses()}
 
 
 def local_networks() -> list[IPv4Network | IPv6Network]:
     """Return the networks of this node's addresses, without host and link-local ones; ``HostError`` if they cannot be listed."""
-    universal = (listed for listed in _listed() if listed.scope == 0)  # RT_SCOPE_UNIVERSE
+    universal = (listed for listed in list_addresses() if listed.scope == 0)  # RT_SCOPE_UNIVERSE
     networks = {ip_network(f"{listed.address}/{listed.prefix_length}", strict=False) for listed in universal}
     return [network for network in networks if network.num_addresses > 1 and not network.is_link_local]
 
 
-def _listed() -> list[rtnetlink.Address]:
+def list_addresses() -> list[rtnetlink.Address]:
     try:
         return list(rtnetlink.decode_addresses(request_once(ROUTE, rtnetlink.list_addresses)))
     except (OSError, Malformed) as error:
         raise HostError(f"cannot list addresses: {error}") from error
+
+
+def list_links() -> list[rtnetlink.Link]:
+    try:
+        return list(rtnetlink.decode_links(request_once(ROUTE, rtnetlink.list_links)))
+    except (OSError, Malformed) as error:
+        raise HostError(f"cannot list interfaces: {error}") from error

@@ -1,0 +1,112 @@
+"""Predicts what the daemon would be unable to set up on this host: its namespace, FIFOs, files, CPUs, ports and firewall rules.
+
+``keepalived -t`` accepts these mistakes, so only ``relevo check`` reports them. No check changes the host.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator
+from typing import Final
+
+from relevo.config import Severity
+from relevo.config.tools.model_diagnostics import ModelDiagnostic
+from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_server_lists
+from relevo.host.processes.resolve_script import missing_identity
+from relevo.model import Configuration, Endpoint, Protocol
+
+NETWORK_NAMESPACES: Final = "/run/netns"
+OWN_PROGRAMS: Final = ("relevo", "keepalived")
+"""A listener is the running daemon if it has such a name, or is an interpreter that runs such a program or module."""
+
+
+def check_startup(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+    yield from _check_processes(configuration)
+    yield from _check_fifos(configuration)
+    yield from _check_track_files(configuration)
+    yield from check_server_lists(configuration, None)
+    if not configuration.global_defs.processes.net_namespace:
+        yield from _check_ports(configuration, plane)
+
+
+def _warning(message: str, remedy: str, *path: str, keyword: str = "") -> ModelDiagnostic:
+    return ModelDiagnostic(Severity.WARNING, message, f"{remedy}; {OFFLINE_HINT}", path, keyword)
+
+
+def _check_processes(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    processes = configuration.global_defs.processes
+    if (name := processes.net_namespace) and not os.path.exists(os.path.join(NETWORK_NAMESPACES, name)):
+        message = f"network namespace {name} does not exist: the daemon does not start"
+        yield _warning(message, f"ip netns add {name}", "net_namespace")
+    count = os.sysconf("SC_NPROCESSORS_CONF")
+    for keyword, settings in ("vrrp_cpu_affinity", processes.director), ("checker_cpu_affinity", processes.balancer):
+        if settings.cpus and min(settings.cpus) >= count:
+            message = f"{keyword} lists no CPU of this host: it has no effect"
+            yield _warning(message, f"use CPUs from 0 to {count - 1}", "global_defs", keyword)
+
+
+def _missing_directory(configuration: Configuration, file: str) -> str:
+    """Return the directory of a file if it does not exist, and nothing is likely to create it before the daemon needs it."""
+    directory = os.path.dirname(file)
+    # A service manager creates directories in /run when it starts the service.
+    if configuration.global_defs.processes.startup_script or os.path.realpath(directory).startswith("/run/"):
+        return ""
+    try:
+        os.stat(os.path.join(directory, "."))
+    except (FileNotFoundError, NotADirectoryError):
+        return directory
+    except (OSError, ValueError):
+        pass  # the daemon may have the permission that this user lacks
+    return ""
+
+
+def _check_fifos(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    fifos = configuration.global_defs.fifos
+    keywords = {"notify_fifo": fifos.everything, "vrrp_notify_fifo": fifos.vrrp, "lvs_notify_fifo": fifos.services}
+    for keyword, fifo in keywords.items():
+        if not fifo.path:
+            continue
+        problem, remedy = "", "use another path"
+        if directory := _missing_directory(configuration, fifo.path):
+            problem, remedy = f"the directory {directory} does not exist", "create it"
+        elif os.path.lexists(fifo.path) and not stat.S_ISFIFO(os.lstat(fifo.path).st_mode):
+            problem = "the file exists and is not a FIFO"
+        elif missing := missing_identity(fifo.user, fifo.group):
+            problem, remedy = f"{missing} does not exist on this host", "create it, or specify another one"
+        if problem:
+            yield _warning(f"cannot open the FIFO {fifo.path}: {problem}", remedy, "global_defs", keyword)
+
+
+def _check_track_files(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    for file in configuration.trackers.files:
+        if file.init_value is not None and (directory := _missing_directory(configuration, file.path)):
+            message = f"cannot write the initial value of track_file '{file.name}': the directory {directory} does not exist"
+            yield _warning(message, "create it", "track_file", file.name, "file")
+
+
+def _check_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
+    """Report the TCP ports that another program listens on. The other data planes take packets before any socket gets them."""
+    wanted: dict[int, list[tuple[Endpoint, tuple[str, ...]]]] = {}
+    for endpoint in configuration.web.listen if configuration.web is not None else ():
+        wanted.setdefault(endpoint.port, []).append((endpoint, ("web", "listen", endpoint.address)))
+    for service in configuration.virtual_servers if plane == "proxy" else ():
+        for key in service.keys if service.protocol is Protocol.TCP else ():
+            wanted.setdefault(key.endpoint.port, []).append((key.endpoint, ("virtual_server", service.name)))
+    if not wanted:
+        return
+    from relevo.host.network.listening_ports import listeners
+
+    for listener in listeners(wanted):
+        if any(os.path.basename(word).startswith(OWN_PROGRAMS) for word in (listener.name, *listener.arguments[:3])):
+            continue
+        for endpoint, path in wanted[listener.endpoint.port]:
+            if _overlap(endpoint.address, listener.endpoint.address):
+                message = f"cannot listen on {endpoint}: {listener.name} (PID {listener.pid}) listens on {listener.endpoint}"
+                yield _warning(message, "stop that program, or change an address or port", *path, keyword=path[0])
+
+
+def _overlap(one: str, other: str) -> bool:
+    """Whether two sockets with these addresses cannot listen on the same port."""
+    wildcard = "::" if ":" in one else "0.0.0.0"  # noqa: S104 - compared, not bound
+    return (":" in one) == (":" in other) and (one == other or wildcard in (one, other))

@@ -1,0 +1,49 @@
+"""Finds the processes that listen on TCP ports, as ``ss -ltp`` does (proc_net(5), proc_pid_fd(5))."""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from relevo.model import Endpoint
+
+_LISTEN: Final = "0A"
+"""``TCP_LISTEN`` in the state column."""
+
+
+class Listener(NamedTuple):
+    endpoint: Endpoint
+    pid: int
+    name: str
+    arguments: list[str]
+
+
+def listeners(ports: Collection[int]) -> Iterator[Listener]:
+    """Yield a process for each socket that listens on one of these ports. Only root can see those of other users."""
+    sockets = {f"socket:[{inode}]": endpoint for endpoint, inode in _listening_sockets() if endpoint.port in ports}
+    for process in Path("/proc").glob("[0-9]*") if sockets else ():
+        with suppress(OSError):  # the process has exited, or belongs to another user
+            for descriptor in (process / "fd").iterdir():
+                with suppress(FileNotFoundError):  # it was closed meanwhile
+                    if endpoint := sockets.pop(os.readlink(descriptor), None):
+                        name, command_line = ((process / file).read_text(errors="replace") for file in ("comm", "cmdline"))
+                        yield Listener(endpoint, int(process.name), name.strip(), command_line.split("\0"))
+
+
+def _listening_sockets() -> Iterator[tuple[Endpoint, str]]:
+    """Yield the address and the inode of each listening TCP socket in this thread's network namespace."""
+    for table in ("tcp", "tcp6"):
+        with suppress(OSError), open(f"/proc/thread-self/net/{table}", encoding="ascii") as lines:  # IPv6 may be disabled
+            for line in lines:
+                _, local, _, state, *columns = line.split()
+                if state == _LISTEN:
+                    address, _, port = local.partition(":")  # the address consists of 32-bit words in host byte order
+                    packed = b"".join(struct.pack("=I", int(address[at : at + 8], 16)) for at in range(0, len(address), 8))
+                    yield Endpoint(str(ip_address(packed)), int(port, 16)), columns[5]
+                elif state != "st":  # listeners come first, and a busy proxy has a million other lines
+                    break

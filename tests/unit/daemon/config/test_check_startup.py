@@ -1,0 +1,115 @@
+"""``relevo check`` reports what the daemon would be unable to set up, or would reject after its start."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from ipaddress import ip_address
+from pathlib import Path
+
+import pytest
+
+from relevo.node.discovery.validate_servers import MAX_DISCOVERED
+from relevo.planes.ebpf import layout
+from tests.unit.daemon.config.test_check_host import HEAD, SERVICE, run_check
+
+WEB_SERVICE = SERVICE % (80, "NAT", 80, "")
+DISCOVERING = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nlb_kind NAT\ndiscover file %s\nreal_server * 80 {\n}\n}\n"
+
+
+@pytest.fixture
+def public() -> Iterator[Path]:
+    """A directory that the daemon's workers may enter."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        os.chmod(directory, 0o755)
+        yield Path(directory)
+
+
+def warnings(directory: Path, text: str) -> list[str]:
+    return [each["message"] for each in run_check(directory, text) if each["severity"] != "note"]
+
+
+def addresses(count: int) -> str:
+    return "".join(f"{ip_address('10.0.0.0') + number}\n" for number in range(count))
+
+
+@pytest.mark.parametrize(
+    ("settings", "blocks", "expected"),
+    [
+        ("", "net_namespace no-such-namespace", "network namespace no-such-namespace does not exist"),
+        ("vrrp_cpu_affinity 1023", "", "vrrp_cpu_affinity lists no CPU of this host"),
+        ("vrrp_cpu_affinity 0 1023", "", ""),
+        ("notify_fifo DIR/none/fifo", "", "the directory DIR/none does not exist"),
+        ("notify_fifo DIR/none/fifo\nstartup_script /bin/true root", "", ""),
+        ("notify_fifo /run/no-such-service/fifo", "", ""),
+        ("vrrp_notify_fifo DIR/test.conf", "", "the file exists and is not a FIFO"),
+        ("lvs_notify_fifo DIR/fifo", "", ""),
+        ("lvs_notify_fifo DIR/fifo no-such-user", "", "user 'no-such-user' does not exist"),
+        ("", "web {\nsocket DIR/test.conf\n}", "exists and is not a socket"),
+        ("", "web {\nsocket DIR/" + "a" * 107 + "\n}", "the socket's path is longer than 107 bytes"),
+    ],
+)
+def test_setting_that_cannot_be_applied_is_reported(tmp_path: Path, settings: str, blocks: str, expected: str) -> None:
+    found = warnings(tmp_path, f"{HEAD % settings}{blocks}\n{WEB_SERVICE}".replace("DIR", str(tmp_path)))
+    assert [expected.replace("DIR", str(tmp_path)) in message for message in found] == [True] * bool(expected)
+
+
+def test_initial_value_needs_the_directory_of_its_file(tmp_path: Path) -> None:
+    text = HEAD % "" + "track_file f {\nfile %s\ninit_file\n}\n" + SERVICE % (80, "NAT", 80, "FILE_CHECK {\ntrack_file f\n}")
+    assert warnings(tmp_path, text % (tmp_path / "f")) == []
+    assert "cannot write the initial value" in warnings(tmp_path, text % (tmp_path / "none" / "f"))[0]
+
+
+@pytest.mark.parametrize(
+    ("address", "name", "count"),
+    [("0.0.0.0", "nginx", 2), ("127.0.0.1", "nginx", 1), ("::", "nginx", 0), ("0.0.0.0", "relevo", 0)],
+)
+@pytest.mark.usefixtures("lone_host")
+def test_port_of_another_program_is_reported(tmp_path: Path, address: str, name: str, count: int) -> None:
+    family = "AF_INET6" if ":" in address else "AF_INET"
+    script = f"from socket import *; server = create_server(({address!r}, 80), family={family}); print(); open(0).read()"
+    (tmp_path / name).write_text(script)
+    command = [sys.executable, "-ISu", tmp_path / name]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        assert server.stdout.readline() == b"\n"
+        found = warnings(tmp_path, HEAD % "" + "web {\nlisten 127.0.0.1 80\n}\n" + WEB_SERVICE)
+    assert [f"(PID {server.pid}) listens on {address}:80" in message for message in found] == [True] * count
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [
+        pytest.param(addresses(MAX_DISCOVERED), "", id="at the limit"),
+        pytest.param(addresses(MAX_DISCOVERED + 1), "the source lists 16385 servers, but the maximum is 16384", id="too many"),
+        pytest.param("#" * (4 << 20) + "\n10.0.0.1", "the file is larger than 4 MB", id="too large"),
+        ("10.0.0.1\n10.0.0.300", "line 2: invalid server '10.0.0.300'"),
+        ("- targets: [10.0.0.1]", "the server list is YAML"),
+        ("", "the server list is empty"),
+    ],
+)
+def test_server_list_is_parsed_as_by_the_daemon(public: Path, content: str, expected: str) -> None:
+    (public / "servers").write_text(content)
+    (public / "servers").chmod(0o644)
+    found = warnings(public, HEAD % "" + DISCOVERING % (public / "servers"))
+    assert [expected in message for message in found] == [True] * bool(expected)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only a daemon that runs as root changes its user")
+@pytest.mark.parametrize("closed", ["servers", "."])
+def test_server_list_must_be_readable_by_the_discovery_process(public: Path, closed: str) -> None:
+    (public / "servers").write_text("10.0.0.1")
+    (public / closed).chmod(0o700)
+    (message,) = warnings(public, HEAD % "" + DISCOVERING % (public / "servers"))
+    assert f"the user relevo-discover has no permission for {public / closed}:" in message
+
+
+@pytest.mark.parametrize(("allowed", "count"), [("10.0.0.1\n10.1.0.7/24\n10.1.0.9/24", 0), ("10.1.0.0/24\n10.1.0.0/25", 1)])
+def test_distinct_prefixes_of_both_lists_count_towards_the_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, allowed: str, count: int
+) -> None:
+    monkeypatch.setattr(layout, "MAX_LISTINGS", 4)
+    (tmp_path / "deny").write_text(addresses(3) * 2)
+    (tmp_path / "allow").write_text(allowed)
+    found = warnings(tmp_path, HEAD % f"deny_file {tmp_path}/deny\nallow_file {tmp_path}/allow" + WEB_SERVICE)
+    assert [message.startswith(f"{tmp_path}/deny: ") and "more than 4 prefixes" in message for message in found] == [True] * count
