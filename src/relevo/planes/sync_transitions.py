@@ -14,8 +14,8 @@ from relevo.model.service_table import SyncRole, SyncTask
 
 HANDOVER_S: Final = 3.0
 """How long a handover lasts after the table was sent. The VIPs move within this time, and a peer can request lost messages."""
-TAKEOVER_S: Final = 1.0
-"""How long a new master expects the first message of the previous master. After a crash, none arrives."""
+TAKEOVER_S: Final = 3.0
+"""How long a new master expects the table of the previous master, which may be overloaded. After a crash, none arrives."""
 QUIET_S: Final = 2.0
 """A transfer has ended when the other master sends nothing for this long. IPVS buffers entries for as long."""
 MAX_TRANSFER_S: Final = 20.0
@@ -67,7 +67,7 @@ class Transitions:
         if self.is_sole_master:
             if now >= self._quiet_at:
                 self._limit_at = now + MAX_TRANSFER_S
-            self._quiet_at = now + QUIET_S
+            self._quiet_at = max(self._quiet_at, now + QUIET_S)
 
     @property
     def transfer_ends_at(self) -> float:

@@ -33,6 +33,12 @@ def test_takeover_after_a_crash_expects_a_transfer_only_briefly() -> None:
     assert (transitions.phase(0.0), transitions.phase(TAKEOVER_S)) == (Phase.TRANSFER, Phase.STEADY)
 
 
+def test_first_entries_of_a_slow_master_do_not_shorten_the_transfer() -> None:
+    transitions = after(task(), task("V"))
+    transitions.record_peer(0.1)
+    assert transitions.phase(2.9) is Phase.TRANSFER
+
+
 def test_entries_extend_a_transfer_up_to_its_limit_and_start_a_new_one_after_a_pause() -> None:
     transitions, phases = after(task(), task("V")), []
     for second in range(30):
