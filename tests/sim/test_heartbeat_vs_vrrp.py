@@ -16,6 +16,7 @@ REGRESSIONS = {
     700901: "master returns as backup before it is fenced",
     702979: "preemption whose gratuitous ARP is lost",
     703744: "end of an isolation with slow adverts",
+    705584: "one of three masters steps down",
 }
 
 

@@ -227,7 +227,9 @@ class HeartbeatFailover:
                 if self.evidence.is_cut_off(other, now):
                     self._still_cut_off[other.key] = other.status
                 # A new status, such as the end of its isolation, may be the first sign that the network has been repaired.
-                if was_possible or self._still_cut_off.get(other.key) != were_cut_off[other.key]:
+                is_due = was_possible or self._still_cut_off.get(other.key) != were_cut_off[other.key]
+                peers = self.evidence.alive(other.router.instance.name)
+                if is_due and not any(each.status.master and each.is_preferred for each in peers):  # it keeps its clients
                     self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
 
     # -- reports to the peers and to the operator --------------------------------------------------------------
