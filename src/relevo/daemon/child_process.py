@@ -6,16 +6,21 @@ The child is forked without exec: it shares the imported modules, and is ready w
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 import time
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Final
 
 from relevo.daemon.ipc_channel import AsyncChannel, PendingRequests
 from relevo.daemon.ipc_messages import Response
+from relevo.host import libc
 from relevo.host.processes.fork import fork_connected, kill
 from relevo.wire.ipc_framing import InvalidMessage
+
+EXIT_POLL_S: Final = 0.05
+"""Interval at which a child is polled if it has no pidfd."""
 
 
 class Process:
@@ -34,9 +39,12 @@ class Process:
         self.ended = asyncio.Event()  # set by the owner, which waits with ``wait_for_exit``
 
     async def listen(self, on_message: Callable[[Any], None], on_error: Callable[[str], None]) -> None:
-        """Pass responses to ``requests`` and other messages to ``on_message`` until the child exits. An invalid one kills it."""
-        await self.channel.open()
+        """Pass responses to ``requests`` and other messages to ``on_message`` until the child exits.
+
+        An invalid message or any other error kills the child, which could no longer be monitored.
+        """
         try:
+            await self.channel.open()
             async for message in self.channel.messages():
                 if isinstance(message, Response):
                     self.requests.resolve(message.number, message)
@@ -44,6 +52,9 @@ class Process:
                     on_message(message)
         except InvalidMessage as error:
             on_error(f"killed after sending an invalid message ({error})")
+            self.kill()
+        except Exception as error:
+            on_error(f"killed because its messages cannot be received ({type(error).__name__}: {error})")
             self.kill()
         self.channel.close()
         self.requests.resolve_all(None)
@@ -58,14 +69,20 @@ async def wait_for_exit(pid: int) -> int:
     A closed channel is not enough: a thread of the child may still be waiting for a name server or a disk. SIGCHLD is not used
     either: every script raises it too, and a burst would fill Python's signal wakeup socket, so that SIGTERM would be lost.
     """
-    descriptor = os.pidfd_open(pid)
+    with contextlib.suppress(OSError):  # the kernel is older than 5.3, a container forbids the call, or no descriptor is free
+        await _wait_on_pidfd(pid)
+    while not (result := os.waitpid(pid, os.WNOHANG))[0]:
+        await asyncio.sleep(EXIT_POLL_S)
+    return os.waitstatus_to_exitcode(result[1])
+
+
+async def _wait_on_pidfd(pid: int) -> None:
+    descriptor = libc.pidfd_open(pid)
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
-    loop.add_reader(descriptor, ended.set)
     try:
+        loop.add_reader(descriptor, ended.set)
         await ended.wait()
     finally:
         loop.remove_reader(descriptor)
         os.close(descriptor)
-    _, status = os.waitpid(pid, 0)
-    return os.waitstatus_to_exitcode(status)

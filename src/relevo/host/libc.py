@@ -1,4 +1,8 @@
-"""ctypes wrappers for C library calls that Python 3.11 does not provide. A failed call raises ``OSError``."""
+"""ctypes wrappers for C library calls that Python 3.11 does not provide, or not in every build. A failed call raises ``OSError``.
+
+Portable builds of Python, such as those of conda and uv, are compiled against old headers. Their ``os`` module lacks functions
+that the running kernel and C library have.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +31,11 @@ _PR_CAPBSET_READ: Final = 23
 _PR_CAPBSET_DROP: Final = 24
 MAX_CAPABILITY: Final = 63
 _CAPABILITY_VERSION_3: Final = 0x20080522
+_MFD_CLOEXEC: Final = 1
+SPLICE_F_MOVE: Final = 1
+SPLICE_F_NONBLOCK: Final = 2
+_SYS_PIDFD_OPEN: Final = 434
+"""The system call has this number on x86, Arm, RISC-V, POWER and s390. glibc has a wrapper only from version 2.36."""
 _M_ARENA_MAX: Final = -8
 """Maximum number of malloc arenas (mallopt(3))."""
 _GAP_FILLERS: Final = 4096
@@ -79,6 +88,30 @@ def open_inotify() -> int:
 def add_inotify_watch(descriptor: int, path: str, mask: int) -> int:
     """Watch a directory or file; return the number of the watch (inotify_add_watch(2))."""
     return _check(_libc.inotify_add_watch(descriptor, os.fsencode(path), ctypes.c_uint32(mask)), "inotify_add_watch")
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file in memory (memfd_create(2))."""
+    return _check(_libc.memfd_create(name.encode(), _MFD_CLOEXEC), "memfd_create")
+
+
+def eventfd() -> int:
+    """Return a non-blocking event counter, which is readable after ``eventfd_signal`` (eventfd(2))."""
+    return _check(_libc.eventfd(0, os.O_NONBLOCK | os.O_CLOEXEC), "eventfd")
+
+
+def eventfd_signal(descriptor: int) -> None:
+    os.write(descriptor, (1).to_bytes(8, sys.byteorder))
+
+
+def splice(source: int, sink: int, count: int, *, flags: int) -> int:
+    """Move up to ``count`` bytes from or to a pipe, and return their number (splice(2))."""
+    return _check(_libc.splice(source, None, sink, None, ctypes.c_size_t(count), flags), "splice")
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that is readable when a process has exited (pidfd_open(2), from Linux 5.3)."""
+    return _check(_libc.syscall(ctypes.c_long(_SYS_PIDFD_OPEN), ctypes.c_long(pid), ctypes.c_long(0)), "pidfd_open")
 
 
 # -- this process ------------------------------------------------------------------------------------------------------

@@ -33,6 +33,7 @@ MAX_DATAGRAM: Final = 65_536
 MAX_UNSENT: Final = 1 << 20
 """Maximum bytes buffered for a server that does not read."""
 
+_IP_BIND_ADDRESS_NO_PORT: Final = 24  # missing from a Python that was built with headers older than Linux 4.2
 _IN, _OUT, _FAILED = select.EPOLLIN, select.EPOLLOUT, select.EPOLLERR | select.EPOLLHUP
 
 Outcome = Result | Exchange[Any] | None
@@ -93,7 +94,7 @@ class ProbeSocket(Generic[K]):
             if check.bind.port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             else:  # let `connect` choose the port: `bind` reserves it for all servers, which allows only 28 000 a minute
-                sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
+                sock.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((check.bind.address, check.bind.port))
         # Datagram sockets connect too: only then does the kernel report ICMP errors, and drop packets of other hosts.
         # `connect_ex` saves the exception that `connect` raises for every connection in progress.

@@ -29,6 +29,7 @@ from relevo.daemon.web.ipc_messages import ApiCall, ApiResponse, CertificateInUs
 from relevo.daemon.worker_component import WorkerComponent
 from relevo.errors import NoResponse
 from relevo.fsm.reporting import raise_or_clear
+from relevo.host import libc
 from relevo.host.sockets.web_listeners import WebListeners
 from relevo.model import Configuration
 from relevo.model.certificate import Certificate
@@ -69,7 +70,7 @@ class WebComponent(WorkerComponent[ToWorker]):
         self._unopened: list[str] = []
         self._socket_problem = ""
         # The last working certificate and its key. They stay out of process memory, because every worker is a fork of this one.
-        self._previous_certificate = os.memfd_create("relevo-web", os.MFD_CLOEXEC)
+        self._previous_certificate = libc.memfd_create("relevo-web")
         self._rate_limiter = RateLimiter()
         self._pending_calls: set[asyncio.Task[None]] = set()
         self._sampling: asyncio.Task[None] | None = None
@@ -84,7 +85,7 @@ class WebComponent(WorkerComponent[ToWorker]):
         self._unopened = self._sockets.reconcile(declared)
         self._check_sockets()
         if declared is not None and self._sampling is None:
-            self._sampling = asyncio.create_task(self.daemon.history_store.sample(self.daemon.snapshot), name="samples")
+            self._sampling = self.daemon.start_task(self.daemon.history_store.sample(self.daemon.snapshot), "samples")
         elif declared is None and self._sampling is not None:
             self._sampling.cancel()
             self._sampling = None

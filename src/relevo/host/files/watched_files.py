@@ -108,7 +108,7 @@ def _open() -> int:
     try:
         return libc.open_inotify()
     except OSError:
-        return os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        return libc.eventfd()
 
 
 def read_head(path: str, length: int) -> bytes | None:

@@ -130,8 +130,15 @@ def not_started(reason: str, number: int = 0) -> CommandResult:
 
 
 def use_pidfd_watcher() -> None:
-    """Make the running loop wait for children with pidfds instead of one thread each (the default from Python 3.12)."""
+    """Make the running loop wait for children with pidfds instead of one thread each (the default from Python 3.12).
+
+    The threads remain if this build of Python or the kernel has no pidfd_open(2).
+    """
     if sys.version_info < (3, 12):
+        try:
+            os.close(os.pidfd_open(os.getpid()))
+        except (AttributeError, OSError):
+            return
         watcher = asyncio.PidfdChildWatcher()
         watcher.attach_loop(asyncio.get_running_loop())
         asyncio.set_child_watcher(watcher)

@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from relevo.host import libc
 from relevo.host.files.run_dir import SOCKET_NAME, is_locked
 
 CONNECT_TIMEOUT_S: Final = 5.0
@@ -24,7 +25,7 @@ class RunningDaemon:
     def __init__(self, directory: Path, pid: int) -> None:
         self.directory, self.pid = directory, pid
         try:
-            self._process: int | None = os.pidfd_open(pid)  # keeps referring to this process if the PID is reused
+            self._process: int | None = libc.pidfd_open(pid)  # keeps referring to this process if the PID is reused
         except OSError:
             self._process = None
 

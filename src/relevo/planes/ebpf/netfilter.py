@@ -20,6 +20,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from relevo.host import libc
 from relevo.host.network.inbound_filters import InboundFilters as HostFilters
 from relevo.host.network.netlink import NETFILTER, ROUTE
 from relevo.host.network.netlink_monitor import NetlinkMonitor
@@ -189,7 +190,7 @@ class Reinjector:
     def __init__(self, instance: Instance) -> None:
         self._program = instance.programs["relevo_resume"]
         self._ring = RingBuffer(instance.maps["late"], MAX_RECORD)
-        self._stop_event = os.eventfd(0)
+        self._stop_event = libc.eventfd()
         self._thread = threading.Thread(target=self._run, name="late packets", daemon=True)
         self._thread.start()
 
@@ -211,7 +212,7 @@ class Reinjector:
 
     def close(self) -> None:
         """Stop the thread. Unread records stay in the ring for the next daemon."""
-        os.eventfd_write(self._stop_event, 1)
+        libc.eventfd_signal(self._stop_event)
         self._thread.join()
         os.close(self._stop_event)
         self._ring.close()

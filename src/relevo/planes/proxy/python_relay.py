@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI, EPOLLRDHUP
 from typing import Final, Protocol
 
+from relevo.host import libc
 from relevo.planes.proxy import relay_interface
 from relevo.planes.proxy.event_loop import RELAY_EVENTS
 from relevo.planes.proxy.splice_pipes import Pipe, PipePool
@@ -36,13 +37,14 @@ ROUNDS: Final = 16
 ENDED: Final = EPOLLPRI | EPOLLRDHUP | EPOLLHUP | EPOLLERR
 """Events after which a short read does not mean an empty socket: an end, an error or an urgent byte may follow."""
 READABLE: Final = EPOLLIN | ENDED
-_SPLICE_FLAGS: Final = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
+_SPLICE_FLAGS: Final = libc.SPLICE_F_MOVE | libc.SPLICE_F_NONBLOCK
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER on, 0 s: close sends RST
 _IP_LOCAL_PORT_RANGE: Final = 51
 _ALL_PORTS: Final = struct.pack("I", 65_535 << 16)
 """The kernel finds a free port faster for a socket with its own port range. It clamps this range to the host's."""
 
-_read, _write, _splice = os.read, os.write, os.splice  # saves one lookup per chunk
+_read, _write = os.read, os.write  # saves one lookup per chunk
+_splice: Callable[..., int] = getattr(os, "splice", libc.splice)  # Python's own is faster, but optional
 
 
 class Owner(relay_interface.Owner, Protocol):
