@@ -5,7 +5,7 @@ Each component declares its process's privileges as a ``Role``, and nothing else
     ROLE = Role("web", "relevo-web", 64846, "serves HTTP", calls=BASE_CALLS | IO_CALLS | SERVER_CALLS, families=(socket.AF_UNIX,))
 
 ``confine`` is the last step of a process's startup. Anything that needs more privileges must be opened before it, and later
-imports may fail. ``docs/reference/privileges.md`` lists all roles.
+imports fail. ``docs/reference/privileges.md`` lists all roles.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from typing import Final
 import msgspec
 
 from relevo.host import libc
+from relevo.host.files import release_archive
 from relevo.host.processes import landlock, privileges, seccomp
 from relevo.host.processes.landlock import READ, Access
 
@@ -249,6 +250,7 @@ def confine(role: Role, files: Iterable[tuple[Path, Access]] = (), *, group: int
     ``group`` replaces the role's own group. Without root, the user is unchanged but everything else is still dropped.
     """
     preload_modules(role)
+    release_archive.close()
     errors = []
     # Both need access that is about to be dropped: Landlock opens the paths now, and libseccomp is loaded from a file.
     try:

@@ -19,6 +19,8 @@ from typing import Any, Final
 
 import msgspec
 
+from relevo.host.files import release_archive
+
 _SENTENCE: Final = re.compile(r"(?<=\.)\s+(?=[^a-z])")
 """Matches the boundary between two sentences."""
 
@@ -63,10 +65,9 @@ def _field_docstrings(module: str) -> _FieldDocstrings:
     """Read the docstrings below fields from the source of a module; there are none if the source is missing."""
     if not module.startswith("relevo."):
         return {}
-    loader: Any = sys.modules[module].__loader__  # finds the source in a zip file too
     try:
-        tree = ast.parse(loader.get_source(module) or "")
-    except (ImportError, SyntaxError):  # an upgrade is replacing the file
+        tree = ast.parse(release_archive.read_bytes(sys.modules[module].__file__ or ""))
+    except (OSError, SyntaxError, ValueError):  # only bytecode is installed
         return {}
     docstrings = {}
     for cls in tree.body:

@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from relevo.host.files import release_archive
 from relevo.model.reason import Reason
 from relevo.observe.explain import Sentence
 
@@ -37,7 +38,7 @@ def _unquote(lines: str) -> str:
 
 
 CATALOGUES: Final = {
-    language: parse_catalogue((LOCALE / language / "LC_MESSAGES" / "relevo.po").read_text(encoding="utf-8"))
+    language: parse_catalogue(release_archive.read_bytes(LOCALE / language / "LC_MESSAGES" / "relevo.po").decode())
     for language in LANGUAGES
     if language != "en"
 }

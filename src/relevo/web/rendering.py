@@ -17,6 +17,7 @@ from typing import Any
 from jinja2 import DictLoader, Environment, StrictUndefined
 from markupsafe import Markup
 
+from relevo.host.files import release_archive
 from relevo.observe.rate_history import scaled
 from relevo.observe.service_names import display_name
 from relevo.web.i18n import translate, translate_message
@@ -58,8 +59,8 @@ class Templates:
 
     def __init__(self) -> None:
         directory = Path(__file__).parent
-        self.static = {path.name: path.read_bytes() for path in (directory / "static").iterdir()}
-        sources = {path.name: path.read_text(encoding="utf-8") for path in (directory / "templates").iterdir()}
+        self.static = release_archive.read_directory(directory / "static")
+        sources = {name: text.decode() for name, text in release_archive.read_directory(directory / "templates").items()}
         self._environment = Environment(
             loader=DictLoader(sources),
             autoescape=True,

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from types import SimpleNamespace
-from typing import Any
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -50,14 +49,13 @@ def test_every_default_is_a_value_that_its_schema_allows() -> None:
     assert [name for name, field in defaults.items() if not jsonschema.is_valid(field | components, field["default"])] == []
 
 
-@pytest.mark.parametrize("source", [None, "class Event(", ImportError()])
-def test_missing_source_omits_only_the_field_descriptions(source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    def get_source(_: str) -> Any:
-        if isinstance(source, Exception):
-            raise source
-        return source
-
-    monkeypatch.setattr(event_history, "__loader__", SimpleNamespace(get_source=get_source))
+@pytest.mark.parametrize("source", [None, b"class Event(", b"\xa7\r\r\n\0\0"])
+def test_missing_source_omits_only_the_field_descriptions(
+    source: bytes | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if source is not None:
+        (tmp_path / "module").write_bytes(source)
+    monkeypatch.setattr(event_history, "__file__", str(tmp_path / "module"))
     described = descriptions([event_history.Event])["Event"]
     assert (described[""], described["number"]) == ("A state change or other occurrence on a node.", "")
 

@@ -16,6 +16,7 @@ from itertools import pairwise
 from typing import Any, Final, NoReturn
 
 from relevo.host import libc
+from relevo.host.files import release_archive
 from relevo.host.processes.early_signals import CONTROL_SIGNALS
 
 IGNORED: Final = (signal.SIGTERM, signal.SIGINT, *CONTROL_SIGNALS)
@@ -95,7 +96,7 @@ def _run_child(body: Callable[[], None], name: str, keep: list[int], parent: int
 def _leave_event_loop() -> None:
     """Detach asyncio, if it is loaded, from the parent's event loop."""
     asyncio = sys.modules.get("asyncio")
-    if asyncio is None:
+    if asyncio is None or sys.version_info >= (3, 14):  # these versions detach it at a fork, and deprecate the calls below
         return
     _inherited.append(asyncio.get_event_loop_policy())
     asyncio.events._set_running_loop(None)
@@ -108,7 +109,7 @@ def _reset_inherited_state(keep: list[int], parent: int) -> None:
     for number in IGNORED:
         signal.signal(number, signal.SIG_IGN)
     # Close all other descriptors. An open copy would keep a connection alive after the parent has closed it.
-    for before, after in pairwise(sorted({0, 1, 2, *keep, os.sysconf("SC_OPEN_MAX")})):
+    for before, after in pairwise(sorted({0, 1, 2, *keep, *release_archive.descriptors(), os.sysconf("SC_OPEN_MAX")})):
         os.closerange(before + 1, after)
     if os.getppid() != parent:
         os._exit(1)  # the parent died after the fork, too early for PR_SET_PDEATHSIG, which is set later

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from relevo.errors import PlaneError
+from relevo.host.files import release_archive
 from relevo.planes.ebpf.object_paths import PROGRAMS, object_file
 
 LOG_SIZE: Final = 1 << 20
@@ -35,7 +36,7 @@ STATISTICS: Final = ("processed ", "verification time ", "stack depth ")
 _PRINT = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
 _POINTER = ctypes.c_void_p
 _SIGNATURES: Final = {
-    "bpf_object__open_file": (_POINTER, [ctypes.c_char_p, _POINTER]),
+    "bpf_object__open_mem": (_POINTER, [ctypes.c_char_p, ctypes.c_size_t, _POINTER]),
     "bpf_object__load": (ctypes.c_int, [_POINTER]),
     "bpf_object__close": (None, [_POINTER]),
     "bpf_object__next_program": (_POINTER, [_POINTER, _POINTER]),
@@ -72,17 +73,24 @@ def library() -> ctypes.CDLL:
 def require_programs() -> None:
     """Raise ``PlaneError`` unless every object file exists and is readable."""
     for name in PROGRAMS:
-        try:
-            object_file(name).open("rb").close()
-        except OSError as error:
-            raise PlaneError(f"cannot read the BPF object {name}: {error.strerror}", hint="run 'make bpf' to build it") from error
+        read_object(object_file(name))
+
+
+def read_object(path: Path) -> bytes:
+    """Return an object file of the running release, whose map layout an upgrade may change; ``PlaneError`` if it is missing."""
+    try:
+        return release_archive.read_bytes(path)
+    except OSError as error:
+        name = path.name.partition(".")[0]
+        raise PlaneError(f"cannot read the BPF object {name}: {error.strerror}", hint="run 'make bpf' to build it") from error
 
 
 class Object:
     def __init__(self, path: Path) -> None:
         self._library = library()
         self._path = path
-        self._handle = self._library.bpf_object__open_file(os.fsencode(path), None)
+        self._content = read_object(path)  # libbpf refers to it until the object is loaded
+        self._handle = self._library.bpf_object__open_mem(self._content, len(self._content), None)
         if not self._handle:
             raise PlaneError(f"cannot read {path}: {os.strerror(ctypes.get_errno())}", hint="run 'make bpf' to build it")
         self._logs: dict[str, ctypes.Array[ctypes.c_char]] = {}  # verifier logs by program; the kernel writes into them

@@ -27,7 +27,7 @@ import msgspec
 from relevo.errors import PlaneError
 from relevo.planes.ebpf import fullnat_port_range, netfilter, syscall
 from relevo.planes.ebpf.layout import LAYOUT_VERSION, Settings
-from relevo.planes.ebpf.libbpf import Object, require_programs
+from relevo.planes.ebpf.libbpf import Object, read_object
 from relevo.planes.ebpf.loaded_instance import LINKS, Instance
 from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.object_paths import PROGRAMS, REQUIRED, object_file
@@ -83,8 +83,7 @@ def try_load() -> float:
 
 def fingerprint() -> str:
     """Return a hash of the compiled objects, which identifies their build; ``PlaneError`` if one is missing."""
-    require_programs()
-    return hashlib.sha256(b"".join(object_file(name).read_bytes() for name in PROGRAMS)).hexdigest()[:16]
+    return hashlib.sha256(b"".join(read_object(object_file(name)) for name in PROGRAMS)).hexdigest()[:16]
 
 
 # -- pinned objects ----------------------------------------------------------------------------------------------------

@@ -19,6 +19,7 @@ import socket
 import struct
 from typing import Final
 
+from relevo.host.files import release_archive
 from relevo.model import Endpoint
 from relevo.planes.proxy.object_paths import ARCHITECTURES, object_file
 from relevo.planes.proxy.relay_interface import Owner
@@ -52,12 +53,12 @@ _FUNCTIONS: Final = {
 def load() -> ctypes.CDLL:
     """Load the native relay and declare its functions. Raises ``OSError`` if it is unavailable."""
     machine = platform.machine()
-    path = object_file(machine)
     if machine not in ARCHITECTURES:
         raise OSError(f"architecture {machine} is not supported")
-    if not path.exists():
-        raise OSError("the library has not been built: run make bpf")
-    library = ctypes.CDLL(str(path))
+    try:
+        library = ctypes.CDLL(release_archive.library_path(object_file(machine)))
+    except FileNotFoundError:
+        raise OSError("the library has not been built: run make bpf") from None
     for name, (result, *arguments) in _FUNCTIONS.items():
         function = getattr(library, name, None)
         if function is None:
