@@ -14,7 +14,7 @@ from pathlib import Path
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
 from relevo.alerts.alert_texts import Alert
-from relevo.alerts.mail import MailOutbox
+from relevo.alerts.mail_outbox import MailOutbox
 from relevo.alerts.outbox import Outbox
 from relevo.alerts.spool import Spool
 from relevo.host.files.configuration_file import read_configuration

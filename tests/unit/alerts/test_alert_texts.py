@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from relevo import __version__
 from relevo.alerts.alert_texts import Alert, StoredAlert, quorum_alert, server_alert, vrrp_alert
-from relevo.alerts.mail import compose, digest
+from relevo.alerts.mail_outbox import compose, digest
 from relevo.config.global_defs.mail import looks_like_address
 from relevo.model import Mail
 

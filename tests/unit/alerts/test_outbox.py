@@ -16,7 +16,7 @@ from aiosmtpd.smtp import SMTP
 
 from relevo.alerts import credentials
 from relevo.alerts.alert_texts import Alert, server_alert
-from relevo.alerts.mail import MailOutbox
+from relevo.alerts.mail_outbox import MailOutbox
 from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
 from relevo.model import Endpoint

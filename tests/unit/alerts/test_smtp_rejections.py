@@ -12,7 +12,7 @@ import pytest
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
 from relevo.alerts import credentials
-from relevo.alerts.mail import MailOutbox
+from relevo.alerts.mail_outbox import MailOutbox
 from relevo.alerts.spool import Spool
 from relevo.fsm import mail_queue
 from relevo.host.sockets import tcp_connect

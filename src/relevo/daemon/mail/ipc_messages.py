@@ -25,7 +25,10 @@ class Settings(msgspec.Struct, frozen=True, tag=True):
 
 
 class QueueAlert(msgspec.Struct, frozen=True, tag=True):
-    """An alert raised at Unix time ``at``; only for the webhook if ``mail`` is false. ``Stored`` acknowledges its ``number``."""
+    """An alert raised at Unix time ``at``; only for the webhook if ``mail`` is false. ``Stored`` acknowledges its ``number``.
+
+    The tag and the field names are also the format of a state file (``pending_alerts.SAVED_NAME``).
+    """
 
     number: int
     subject: str

@@ -5,7 +5,8 @@
     supervisor ◀── request for the password ─── only the supervisor may read its file
     supervisor ── the password ───────────────▶
 
-The process exits when its queues have been empty for a while. A new process receives every alert that is not stored yet.
+The process exits when its queues have been empty for a while. A new process receives every alert that is not stored yet. If
+the process fails, or the daemon stops first, the supervisor saves those alerts in a file of its own for the next daemon.
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ import socket
 import time
 from collections import deque
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from relevo.alerts.alert_texts import Alert
@@ -40,6 +43,8 @@ from relevo.daemon.mail.ipc_messages import (
 from relevo.errors import HostError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reporter, internal_error
+from relevo.host.files.atomic_write import write_atomically
+from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.secret_files import read_password
 from relevo.host.processes.fork import describe_exit
 from relevo.model import Mail
@@ -52,6 +57,8 @@ from relevo.wire.ipc_framing import decoder
 MAX_UNSTORED: Final = 25_000
 """Maximum number of alerts that wait for a mail process, which equals the size of its queue."""
 RESTART_S: Final = 5.0
+SAVED_NAME: Final = "pending-alerts.jsonl"
+"""The file of the alerts that no mail process has stored, one per line. It is next to the queue, which the mail user owns."""
 
 
 class PendingAlerts:
@@ -61,6 +68,8 @@ class PendingAlerts:
         for kind in (FromWorker, ToWorker):
             decoder(kind)  # cached before the fork, so that the processes share its memory
         self._directory = directory
+        self._saved_file = directory.with_name(SAVED_NAME)
+        self._saved_until = 0  # the number of the last alert in that file; 0 if there is no file
         self._report = report
         self._settings = Settings(Mail(), router_id="")
         self.router_id = ""  # from the settings, or the host name by default
@@ -86,11 +95,12 @@ class PendingAlerts:
             self._process.channel.send(self._settings)
 
     def recover(self) -> None:
-        """Send the alerts that a previous run left in the queue."""
+        """Send the alerts that a previous run left in the queue, or in the supervisor's file."""
         # Queue files (``alerts.spool``): .late- marks an email for one recipient, and .eml is the first release's format.
         with contextlib.suppress(OSError):
             if any(name.endswith((".mail", ".webhook", ".eml")) or ".late-" in name for name in os.listdir(self._directory)):
                 self._start()
+        self._load_saved()
 
     def send(self, alert: Alert, *, mail: bool = True) -> None:
         """Queue an alert for the webhook and, if ``mail`` is true, for the email recipients, where these are configured."""
@@ -106,12 +116,15 @@ class PendingAlerts:
                 self._report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.LOST))
             self._lost += 1
             return
-        self._number += 1
-        message = QueueAlert(self._number, alert.subject, alert.body, time.time(), mail)
-        self._unstored.append(message)
-        if self._process is not None:
-            self._process.channel.send(message)
-        elif self._restart is None:
+        self._enqueue([QueueAlert(0, alert.subject, alert.body, time.time(), mail)])
+
+    def _enqueue(self, alerts: list[QueueAlert]) -> None:
+        for alert in alerts:
+            self._number += 1
+            self._unstored.append(replace(alert, number=self._number))
+            if self._process is not None:
+                self._process.channel.send(self._unstored[-1])
+        if self._process is None and self._restart is None:
             self._start()
 
     async def flush(self, limit_s: float) -> None:
@@ -120,11 +133,11 @@ class PendingAlerts:
             self._start()
         self._stopping = True
         process = self._process
-        if process is None or self._running is None:
-            return
-        process.channel.send(Finish(limit_s))
-        await asyncio.wait({self._running}, timeout=limit_s + 1.0)
-        process.kill()
+        if process is not None and self._running is not None:
+            process.channel.send(Finish(limit_s))
+            await asyncio.wait({self._running}, timeout=limit_s + 1.0)
+            process.kill()
+        self._save()
 
     def mail_snapshot(self) -> MailSnapshot:
         return self._with_unstored(self._exited_counters.mail, self._counters.mail)
@@ -137,6 +150,45 @@ class PendingAlerts:
     def _with_unstored(self, previous: MailSnapshot, current: MailSnapshot) -> MailSnapshot:
         total = _sum(previous, current)
         return replace(total, waiting=total.waiting + len(self._unstored), dropped=total.dropped + self._lost)
+
+    # -- alerts that no process has stored ----------------------------------------------------------------------------
+
+    def _save(self) -> None:
+        if not self._unstored or self._unstored[-1].number == self._saved_until:
+            return
+        try:
+            write_atomically(self._saved_file, b"".join(msgspec.json.encode(alert) + b"\n" for alert in self._unstored), 0o600)
+        except OSError as error:
+            text = f"cannot save {len(self._unstored)} unsent alerts in {self._saved_file}: {error.strerror}"
+            self._report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
+        else:
+            self._saved_until = self._unstored[-1].number
+
+    def _load_saved(self) -> None:
+        try:
+            with open_regular(str(self._saved_file)) as file:
+                lines = list(islice(file, MAX_UNSTORED))
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            self._report(Incident(f"cannot read {self._saved_file}: {error.strerror or error}", kind=IncidentKind.LOST))
+            return
+        alerts = []
+        for position, line in enumerate(lines, 1):
+            try:
+                alerts.append(msgspec.json.decode(line, type=QueueAlert))
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+                self._report(Incident(f"{self._saved_file}:{position}: invalid alert: {error}", kind=IncidentKind.LOST))
+        if alerts:
+            self._enqueue(alerts)
+            self._saved_until = self._number
+        else:
+            self._remove_saved()
+
+    def _remove_saved(self) -> None:
+        self._saved_until = 0
+        with contextlib.suppress(OSError):  # the next daemon would repeat the alerts, which is better than losing any
+            self._saved_file.unlink()
 
     # -- the process --------------------------------------------------------------------------------------------------
 
@@ -179,6 +231,8 @@ class PendingAlerts:
             case Stored(number=last):
                 while self._unstored and self._unstored[0].number <= last:
                     self._unstored.popleft()
+                if 0 < self._saved_until <= last:
+                    self._remove_saved()
             case QueueCounters():
                 self._counters = message
             case Log() | RaiseProblem() | ClearProblem():
@@ -203,6 +257,7 @@ class PendingAlerts:
         return SecretResponse(kind, text)
 
     def _start_later(self, why: str) -> None:
+        self._save()
         text = f"mail process {why}: retrying in {RESTART_S:g} s"
         # The problem is renewed if the retry fails.
         self._report(RaiseProblem(Kind.PROCESS_UNRESPONSIVE, "process mail", text, expires_after_s=2 * RESTART_S))

@@ -37,7 +37,7 @@ from relevo.model.problem_kinds import IncidentKind
 from relevo.observe.snapshot import MailSnapshot
 
 if TYPE_CHECKING:  # the supervisor imports this module, and needs nothing of the queues
-    from relevo.alerts.mail import DefaultSender
+    from relevo.alerts.mail_outbox import DefaultSender
     from relevo.alerts.outbox import Outbox
 
 IDLE_S: Final = 5.0
@@ -45,12 +45,15 @@ IDLE_S: Final = 5.0
 
 def serve(directory: Path, sock: socket.socket) -> None:
     """Run the process. ``directory`` is the queue directory."""
-    from relevo.alerts.mail import DefaultSender
+    serve_channel(directory, AsyncChannel(sock, ToWorker, worker=True))
+
+
+def serve_channel(directory: Path, channel: AsyncChannel[ToWorker]) -> None:
+    from relevo.alerts.mail_outbox import DefaultSender
 
     default_sender = DefaultSender()  # while this process has the daemon's user
     queue_errors = _enter_queue_directory(directory)
     errors = sandbox.confine(ROLE, ((directory, OWN), *sandbox.extra_resolver_paths()))
-    channel: AsyncChannel[ToWorker] = AsyncChannel(sock, ToWorker, worker=True)
     channel.send(process_limits_report("mail", errors))
     for problem in queue_errors:
         channel.send(Incident(problem, kind=IncidentKind.NOT_WRITTEN))
@@ -78,7 +81,7 @@ def _enter_queue_directory(directory: Path) -> list[str]:
 class Mailer:
     def __init__(self, channel: AsyncChannel[ToWorker], default_sender: DefaultSender) -> None:
         from relevo.alerts import legacy_queue
-        from relevo.alerts.mail import MailOutbox
+        from relevo.alerts.mail_outbox import MailOutbox
         from relevo.alerts.spool import Spool
         from relevo.alerts.webhook import WebhookOutbox
 

@@ -364,3 +364,28 @@ def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path: Path,
         assert receiver.subjects == ["a"]
 
     run(test)
+
+
+def test_alerts_that_no_process_stored_are_sent_once_by_the_next_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An upgrade of Python removes the standard library, without which no mail process starts."""
+    saved = tmp_path / mailboxes.SAVED_NAME
+
+    async def test() -> None:
+        inbox = Inbox()
+        async with mail_server(inbox) as server:
+            with monkeypatch.context() as broken:
+                broken.setattr(mailer, "serve", lambda *_: os._exit(1))
+                box, _ = mailbox(tmp_path, server)
+                box.send(Alert("a", "body"))
+                await until(saved.exists, "the file, which a killed daemon would leave too")
+                box.send(Alert("b", "body"))
+                await box.flush(1.0)
+            saved.write_bytes(saved.read_bytes() + b'{"type": "QueueAlert", "subj')
+            box, log = mailbox(tmp_path, server)
+            box.recover()
+            await until(lambda: inbox.subjects == ["[LVS_1] a", "[LVS_1] b"] and not saved.exists(), "both emails")
+            await box.flush(1.0)
+            assert f"{saved}:3: invalid alert" in log.text
+            assert not saved.exists()
+
+    run(test)

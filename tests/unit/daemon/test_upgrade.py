@@ -1,0 +1,116 @@
+"""An upgrade replaces the files of a running daemon. Until the restart, the daemon keeps working and loses no alert."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from aiosmtpd.controller import Controller
+
+import relevo
+from relevo.api import schema
+from relevo.api.client import send_request
+from relevo.errors import NoResponse
+from tests.conftest import free_ports
+from tests.unit.alerts.smtp import Inbox
+from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, connection, real_server, service
+
+pytestmark = pytest.mark.slow
+
+PACKAGE = Path(relevo.__file__).parent
+TIMEOUT_S = 60.0
+"""Long enough for a busy host to compile the modules that have no bytecode."""
+
+
+def until(predicate: Callable[[], object], what: str) -> None:
+    ends_at = time.monotonic() + TIMEOUT_S
+    while True:
+        with contextlib.suppress(NoResponse, OSError):
+            if predicate():
+                return
+        assert time.monotonic() < ends_at, f"timed out waiting for {what}"
+        time.sleep(0.02)
+
+
+@contextlib.contextmanager
+def daemon(directory: Path, port: int, more: str = "") -> Iterator[Inbox]:
+    """Run the package in ``directory`` with a mail server and two real servers, of which the caller runs the second."""
+    (smtp,) = free_ports(1)
+    mailing = f"global_defs {{\ndata_plane proxy\nnotification_email {{\nroot@localhost\n}}\nsmtp_server 127.0.0.1 {smtp}\n}}\n"
+    (directory / "keepalived.conf").write_text(mailing + service(port, FIRST, SECOND) + more)
+    server = Controller(inbox := Inbox(), hostname="127.0.0.1", port=smtp, server_hostname="test")
+    server.start()
+    command = [sys.executable, "-m", "relevo", "run", "-l", "-f", "keepalived.conf", "--run-dir", "run", "--state-dir", "state"]
+    with (directory / "log").open("w") as log:
+        process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
+    try:
+        yield inbox
+    finally:
+        process.terminate()
+        status = process.wait(TIMEOUT_S)
+        server.stop()
+        sys.stderr.write(text := (directory / "log").read_text())
+    assert (status, "Traceback" in text) == (0, False)
+
+
+def serves(port: int) -> set[str]:
+    with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
+        return {one, other}
+
+
+def is_reported_down(inbox: Inbox) -> bool:
+    return any(SECOND in subject and subject.endswith("DOWN") for subject in inbox.subjects)
+
+
+def test_alerts_reloads_and_worker_restarts_use_the_running_release(tmp_path: Path, served_port: int) -> None:
+    installed = shutil.copytree(PACKAGE, tmp_path / "relevo")
+    (web,) = free_ports(1)
+
+    def workers() -> set[int]:
+        return {worker.pid for worker in send_request(tmp_path / "run", schema.Status()).workers}
+
+    with daemon(tmp_path, served_port, f"web {{\nlisten 127.0.0.1 {web}\n}}\n") as inbox:
+        with real_server(SECOND, served_port):
+            until(lambda: serves(served_port) == {FIRST, SECOND}, "both servers")
+            for path in installed.rglob("*.*"):
+                path.unlink()
+                path.write_text("raise SystemExit('a file of another release') {% invalid")
+        until(lambda: is_reported_down(inbox), "the alert")
+        for pid in (killed := workers()):
+            os.kill(pid, signal.SIGKILL)
+        until(lambda: len(workers() - killed) == len(killed) and serves(served_port) == {FIRST}, "the new workers")
+        with urllib.request.urlopen(f"http://127.0.0.1:{web}/", timeout=TIMEOUT_S) as page:
+            assert VIRTUAL in page.read().decode()
+        assert send_request(tmp_path / "run", schema.Plan()).refused == ""
+        assert send_request(tmp_path / "run", schema.Reload()).problems == []
+
+
+@pytest.mark.parametrize(
+    "commit", ["7799f04c", pytest.param("9807ef2e", marks=pytest.mark.full), pytest.param("14aa8ccd", marks=pytest.mark.full)]
+)
+def test_daemon_of_an_earlier_release_sends_alerts_with_the_files_of_this_one(
+    commit: str, tmp_path: Path, served_port: int
+) -> None:
+    archive = subprocess.run(["git", "-C", PACKAGE.parents[1], "archive", f"{commit}:src"], capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"commit {commit} is not in this clone")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(tmp_path, filter="data")
+    with daemon(tmp_path, served_port) as inbox:
+        with real_server(SECOND, served_port):
+            until(lambda: serves(served_port) == {FIRST, SECOND}, "both servers")
+            shutil.rmtree(tmp_path / "relevo")
+            shutil.copytree(PACKAGE, tmp_path / "relevo")
+        until(lambda: is_reported_down(inbox), "the alert")
+    assert "mail process" not in (tmp_path / "log").read_text()
