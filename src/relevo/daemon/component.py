@@ -29,6 +29,7 @@ from relevo.daemon.options import Options, apply_options
 from relevo.daemon.sandbox import Role
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, RaiseProblem, Reportable, internal_error, raise_or_clear
+from relevo.host.background_tasks import start_background_task
 from relevo.model import Configuration
 from relevo.model.problem_kinds import Kind
 from relevo.model.process import PlaneAtStop
@@ -149,6 +150,7 @@ class Daemon:
         self.problems = ProblemRegistry()
         self.clock = Clock()
         self.starting, self.stopping = True, False
+        self.has_failed = False  # the daemon stops because of an error, and exits with a failure status
         self.at_stop = options.at_stop
         self.components: dict[ComponentSpec, Component] = {}
         as_keepalived = self.configuration.global_defs.processes if options.in_place_of_keepalived else None
@@ -202,7 +204,7 @@ class Daemon:
         return next(component for component in self.components.values() if isinstance(component, kind))
 
     def start_task(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        task = asyncio.create_task(work, name=name)
+        task = start_background_task(work, name)
         self._tasks.add(task)  # the event loop keeps only a weak reference (see asyncio.create_task)
         task.add_done_callback(self._tasks.discard)
         return task

@@ -19,6 +19,7 @@ import msgspec
 
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import internal_error
+from relevo.host.background_tasks import report_unhandled_exceptions
 from relevo.wire.ipc_framing import Deframer, InvalidMessage, decoder, frame
 
 MAX_UNSENT: Final = 16 << 20
@@ -63,10 +64,14 @@ class Unpacker(Generic[M]):
 
 
 class AsyncChannel(Generic[M]):
-    """An asyncio endpoint that receives messages of ``kind``. A ``worker`` reports invalid messages instead of raising."""
+    """An asyncio endpoint that receives messages of ``kind``.
+
+    The endpoint of a ``worker`` reports invalid messages instead of raising, and reports the unhandled exceptions of its loop.
+    """
 
     def __init__(self, sock: socket.socket, kind: Any, *, worker: bool = False) -> None:
         self._socket = sock
+        self._is_worker = worker
         self._unpacker: Unpacker[M] = Unpacker(kind, self.send if worker else None)
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
@@ -74,6 +79,8 @@ class AsyncChannel(Generic[M]):
         self._duplicate: socket.socket | None = None  # see ``messages``
 
     async def open(self) -> None:
+        if self._is_worker:
+            report_unhandled_exceptions(self.send)
         self._duplicate = self._socket.dup()
         self._reader, self._writer = await asyncio.open_connection(sock=self._socket)
         self._writer.write(bytes(self._queued_before_open))

@@ -5,6 +5,7 @@
     fails to start three times in a row     gives up until the next reload, or for ``SLOW_RESTART_S``
     has changed ``fixed_settings``          sends ``Stop`` at the reload, and forks a replacement after it has exited
     is no longer needed                     sends ``Stop``, and clears its problems after it has exited
+    cannot be supervised                    raises a critical problem, and stops the daemon if traffic depends on the worker
 
 ``_await_exit`` handles every exit of a worker and chooses among these. A subclass sets the class attributes and overrides
 ``entry_point``; the other hooks are optional.
@@ -199,8 +200,9 @@ class WorkerComponent(Component, Generic[To]):
             return
         try:
             process = Process(self.entry_point(), self.process_name(), self.from_worker, self.inherited_fds())
-        except OSError as error:
-            self._give_up(f"{process_label(self.name)} failed to start ({error.strerror})")
+        except Exception as error:
+            cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
+            self._give_up(f"{process_label(self.name)} failed to start ({cause})")
             return
         if self.process is None:
             self._restarts = self._failed_starts = 0
@@ -214,7 +216,19 @@ class WorkerComponent(Component, Generic[To]):
         self._replacing = self._given_up = False
         self.daemon.broadcast(ProcessStarted(self.name, process.pid))
         self._listening = self.daemon.start_task(process.listen(self._handle, self._report_error), f"{self.name} messages")
-        self.daemon.start_task(self._await_exit(process, self._listening), f"{self.name} process")
+        self.daemon.start_task(self._supervise(process, self._listening), f"{self.name} process")
+
+    async def _supervise(self, process: Process, listening: asyncio.Task[None]) -> None:
+        """Run ``_await_exit``. If that fails, a dead worker would not be replaced, and its VIPs would stay on two nodes."""
+        try:
+            await self._await_exit(process, listening)
+        except Exception:
+            if self.failure_level is Level.CRITICAL and not self.daemon.stopping:
+                text = f"cannot supervise the {process_label(self.name)}: stopping the daemon"
+                self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.AT_STOP))
+                self.daemon.has_failed = True  # the service manager then restarts it
+                self.daemon.stop()
+            raise
 
     async def _await_exit(self, process: Process, listening: asyncio.Task[None]) -> None:
         """Wait for a worker to exit, process its last messages, and then handle the exit."""

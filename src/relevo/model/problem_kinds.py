@@ -67,6 +67,12 @@ class Kind(enum.StrEnum):
     )
     """The system denied a worker process a scheduling priority, a sandbox feature or a socket, usually because of a missing
     capability."""
+    SUPERVISION_FAILED = (
+        "supervision_failed",
+        "has failed; this node may not detect or handle failures",
+        "restart the daemon, and report the traceback on its standard error as a bug",
+    )
+    """A task of the daemon ended with an unexpected error, so a script, check or worker process may no longer be monitored."""
     STATE_NOT_SAVED = (
         "state_not_kept",
         "cannot be written; overrides and queued alerts would be lost on restart",

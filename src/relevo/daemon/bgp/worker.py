@@ -26,6 +26,7 @@ from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.errors import SpeakerError, SpeakerRefusal
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import Incident, ProblemLog, RaiseProblem, process_limits_report
+from relevo.host.background_tasks import start_background_task
 from relevo.host.processes.landlock import OWN
 from relevo.model.bgp import Bgp, BgpRoute, RoutingDaemon
 from relevo.model.problem_kinds import IncidentKind, Kind
@@ -69,7 +70,7 @@ class BgpWorker:
     async def run(self) -> None:
         """Run until ``Stop`` arrives or the supervisor ends; either withdraws all routes."""
         await self.channel.open()
-        tasks = [asyncio.create_task(self._reconcile_loop(), name="routes"), asyncio.create_task(self._watch(), name="changes")]
+        tasks = [start_background_task(self._reconcile_loop(), "routes"), start_background_task(self._watch(), "changes")]
         self.channel.send(Ready())
         async for message in self.channel.messages():
             match message:

@@ -100,7 +100,7 @@ class DiscoveryComponent(WorkerComponent[ToWorker]):
             self._running.pop(source).cancel()
             self.send(ForgetSource(source))
         for source in commands - self._running.keys():
-            self._running[source] = asyncio.create_task(self._poll_command(source), name=str(source))
+            self._running[source] = self.daemon.start_task(self._poll_command(source), str(source))
         self._arm()
         return self._discovered.applied(configuration)
 

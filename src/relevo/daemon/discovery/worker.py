@@ -33,6 +33,7 @@ from relevo.daemon.ipc_messages import Ready, Stop
 from relevo.discovery.base import RETRY_S, Token, Watch, sanitise_result
 from relevo.discovery.resolve_hosts import with_addresses
 from relevo.fsm.reporting import process_limits_report
+from relevo.host.background_tasks import start_background_task
 from relevo.host.processes.landlock import READ
 from relevo.model.discovery import Answer, Source, SourceKind
 
@@ -94,7 +95,7 @@ class DiscoveryWorker:
             watching.cancel()
 
     def _start_watch(self, source: Source, watch: Watch) -> None:
-        self._watching[source] = asyncio.create_task(self._report(source, watch), name=str(source))
+        self._watching[source] = start_background_task(self._report(source, watch), str(source))
 
     def _resolve(self, message: SourceResult) -> None:
         """Queue a command's result. The queue is watched like any other source, so that its names are resolved."""
@@ -110,7 +111,7 @@ class DiscoveryWorker:
 
     async def _report(self, source: Source, watch: Watch) -> None:
         latest = _LatestResult()
-        listening = asyncio.create_task(self._listen(source, watch, latest))
+        listening = start_background_task(self._listen(source, watch, latest), str(source))
         sent: Answer | None = None
         try:
             while True:

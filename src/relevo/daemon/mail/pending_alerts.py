@@ -43,6 +43,7 @@ from relevo.daemon.mail.ipc_messages import (
 from relevo.errors import HostError
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, Reporter, internal_error
+from relevo.host.background_tasks import start_background_task
 from relevo.host.files.atomic_write import write_atomically
 from relevo.host.files.open_regular_file import open_regular
 from relevo.host.files.secret_files import read_password
@@ -205,7 +206,7 @@ class PendingAlerts:
         for message in self._unstored:  # includes alerts that a previous process received but did not store
             process.channel.send(message)
         self._process = process
-        self._running = asyncio.create_task(self._run(process), name="mail messages")
+        self._running = start_background_task(self._run(process), "mail messages")
 
     async def _run(self, process: Process) -> None:
         """Handle the process's messages until it exits, add up its counters, and start a replacement if needed."""

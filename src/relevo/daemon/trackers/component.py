@@ -119,7 +119,7 @@ class TrackersComponent(Component):
                 case Observation():
                     self.daemon.broadcast(effect)
                 case RunScript():
-                    self._running[effect.run] = asyncio.create_task(self._run(effect), name=f"vrrp_script {effect.name}")
+                    self._running[effect.run] = self.daemon.start_task(self._run(effect), f"vrrp_script {effect.name}")
                 case StopScript(run=run):
                     self._running[run].cancel()
                 case WatchFiles(files=files):
