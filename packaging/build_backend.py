@@ -1,16 +1,20 @@
-"""The PEP 517 build backend: setuptools, extended to add the compiled programs and the man pages to a wheel.
+"""The PEP 517 build backend: setuptools, extended to add the compiled programs, man pages and system files to a wheel.
 
-An editable install has neither; ``make bpf`` compiles in the checkout.
+An editable install has none of them; ``make bpf`` compiles in the checkout.
 
 With the tools in ``packaging/locked`` and SOURCE_DATE_EPOCH, the build is reproducible, so that anyone can verify a release. For
 that reason it ignores the umask, normalises times and owners, and writes no bytecode.
 """
 
-from __future__ import annotations
+# ruff: noqa: E402 - an old Python lacks some of the imports, and must be able to parse this file
+
+import os
+import runpy
+
+runpy.run_path(os.path.join(os.path.dirname(__file__), "../src/relevo/__init__.py"))  # exits if this Python is too old
 
 import gzip
 import io
-import os
 import re
 import shutil
 import subprocess
@@ -49,6 +53,8 @@ COMPILED = {
     "proxy": "without the compiled relay: the proxy plane will relay in Python",
 }
 """The data planes that have compiled code, each with the warning to print if compilation fails."""
+SHARED = ("examples", "packaging/dbus", "packaging/monitoring", "packaging/systemd", "packaging/sysusers.d")
+"""The directories that a wheel installs in ``share/relevo``, so that a host needs no clone."""
 
 
 def get_requires_for_build_wheel(config_settings: Any = None) -> list[str]:
@@ -90,7 +96,7 @@ def _normalise_archive(archive: Path, epoch: int) -> None:
 
 
 class BuildPy(build_py):
-    """Adds compiled objects and man pages to the build. ``tool.setuptools.cmdclass`` selects this class."""
+    """Adds compiled objects, man pages and ``SHARED`` to the build. ``tool.setuptools.cmdclass`` selects this class."""
 
     def run(self) -> None:
         """Build the package, then its compiled objects, then its man pages."""
@@ -101,7 +107,12 @@ class BuildPy(build_py):
             _write_version(Path(self.build_lib, "relevo", "__init__.py"))
             for file in Path(self.build_lib).rglob("*"):
                 file.chmod(0o755 if file.is_dir() else 0o644)  # setuptools copies the modes of the checkout
-            self.distribution.data_files = [*(self.distribution.data_files or ()), *write_man_pages(Path(self.build_lib))]
+            library = Path(self.build_lib)
+            self.distribution.data_files = [
+                *(self.distribution.data_files or ()),
+                *write_man_pages(library),
+                *copy_shared(library),
+            ]
 
 
 def _write_version(module: Path) -> None:
@@ -126,6 +137,18 @@ def write_man_pages(library: Path) -> Iterator[tuple[str, list[str]]]:
     run_built(library, "scripts/man_pages.py", str(directory)).check_returncode()
     for section in sorted(directory.iterdir()):
         yield f"share/man/{section.name}", sorted(map(str, section.iterdir()))
+
+
+def copy_shared(library: Path) -> Iterator[tuple[str, list[str]]]:
+    """Copy ``SHARED`` into the build, without the modes of the checkout. Yield each file with the directory to install it in."""
+    share = library.parent / "share"
+    shutil.rmtree(share, ignore_errors=True)  # of an earlier build
+    for source in map(Path, SHARED):
+        for file in sorted(source.rglob("*")):
+            if file.is_file() and not file.name.endswith(".test.yml"):
+                name = file.relative_to(source.parent)
+                (share / name).parent.mkdir(parents=True, exist_ok=True)
+                yield f"share/relevo/{name.parent}", [str(shutil.copyfile(file, share / name))]
 
 
 def run_built(library: Path, *arguments: str) -> subprocess.CompletedProcess[bytes]:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import shutil
 import subprocess
 import sys
+import tarfile
 import tomllib
 import zipfile
 from pathlib import Path
@@ -19,7 +21,7 @@ from tests.scale import sized
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[1]
-SOURCE = ("MANIFEST.in", "README.md", "LICENSE", "pyproject.toml", "packaging", "scripts", "src")
+SOURCE = ("MANIFEST.in", "README.md", "CHANGELOG.md", "LICENSE", "pyproject.toml", "examples", "packaging", "scripts", "src")
 IGNORED = shutil.ignore_patterns("__pycache__", "*.egg-info", "objects")
 EPOCH = "1700000000"
 NO_ISOLATION = ("--no-isolation", "--skip-dependency-check")
@@ -92,6 +94,39 @@ def test_wheel_contains_the_compiled_programs_man_pages_and_all_sources(wheel: P
     assert {"relevo.8", "relevo-keepalived.8", "relevo.conf.5"} <= {Path(name).name for name in names}, "man pages"
     sources = {path for path in (ROOT / "src").rglob("*") if path.suffix in (".py", ".c", ".h")}
     assert {str(path.relative_to(ROOT / "src")) for path in sources} - names == set()
+
+
+def test_wheel_and_sdist_contain_the_system_files_and_examples(wheel: Path) -> None:
+    """The wheel was built from the source distribution, so that has its files too."""
+    for_the_build = ("debian", "locked", "__pycache__")
+    directories = [ROOT / "examples", *(path for path in (ROOT / "packaging").iterdir() if path.name not in for_the_build)]
+    expected = {str(file.relative_to(top.parent)) for top in directories for file in top.rglob("*") if file.is_file()}
+    names = {name.partition("/data/share/relevo/")[2] for name in zipfile.ZipFile(wheel).namelist()} - {""}
+    assert names == expected - {"monitoring/alerts.test.yml"}
+    assert {"systemd/relevo.service", "sysusers.d/relevo.conf", "monitoring/alerts.yml", "examples/README.md"} <= names
+    with tarfile.open(next(wheel.parent.glob("*.tar.gz"))) as sdist:
+        assert "CHANGELOG.md" in {Path(name).name for name in sdist.getnames()}
+
+
+@pytest.mark.parametrize("module", ["relevo", "build_backend"])
+def test_old_python_is_rejected_with_one_sentence(module: str) -> None:
+    old = "import sys; sys.version_info, sys.version, sys.modules['tomllib'] = (3, 9, 2), '3.9.2 (default)', None"
+    done = run("-c", f"{old}; import {module}", PYTHONPATH=str(ROOT / "packaging"))
+    assert (done.returncode, done.stderr) == (1, f"Relevo requires Python 3.11 or newer, but {sys.executable} is Python 3.9.2.\n")
+    for file in ("src/relevo/__init__.py", "packaging/build_backend.py"):
+        ast.parse((ROOT / file).read_text(), feature_version=(3, 6))  # the default Python of RHEL 8
+
+
+@pytest.mark.full
+def test_lowest_declared_versions_of_the_dependencies_work(tmp_path: Path) -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    lowest = [bound.replace(">=", "==") for bound in (*project["dependencies"], *project["optional-dependencies"]["lab"])]
+    assert [bound for bound in lowest if "==" not in bound] == [], "these have no lower bound"
+    done = run("-m", "pip", "install", "--quiet", "--target", str(tmp_path), *lowest)
+    assert done.returncode == 0, done.stderr
+    tests = [str(ROOT / "tests/unit" / name) for name in ("alerts", "api", "cli", "daemon", "discovery", "lab", "web")]
+    done = run("-m", "pytest", "-q", "-p", "no:cacheprovider", *tests, PYTHONPATH=str(tmp_path), RELEVO_FULL="")
+    assert done.returncode == 0, done.stdout[-5000:]
 
 
 def test_only_a_wheel_needs_a_compiler(backend: dict[str, str], tmp_path: Path) -> None:

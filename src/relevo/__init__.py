@@ -1,3 +1,9 @@
 """Relevo: a high-availability layer-4 load balancer that reads ``keepalived.conf`` unchanged."""
 
+import sys
+
 __version__ = "0.2.0.dev0"  # builds set their own version: packaging/relevo_version.py
+
+# The build runs this file first, so that an old Python gets this message instead of a syntax or import error.
+if sys.version_info < (3, 11):  # noqa: UP036
+    sys.exit(f"Relevo requires Python 3.11 or newer, but {sys.executable} is Python {sys.version.split()[0]}.")
