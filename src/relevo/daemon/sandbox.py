@@ -222,7 +222,7 @@ def unavailable_features(roles: Collection[Role]) -> list[str]:
     elif not all(map(_is_mapped, roles)):
         lines.append("worker processes run as the daemon's user: /proc/self/uid_map does not map their UIDs")
     elif missing := sorted({role.user for role in roles if _account(role.user) is None}):
-        numbers = [role.fallback_uid for role in roles]
+        numbers = [role.fallback_uid for role in roles if role.fallback_uid]  # a process that stays root logs that itself
         lines.append(f"missing accounts {', '.join(missing)}: worker processes use UIDs {min(numbers)} to {max(numbers)}")
     if not landlock.version():
         lines.append("the kernel does not support Landlock: files are protected only by their permissions")
