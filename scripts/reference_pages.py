@@ -103,7 +103,7 @@ METRICS_HEAD = """# Metrics
 
 The [web block](keywords.md#web) serves these metrics at `/metrics` in the Prometheus text format. The
 [alert rules](../../packaging/monitoring/alerts.yml) and the [Grafana dashboard](../../packaging/monitoring/grafana.json) use them.
-`keepalived_metrics` adds the metric names of the keepalived exporters.
+`keepalived_metrics` adds the series of mehdy/keepalived-exporter.
 
 """
 

@@ -34,13 +34,16 @@ def test_dump_signal_writes_a_private_file_and_the_daemon_keeps_running(cluster:
 
 
 @on_backends("loopback")
-def test_clear_statistics_signal_and_signals_to_workers_stop_no_process(cluster: Cluster) -> None:
+def test_signals_to_workers_cause_dumps_and_stop_no_process(cluster: Cluster) -> None:
     director = cluster.topology.directors[0]
     before = cluster.snapshot(director)
-    os.kill(before.pid, signal.SIGRTMAX - 1)
+    file = cluster.run_dir(director) / "relevo.data.json"
     for worker in before.workers:
-        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGHUP):
+        file.unlink(missing_ok=True)
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGRTMAX - 1, signal.SIGHUP):
             os.kill(worker.pid, number)
-    wait_until(lambda: "counters cannot be reset" in cluster.log_text(director), 10.0, "the ignored signal is logged")
+        if worker.role in ("director", "balancer"):
+            wait_until(file.exists, 10.0, f"the signal to the {worker.role} process causes a dump")
     after = cluster.snapshot(director)
+    assert after.director.instances[0].became_master >= before.director.instances[0].became_master
     assert [(w.role, w.pid) for w in after.workers] == [(w.role, w.pid) for w in before.workers]

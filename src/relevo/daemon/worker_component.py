@@ -18,6 +18,7 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
 import msgspec
@@ -25,6 +26,7 @@ import msgspec
 from relevo.daemon.child_process import Process, wait_for_exit
 from relevo.daemon.clock import is_set_within
 from relevo.daemon.component import Component, ComponentSpec, Daemon
+from relevo.daemon.control.signal_dumps import DumpSignalPipe
 from relevo.daemon.ipc_messages import Ready, Stop, TakeSnapshot
 from relevo.fsm.events import Log
 from relevo.fsm.reporting import ClearProblem, Incident, RaiseProblem, internal_error
@@ -79,6 +81,8 @@ class WorkerComponent(Component, Generic[To]):
     """The field of ``Snapshot`` that the worker supplies."""
     failure_level: ClassVar[Level] = Level.CRITICAL
     """The level of the problem that is raised when the worker cannot be started."""
+    accepts_dump_signals: ClassVar[bool] = False
+    """Whether the worker replaces a child of keepalived, so that programs may send the dump signals to it."""
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)
@@ -195,11 +199,21 @@ class WorkerComponent(Component, Generic[To]):
 
     # -- start and death ---------------------------------------------------------------------------------------
 
+    @cached_property
+    def _dump_signals(self) -> DumpSignalPipe:
+        return DumpSignalPipe()
+
+    def _fork(self) -> Process:
+        entry_point, descriptors = self.entry_point(), self.inherited_fds()
+        if self.accepts_dump_signals:
+            entry_point, descriptors = self._dump_signals.forwarding(entry_point), [*descriptors, self._dump_signals.writer]
+        return Process(entry_point, self.process_name(), self.from_worker, descriptors)
+
     def _spawn(self) -> None:
         if self.daemon.stopping:
             return
         try:
-            process = Process(self.entry_point(), self.process_name(), self.from_worker, self.inherited_fds())
+            process = self._fork()
         except Exception as error:
             cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
             self._give_up(f"{process_label(self.name)} failed to start ({cause})")

@@ -109,6 +109,9 @@ class DumpFiles(msgspec.Struct, frozen=True, kw_only=True):
     state: str = ""
     stats: str = ""
     json: str = ""
+    json_version: int = 1
+    use_instance: bool = False
+    """Whether the names of the state dumps contain the network namespace and the instance name."""
 
 
 HEARTBEAT_TIMEOUT_S: Final = 0.4

@@ -174,6 +174,8 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     """How long a returning master waits for connection sync before it preempts; 0 disables the wait."""
     preempt_failing_master: bool = False
     """While a weighted tracker fails, the priority drops to 1, and such a master is preempted despite ``nopreempt``."""
+    strict: bool = False
+    """Whether strict mode is on. Its effects are already applied to the other fields."""
     down_timer_adverts: int = 3
     checksum_with_pseudo_header: bool = True
     """Off with ``v3_checksum_as_v2``. It applies only to version 3 over IPv4."""
@@ -203,6 +205,8 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     track_src_ip: bool = False
     promote_secondaries: bool = False
     virtual_links: tuple[VirtualLink, ...] = ()
+    main_link: str = ""
+    """The name of the link that ``use_vmac`` or ``use_ipvlan`` creates for the instance itself, also with ``vmac_xmit_base``."""
     advert_link: str = ""
     routes: tuple[Route, ...] = ()
     rules: tuple[Rule, ...] = ()
@@ -221,6 +225,20 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     def has_ah(self) -> bool:
         """Whether adverts have the IPsec authentication header."""
         return self.authentication is not None and self.authentication.type is AuthenticationType.AH
+
+    @property
+    def interface_description(self) -> str:
+        """The interface as keepalived's state dump describes it: ``eth0``, or ``vrrp.51, vmac on eth0``."""
+        if not self.main_link:
+            return self.interface
+        if self.virtual_links[0].kind is LinkKind.IPVLAN:  # the main link is the first
+            return f"{self.main_link}, ipvlan on {self.interface}"
+        return f"{self.main_link}, vmac on {self.interface}{'' if self.advert_link else ', xmit base i/f'}"
+
+    def device_description(self, address: VirtualAddress) -> str:
+        """Return the interface of a VIP as ip-link(8) names it: ``eth0``, or ``vrrp.51@eth0`` for a virtual link."""
+        bases = (f"@{link.base}" for link in self.virtual_links if link.name == address.device)
+        return (address.device or self.interface) + next(bases, "")
 
 
 def virtual_mac_address(virtual_router_id: int, *, ipv6: bool) -> str:

@@ -1,19 +1,20 @@
-"""The dump files that keepalived writes on a signal (keepalived(8), "SIGNALS"), in its format, for probes and exporters.
+"""The text files that keepalived writes on a signal (keepalived(8), "SIGNALS"), in its format, for probes and exporters.
 
-The lines follow keepalived 2.2.7 (``vrrp_data.c``, ``vrrp_print.c``, ``vrrp_json.c``) wherever Relevo has the data. Consumers
-parse them by words and whitespace; a test compares them with the output of a real keepalived.
+The files have keepalived's lines for the state and the main settings. Consumers parse them by words and whitespace; a test
+compares them with the output of a real keepalived. ``keepalived_json`` writes the JSON file.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
 
-import msgspec
-
-from relevo.model import Configuration, VirtualAddress, VrrpInstance, VrrpScript
-from relevo.observe.snapshot import InstanceSnapshot, Snapshot
+from relevo.model import Configuration, Script, TrackerKind, VirtualAddress, VrrpInstance, VrrpScript
+from relevo.model.bfd import BfdSession
+from relevo.model.services import VirtualServer
+from relevo.model.vrrp import PeerLimits
+from relevo.observe.snapshot import BfdSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "LEAVING": 2, "HANDING_OVER": 2}
 """keepalived's number for each VRRP state. An instance that is stepping down still holds its VIPs."""
@@ -29,171 +30,43 @@ COUNTERS: Final = {
     "auth_failure": ("authentication", "sequence_number"),
 }
 """keepalived's counters of dropped adverts, and the rejection reasons that each one includes."""
+TRACKER_HEADINGS: Final = {TrackerKind.INTERFACE: "Tracked interfaces", TrackerKind.SCRIPT: "Tracked scripts"}
+STATISTICS: Final = """\
+VRRP Instance: {name}
+  Advertisements:
+    Received: {advert_rcvd}
+    Sent: {advert_sent}
+  Became master: {become_master}
+  Released master: {release_master}
+  Packet Errors:
+    Length: {packet_len_err}
+    TTL: {ip_ttl_err}
+    Invalid Type: {invalid_type_rcvd}
+    Advertisement Interval: {advert_interval_err}
+    Address List: {addr_list_err}
+  Authentication Errors:
+    Invalid Type: {invalid_authtype}
+    Type Mismatch: {authtype_mismatch}
+    Failure: {auth_failure}
+  Priority Zero:
+    Received: {pri_zero_rcvd}
+    Sent: {pri_zero_sent}
+"""
+"""The lines of one instance in ``keepalived.stats``."""
+
+Counters = dict[str, int]
+"""The counters of one instance, by their keys in keepalived's JSON."""
+
+
+# -- keepalived.stats --------------------------------------------------------------------------------------------------
 
 
 def dropped(state: InstanceSnapshot, counter: str) -> int:
     return sum(state.refused.get(reason, 0) for reason in COUNTERS[counter])
 
 
-def _paired(configuration: Configuration, snapshot: Snapshot) -> Iterator[tuple[VrrpInstance, InstanceSnapshot]]:
-    """Yield the configuration and state of each instance. During a reload, either may be missing."""
-    declared = {instance.name: instance for instance in configuration.vrrp_instances}
-    return ((declared[state.name], state) for state in snapshot.director.instances if state.name in declared)
-
-
-def data(configuration: Configuration, snapshot: Snapshot) -> str:
-    """Return the content of ``keepalived.data``."""
-    lines = ["------< Global definitions >------", f" Router ID = {snapshot.router_id}"]
-    instances = list(_paired(configuration, snapshot))
-    if instances:
-        lines.append("------< VRRP Topology >------")
-    for declared, state in instances:
-        lines += _instance(declared, state)
-    if snapshot.director.groups:
-        lines.append("------< VRRP Sync groups >------")
-    for group in snapshot.director.groups:
-        lines += [f" VRRP Sync Group = {group.name}, {NAMES[STATES[group.state]]}", "   VRRP member instances :"]
-        lines += [f"     {name}" for name in group.members]
-    if configuration.trackers.scripts:
-        lines.append("------< VRRP Scripts >------")
-    for script in configuration.trackers.scripts:
-        lines += _script(script, snapshot.director.instances)
-    return "".join(f"{line}\n" for line in lines)
-
-
-def _instance(declared: VrrpInstance, state: InstanceSnapshot) -> Iterator[str]:
-    name = NAMES[STATES[state.state]]
-    yield f" VRRP Instance = {declared.name}"
-    yield f"   VRRP Version = {declared.version}"
-    yield f"   State = {name}"
-    if name == "BACKUP":
-        yield f"   Master router = {state.master_address}"
-        yield f"   Master priority = {state.master_priority}"
-    yield f"   Wantstate = {name}"
-    yield f"   Last transition = {state.since_at:.6f} ({time.ctime(state.since_at)})"
-    yield f"   Interface = {declared.interface}"
-    yield f"   Using src_ip = {state.own_address or '(none)'}"
-    yield f"   Gratuitous ARP delay = {declared.garp.delay_s:.0f}"
-    yield f"   Gratuitous ARP repeat = {declared.garp.repeat}"
-    yield f"   Gratuitous ARP refresh = {declared.garp.refresh_s:.0f}"
-    yield f"   Gratuitous ARP refresh repeat = {declared.garp.refresh_repeat}"
-    yield f"   Virtual Router ID = {declared.virtual_router_id}"
-    yield f"   Priority = {declared.priority}"
-    yield f"   Effective priority = {state.priority}"
-    seconds = declared.advert_interval_s
-    interval = f"{seconds:.0f} sec" if declared.version == 2 else f"{seconds * 1000:.0f} milli-sec"
-    yield f"   Advert interval = {interval}"
-    yield f"   Accept = {'enabled' if declared.accept else 'disabled'}"
-    yield f"   Preempt = {'enabled' if declared.preempt else 'disabled'}"
-    if declared.addresses:
-        yield f"   Virtual IP ({len(declared.addresses)}):"
-        yield from (f"     {_address(address, declared, state)}" for address in declared.addresses)
-    if declared.excluded_addresses:
-        yield "   Virtual IP Excluded :"
-        yield from (f"     {_address(address, declared, state)}" for address in declared.excluded_addresses)
-    if declared.unicast_peers:
-        yield "   Unicast Peer :"
-        yield from (f"     {peer}" for peer in declared.unicast_peers)
-    if declared.routes:
-        yield "   Virtual Routes :"
-        yield from (f"     {route}" for route in declared.routes)
-
-
-def _address(address: VirtualAddress, declared: VrrpInstance, state: InstanceSnapshot) -> str:
-    """Format a VIP: ``192.0.2.80/24 dev eth0 scope global set``."""
-    ipv6 = ":" in address.address
-    is_host = address.prefix_length == (128 if ipv6 else 32)
-    words = [address.address if is_host else str(address)]
-    words += ["dev", address.device or declared.interface, "scope", address.scope or "global"]
-    if address.label:
-        words += ["label", address.label]
-    if ipv6:
-        words.append("deprecated" if address.deprecated else "preferred_lft forever")
-    if STATES[state.state] == STATES["MASTER"]:  # the address is on its interface
-        words.append("set")
-    return " ".join(words)
-
-
-def _script(script: VrrpScript, instances: Iterable[InstanceSnapshot]) -> Iterator[str]:
-    # A snapshot contains a script's result only under the instances that track it.
-    trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == "script")
-    good = any(tracker.value == 1 for tracker in trackers if tracker.name == script.name)
-    yield f" VRRP Script = {script.name}"
-    yield f"   Command = {' '.join(script.script.argv)}"
-    yield f"   Interval = {script.interval_s:.0f} sec"
-    yield f"   Timeout = {script.timeout_s:.0f} sec"
-    yield f"   Rise = {script.rise}"
-    yield f"   Fall = {script.fall}"
-    yield f"   Status = {'GOOD' if good else 'BAD'}"
-    yield "   State = idle"
-
-
-def statistics(snapshot: Snapshot) -> str:
-    """Return the content of ``keepalived.stats``."""
-    lines: list[str] = []
-    for state in snapshot.director.instances:
-        lines += [
-            f"VRRP Instance: {state.name}",
-            "  Advertisements:",
-            f"    Received: {state.adverts_received}",
-            f"    Sent: {state.adverts_sent}",
-            f"  Became master: {state.became_master}",
-            f"  Released master: {state.released_master}",
-            "  Packet Errors:",
-            f"    Length: {dropped(state, 'packet_len_err')}",
-            f"    TTL: {dropped(state, 'ip_ttl_err')}",
-            f"    Invalid Type: {dropped(state, 'invalid_type_rcvd')}",
-            f"    Advertisement Interval: {dropped(state, 'advert_interval_err')}",
-            f"    Address List: {state.address_list_mismatches}",
-            "  Authentication Errors:",
-            f"    Invalid Type: {dropped(state, 'invalid_authtype')}",
-            f"    Type Mismatch: {dropped(state, 'authtype_mismatch')}",
-            f"    Failure: {dropped(state, 'auth_failure')}",
-            "  Priority Zero:",
-            f"    Received: {state.priority_zero_received}",
-            f"    Sent: {state.priority_zero_sent}",
-        ]
-    return "".join(f"{line}\n" for line in lines)
-
-
-def as_json(configuration: Configuration, snapshot: Snapshot) -> bytes:
-    """Return the content of ``keepalived.json``."""
-    return msgspec.json.encode([_json(declared, state) for declared, state in _paired(configuration, snapshot)])
-
-
-def _json(declared: VrrpInstance, state: InstanceSnapshot) -> dict[str, Any]:
-    number = STATES[state.state]
-    fields = {
-        "iname": declared.name,
-        "dont_track_primary": int(not declared.track_primary),
-        "ifp_ifname": declared.interface,
-        "master_priority": state.master_priority if number == STATES["BACKUP"] else 0,
-        "last_transition": state.since_at,
-        "garp_delay": declared.garp.delay_s,
-        "garp_refresh": int(declared.garp.refresh_s),
-        "garp_rep": declared.garp.repeat,
-        "garp_refresh_rep": declared.garp.refresh_repeat,
-        "garp_lower_prio_delay": int(declared.garp.lower_prio_delay_s),
-        "garp_lower_prio_rep": declared.garp.lower_prio_repeat,
-        "vrid": declared.virtual_router_id,
-        "base_priority": declared.priority,
-        "effective_priority": state.priority,
-        "vipset": number == STATES["MASTER"],
-        "adver_int": declared.advert_interval_s,
-        "accept": int(declared.accept),
-        "nopreempt": not declared.preempt,
-        "state": number,
-        "wantstate": number,
-        "version": declared.version,
-        "smtp_alert": declared.smtp_alert,
-        "notify_deleted": declared.notify_deleted,
-        "vips": [_address(address, declared, state) for address in declared.addresses],
-        "evips": [_address(address, declared, state) for address in declared.excluded_addresses],
-        "vroutes": [str(route) for route in declared.routes],
-        "vrules": [str(rule) for rule in declared.rules],
-        "track_script": [tracker.name for tracker in state.trackers if tracker.kind == "script"],
-    }
-    counters = {
+def _totals(state: InstanceSnapshot) -> Counters:
+    return {
         "advert_rcvd": state.adverts_received,
         "advert_sent": state.adverts_sent,
         "become_master": state.became_master,
@@ -203,5 +76,249 @@ def _json(declared: VrrpInstance, state: InstanceSnapshot) -> dict[str, Any]:
         "pri_zero_sent": state.priority_zero_sent,
         **{name: dropped(state, name) for name in COUNTERS},
     }
-    # keepalived omits empty lists.
-    return {"data": {name: value for name, value in fields.items() if value != []}, "stats": counters}
+
+
+class Statistics:
+    """keepalived's counters, which a signal can clear. Relevo's only increase, so their values at that signal are subtracted."""
+
+    def __init__(self) -> None:
+        self._cleared: dict[str, Counters] = {}
+        self._pid = 0
+
+    def clear(self, snapshot: Snapshot) -> None:
+        self._pid = _vrrp_pid(snapshot)
+        self._cleared |= {state.name: _totals(state) for state in snapshot.director.instances}
+
+    def counters(self, snapshot: Snapshot) -> dict[str, Counters]:
+        """Return the counters of each instance since they were last cleared."""
+        if _vrrp_pid(snapshot) != self._pid:  # a new process counts from zero
+            self._cleared.clear()
+        counters = {}
+        for state in snapshot.director.instances:
+            totals, cleared = _totals(state), self._cleared.get(state.name, {})
+            if any(totals[key] < value for key, value in cleared.items()):  # a reload has created the instance again
+                cleared.clear()
+            counters[state.name] = {key: total - cleared.get(key, 0) for key, total in totals.items()}
+        return counters
+
+
+def _vrrp_pid(snapshot: Snapshot) -> int:
+    return next((worker.pid for worker in snapshot.workers if worker.role == "director"), 0)
+
+
+def statistics(counters: Mapping[str, Counters]) -> str:
+    """Return the content of ``keepalived.stats``."""
+    return "".join(STATISTICS.format(name=name, **values) for name, values in counters.items())
+
+
+# -- keepalived.data, and the state dumps of keepalived's other processes ----------------------------------------------
+
+
+def state_dumps(configuration: Configuration, snapshot: Snapshot) -> Iterator[tuple[str, str]]:
+    """Yield a dump for each process that keepalived would run, with the suffix of its name, as in ``keepalived_check.data``."""
+    sections = {"": _vrrp(configuration, snapshot), "_parent": iter(())}
+    if configuration.virtual_servers:
+        sections["_check"] = _services(configuration, snapshot)
+    if configuration.bfd_sessions:
+        sections["_bfd"] = _sessions(configuration.bfd_sessions, snapshot.director.sessions)
+    for suffix, lines in sections.items():
+        yield suffix, "\n".join(("------< Global definitions >------", f" Router ID = {snapshot.router_id}", *lines, ""))
+
+
+def paired_instances(configuration: Configuration, snapshot: Snapshot) -> Iterator[tuple[VrrpInstance, InstanceSnapshot]]:
+    """Yield the configuration and state of each instance. During a reload, either may be missing."""
+    declared = {instance.name: instance for instance in configuration.vrrp_instances}
+    return ((declared[state.name], state) for state in snapshot.director.instances if state.name in declared)
+
+
+def _vrrp(configuration: Configuration, snapshot: Snapshot) -> Iterator[str]:
+    instances = list(paired_instances(configuration, snapshot))
+    groups = {member: group.name for group in snapshot.director.groups for member in group.members}
+    if instances:
+        yield "------< VRRP Topology >------"
+    for declared, state in instances:
+        yield from _instance_state(declared, state, groups.get(declared.name, ""))
+        yield from _instance_settings(declared, state)
+        yield from _instance_lists(declared, state)
+    if snapshot.director.groups:
+        yield "------< VRRP Sync groups >------"
+    for group in snapshot.director.groups:
+        yield f" VRRP Sync Group = {group.name}, {NAMES[STATES[group.state]]}"
+        yield from _listed("VRRP member instances :", group.members)
+    if configuration.trackers.scripts:
+        yield "------< VRRP Scripts >------"
+    for script in configuration.trackers.scripts:
+        yield from _script(script, snapshot.director.instances)
+
+
+def _instance_state(declared: VrrpInstance, state: InstanceSnapshot, group: str) -> Iterator[str]:
+    name = NAMES[STATES[state.state]]
+    yield f" VRRP Instance = {declared.name}"
+    yield f"   VRRP Version = {declared.version}"
+    if group:
+        yield f"   Sync group = {group}"
+    yield f"   State = {name}"
+    if name == "BACKUP":
+        yield f"   Master router = {state.master_address}"
+        yield f"   Master priority = {state.master_priority}"
+    yield f"   Wantstate = {name}"
+    seconds, _, microseconds = f"{state.since_at:.6f}".partition(".")
+    clock, _, year = time.ctime(int(seconds)).rpartition(" ")
+    yield f"   Last transition = {seconds}.{microseconds} ({clock}.{microseconds} {year})"
+    yield f"   Interface = {declared.interface_description}"
+    yield f"   Using src_ip = {state.own_address or '(none)'}{' (from configuration)' if declared.source_address else ''}"
+
+
+def _instance_settings(declared: VrrpInstance, state: InstanceSnapshot) -> Iterator[str]:
+    yield f"   Gratuitous ARP delay = {int(declared.garp.delay_s)}"
+    yield f"   Gratuitous ARP repeat = {declared.garp.repeat}"
+    yield f"   Gratuitous ARP refresh = {int(declared.garp.refresh_s)}"
+    yield f"   Gratuitous ARP refresh repeat = {declared.garp.refresh_repeat}"
+    yield f"   Virtual Router ID = {declared.virtual_router_id}"
+    yield f"   Priority = {declared.priority}"
+    yield f"   Effective priority = {state.priority}"
+    yield f"   Total priority = {declared.priority + sum(tracker.contribution for tracker in state.trackers)}"
+    seconds = declared.advert_interval_s
+    interval = f"{seconds:.0f} sec" if declared.version == 2 else f"{seconds * 1000:.0f} milli-sec"
+    yield f"   Advert interval = {interval}"
+    yield f"   Accept = {'enabled' if declared.accept else 'disabled'}"
+    yield f"   Preempt = {'enabled' if declared.preempt else 'disabled'}"
+    if declared.preempt_delay_s:
+        yield f"   Preempt delay = {declared.preempt_delay_s:g} secs"
+    if declared.authentication is not None:
+        yield f"   Authentication type = {'IPSEC_AH' if declared.has_ah else 'SIMPLE_PASSWORD'}"
+    elif declared.version == 2:
+        yield "   Authentication type = none"
+
+
+def _instance_lists(declared: VrrpInstance, state: InstanceSnapshot) -> Iterator[str]:
+    advertised = [address_line(address, declared, state) for address in declared.addresses]
+    yield from _listed(f"Virtual IP ({len(advertised)}):", advertised)
+    yield from _listed(
+        "Virtual IP Excluded :", [address_line(address, declared, state) for address in declared.excluded_addresses]
+    )
+    limits = {limit.address: limit for limit in declared.peer_limits}
+    peers = [limits.get(peer) or PeerLimits(peer) for peer in declared.unicast_peers]
+    yield from _listed("Unicast Peer :", [f"{peer.address} min_ttl {peer.min_ttl} max_ttl {peer.max_ttl}" for peer in peers])
+    yield from _listed("Virtual Routes :", declared.routes)
+    yield from _listed("Virtual Rules :", declared.rules)
+    for kind, heading in TRACKER_HEADINGS.items():
+        lines = [line for line in declared.tracked if line.kind is kind]
+        yield from _listed(f"{heading} :", [f"{line.name} weight {line.weight}{' reverse' * line.reverse}" for line in lines])
+
+
+def _listed(heading: str, entries: Sequence[object]) -> Iterator[str]:
+    if entries:
+        yield f"   {heading}"
+        yield from (f"     {entry}" for entry in entries)
+
+
+def short_address(address: str) -> str:
+    """Return ``ADDRESS/LENGTH`` as keepalived prints it: without the length of a single address."""
+    return address.removesuffix("/128" if ":" in address else "/32")
+
+
+def address_line(address: VirtualAddress, declared: VrrpInstance, state: InstanceSnapshot) -> str:
+    """Format a VIP: ``192.0.2.80/24 dev eth0 scope global set``."""
+    words = [short_address(str(address))]
+    if address.broadcast:
+        words += ["brd", address.broadcast]
+    words += ["dev", declared.device_description(address), "scope", address.scope or "global"]
+    if address.label:
+        words += ["label", address.label]
+    if address.peer:
+        words += ["peer", f"{address.peer}/{address.prefix_length}"]
+    words += address.options
+    if not address.tracked:
+        words.append("no_track")
+    if ":" in address.address:
+        words.append("deprecated" if address.deprecated else "preferred_lft forever")
+    if STATES[state.state] == STATES["MASTER"]:  # the address is on its interface
+        words.append("set" if declared.accept else "set nftable_set")
+    return " ".join(words)
+
+
+def command_line(script: Script) -> str:
+    """Format a command: ``'/bin/test' '-e' '/run/up'``. A redirection such as ``</dev/tcp/HOST/PORT`` is not quoted."""
+    program, *arguments = script.argv
+    return " ".join((program if program.startswith(("<", ">")) else f"'{program}'", *(f"'{word}'" for word in arguments)))
+
+
+def _script(script: VrrpScript, instances: Iterable[InstanceSnapshot]) -> Iterator[str]:
+    # A snapshot contains a script's result only under the instances that track it.
+    trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == "script")
+    good = any(tracker.value == 1 for tracker in trackers if tracker.name == script.name)
+    yield f" VRRP Script = {script.name}"
+    yield f"   Command = {command_line(script.script)}"
+    yield f"   Interval = {script.interval_s:.0f} sec"
+    yield f"   Timeout = {script.timeout_s:.0f} sec"
+    yield f"   Rise = {script.rise}"
+    yield f"   Fall = {script.fall}"
+    yield f"   Status = {'GOOD' if good else 'BAD'}"
+    yield "   State = idle"
+
+
+def _services(configuration: Configuration, snapshot: Snapshot) -> Iterator[str]:
+    # The snapshot has an entry for each member of a group, all with the same servers; keepalived lists the group once.
+    states = {state.name: state for state in reversed(snapshot.balancer.services)}
+    services = [(declared, states[declared.name]) for declared in configuration.virtual_servers if declared.name in states]
+    yield "------< LVS Topology >------"
+    for declared, state in services:
+        yield from _service(declared, state)
+        for server in state.real_servers:
+            yield from _server(server)
+    checked = [(state, server) for _, state in services for server in state.real_servers if server.checks]
+    if checked:
+        yield "------< Health checkers >------"
+    for state, server in checked:
+        for check in server.checks:
+            yield f" {state.name} -> [{server.address}]:{state.protocol.lower()}:{server.port}"
+            yield f"   Up = {'yes' if check.up else 'no'}"
+            yield f"   Has run = {'no' if check.last_at is None else 'yes'}"
+            yield f"   Keepalive method = {check.kind}"
+
+
+def _service(declared: VirtualServer, state: ServiceSnapshot) -> Iterator[str]:
+    yield " ------< Virtual server >------"
+    if declared.group:
+        yield f" VS GROUP = {declared.name}"
+    elif declared.mark:
+        yield f" VS FWMARK = {declared.mark}"
+    else:
+        yield f" VS VIP = {state.address}, VPORT = {state.port}"
+    yield f"   lvs_sched = {declared.scheduler}"
+    if declared.persistence_timeout_s:
+        yield f"   persistence timeout = {declared.persistence_timeout_s}"
+    yield f"   protocol = {'none' if declared.mark else state.protocol}"
+    yield f"   quorum = {declared.quorum}, hysteresis = {declared.hysteresis}"
+    if declared.sorry_server is not None:
+        yield f"   sorry server = {declared.sorry_server.formatted(declared.protocol)}"
+    yield f"   quorum_state_up = {state.up:d}"
+
+
+def _server(server: ServerSnapshot) -> Iterator[str]:
+    # keepalived reports the weight that a server would have, also while it is down.
+    weight = server.weight if server.up and server.in_plane else server.declared_weight
+    yield "   ------< Real server >------"
+    yield f"   RIP = {server.address}, RPORT = {server.port}, WEIGHT = {weight} EFF WEIGHT = {weight}"
+    yield f"   forwarding method = {server.forwarding}"
+    yield f"   initial weight = {server.declared_weight}"
+    yield f"   effective weight = {weight}"
+    yield f"   alive = {server.up:d}"
+    yield f"   num failed checkers = {sum(not check.up for check in server.checks)}"
+    yield f"   RS set = {server.in_plane:d}"
+
+
+def _sessions(sessions: Iterable[BfdSession], snapshots: Iterable[BfdSnapshot]) -> Iterator[str]:
+    states = {snapshot.name: snapshot.state for snapshot in snapshots}
+    yield "------< BFD Topology >------"
+    for session in sessions:
+        yield f" BFD Instance = {session.name}"
+        yield f"   Neighbor IP = {session.neighbour}"
+        if session.source:
+            yield f"   Source IP = {session.source}"
+        yield f"   Required min RX interval = {session.min_rx_s * 1e6:.0f} us"
+        yield f"   Desired min TX interval = {session.min_tx_s * 1e6:.0f} us"
+        yield f"   Detection multiplier = {session.multiplier}"
+        if session.name in states:
+            yield f"   local state = {states[session.name].title().replace('_', '')}"

@@ -78,6 +78,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why this backup does not preempt a lower-priority master; empty if preemption is not blocked."""
     interface: str
     """Interface on which adverts are sent and received."""
+    interface_description: str = ""
+    """The interface as keepalived's state dump describes it, such as ``vrrp.51, vmac on eth0`` with ``use_vmac``."""
     virtual_router_id: int
     """Virtual router ID (VRID)."""
     version: int
@@ -88,6 +90,10 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Configured priority."""
     advert_interval_s: float
     """Seconds between adverts."""
+    master_interval_s: float = 0.0
+    """Advert interval of the master. It can differ from the configured interval only with VRRPv3."""
+    garp_delay_s: float = 0.0
+    """Delay between a takeover and the second burst of gratuitous ARP."""
     master_down_s: float
     """Seconds without an advert after which the master is considered down."""
     takeover_s: float | None = None
@@ -98,6 +104,8 @@ class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Why no peer can take over from this master; absent if one can, or if that is unknown."""
     addresses: tuple[str, ...]
     """Virtual IP addresses (VIPs) of the instance."""
+    devices: tuple[str, ...] = ()
+    """Interface of each of the ``addresses``, such as ``eth0`` or ``vrrp.51@eth0``."""
     advertised: int
     """Number of leading ``addresses`` that are listed in adverts; the rest are ``virtual_ipaddress_excluded``."""
     own_address: str

@@ -1,4 +1,4 @@
-"""Prometheus metrics, built from the snapshot: Relevo's own, and optionally those of the keepalived exporters.
+"""Prometheus metrics, built from the snapshot: Relevo's own, and optionally those of mehdy/keepalived-exporter.
 
 Each function adds the metrics of one component; ``prometheus`` writes the format. Virtual and real servers have the same labels
 as node_exporter's ``node_ipvs_*`` metrics, so that a query can join the two.
@@ -10,12 +10,13 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import partial
+from itertools import zip_longest
 from typing import Final
 
 from relevo.model.problem_kinds import Kind, Level
 from relevo.observe.certificates import server_certificates
 from relevo.observe.health import NodeHealth, health_of
-from relevo.observe.keepalived_dumps import NAMES, STATES, dropped
+from relevo.observe.keepalived_dumps import NAMES, STATES, dropped, short_address
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 from relevo.web.prometheus import MetricsWriter, Subjects, labels, unlabelled
 
@@ -24,7 +25,7 @@ MAX_PROBLEM_SERIES: Final = 100
 
 
 def exposition(snapshot: Snapshot, *, keepalived: bool) -> bytes:
-    """Return the metrics in the Prometheus text format. ``keepalived`` adds the metrics of the keepalived exporters."""
+    """Return the metrics in the Prometheus text format. ``keepalived`` adds the metrics of keepalived-exporter."""
     writer = MetricsWriter()
     _problems(writer, health_of(snapshot))
     _node(writer, snapshot)
@@ -250,14 +251,18 @@ def _certificates(writer: MetricsWriter, snapshot: Snapshot) -> None:
 
 
 def _keepalived(writer: MetricsWriter, snapshot: Snapshot) -> None:
-    """Add the metrics of mehdy/keepalived-exporter, with its names, labels and descriptions."""
+    """Add the metrics of mehdy/keepalived-exporter in its default mode, with its names, labels and descriptions."""
     instances, states, excluded_states, passing = [], [], [], []
     scripts: dict[str, int] = {}  # several instances may track one script
     for router in snapshot.director.instances:
-        router_labels = labels(iname=router.name, intf=router.interface, vrid=router.virtual_router_id)
-        instances.append((router_labels, router))
-        address_labels = [f"{router_labels},{labels(ip_address=address.partition('/')[0])}" for address in router.addresses]
-        states += [(series, _state(router)) for series in address_labels[: router.advertised]]
+        name, interface, vrid = router.name, router.interface_description or router.interface, router.virtual_router_id
+        instances.append((labels(iname=name, intf=interface, vrid=vrid), router))
+        address_labels = [
+            labels(iname=name, intf=device, vrid=vrid, ip_address=short_address(address))
+            for address, device in zip_longest(router.addresses, router.devices, fillvalue=router.interface)
+        ]
+        advertised = address_labels[: router.advertised] or [labels(iname=name, intf=interface, vrid=vrid, ip_address="")]
+        states += [(series, _state(router)) for series in advertised]
         excluded_states += [(series, _state(router)) for series in address_labels[router.advertised :]]
         results = {labels(name=tracker.name): tracker.value for tracker in router.trackers if tracker.kind == "script"}
         passing += [(series, 0 not in results.values()) for series in address_labels]
@@ -291,4 +296,4 @@ def _keepalived_counters(routers: Subjects[InstanceSnapshot]) -> None:
     routers.counter("keepalived_authentication_failure", "Authentication failure", dropped_as("auth_failure"))
     routers.counter("keepalived_priority_zero_received", "Priority zero received", lambda router: router.priority_zero_received)
     routers.counter("keepalived_priority_zero_sent", "Priority zero sent", lambda router: router.priority_zero_sent)
-    routers.counter("keepalived_gratuitous_arp_delay", "Gratuitous ARP delay", lambda _: 0)
+    routers.counter("keepalived_gratuitous_arp_delay", "Gratuitous ARP delay", lambda router: int(router.garp_delay_s))

@@ -209,7 +209,8 @@ def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_pa
         ):
             os.kill(daemon.pid, number)
             until((file := tmp_path / name).exists, name)
-            assert (content in file.read_text(), file.stat().st_mode & 0o777) == (True, 0o600)
+            mode = 0o600 if name.startswith("run/") else 0o640  # only keepalived's files follow the umask
+            assert (content in file.read_text(), file.stat().st_mode & 0o777) == (True, mode)
         assert json.loads((daemon.run_dir / "relevo.stats.json").read_text())["instances"][0]["name"] == "V"
     assert (tmp_path / "stopped").exists()
 

@@ -180,6 +180,8 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
         Keyword(f"{name}_dump_file", text("a file"), f"file to which the {name} dump is written on {signal}, in keepalived's format", target=name, default_text="none with relevo run")
         for name, signal in (("state", "SIGUSR1"), ("stats", "SIGUSR2"), ("json", "SIGRTMIN+2"))
     ),
+    Keyword("json_version", integer(1, 2, "a version"), "format of keepalived.json: 1 is an array of instances; 2 is an object with the keys vrrp and track_process"),
+    Keyword("data_use_instance", boolean(), "add the values of `net_namespace` and `instance` to the names of the state dumps, as in keepalived.NAME.data", target="use_instance"),
 )  # fmt: skip
 
 # -- outside any block -----------------------------------------------------------------------------------------------

@@ -111,8 +111,6 @@ GLOBALS: Final[tuple[Keyword[Any], ...]] = (
     no_effect("use_symlink_paths", boolean(), "runs scripts by their configured path, without resolving symlinks", "scripts always run by their configured path"),
     no_effect("vrrp_rx_bufs_policy", ONE_OR_MORE_WORDS, "how the receive buffer size of VRRP sockets is calculated", _RX_BUFFERS),
     no_effect("vrrp_rx_bufs_multiplier", integer(1, 2**31 - 1, "a factor"), "multiplier for the receive buffer size of VRRP sockets", _RX_BUFFERS),
-    no_effect("data_use_instance", boolean(), "adds the daemon's instance name to the names of dump files", "each daemon writes dumps to its own run directory"),
-    no_effect("json_version", integer(1, 2, "a version"), "format version of the JSON dump", "the JSON dump always has the format of 'relevo status -j'"),
     no_effect("reload_check_config", WORDS, "validates the configuration before a reload", "a reload always rejects an invalid file and keeps the running configuration"),
     no_effect("iproute_etc_dir", text("a directory"), "directory with the local iproute2 name files, such as rt_tables", _TABLES),
     no_effect("iproute_usr_dir", text("a directory"), "directory with the distribution's iproute2 name files, such as rt_tables", _TABLES),

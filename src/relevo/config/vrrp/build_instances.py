@@ -138,6 +138,7 @@ class InstanceBuilder:
             priority=priority,
             starts_as_master=starts_as_master,
             version=version,
+            strict=strict,
             advert_interval_s=interval,
             authentication=None if signing else password,
             auth_hmac=signing,

@@ -49,7 +49,8 @@ def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Vrrp
     if not links and fields.effective(XMIT_BASE):
         fields.report(Severity.WARNING, XMIT_BASE.key, "vmac_xmit_base requires use_vmac: ignored", "remove the line")
     advert_link = _advert_link(instance, fields, main)
-    return replace(instance, addresses=addresses, excluded_addresses=excluded, virtual_links=links, advert_link=advert_link)
+    instance = replace(instance, virtual_links=links, main_link=main.name if main else "", advert_link=advert_link)
+    return replace(instance, addresses=addresses, excluded_addresses=excluded)
 
 
 def _main_link(instance: VrrpInstance, fields: Fields, names: LinkNames) -> VirtualLink | None:

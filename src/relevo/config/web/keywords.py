@@ -97,7 +97,7 @@ HOST_NAMES: Final = Keyword(
 KEEPALIVED_METRICS: Final = Keyword(
     "keepalived_metrics",
     flag(),
-    "also export metrics under the names that keepalived exporters use, for existing dashboards and alert rules",
+    "also export the series of mehdy/keepalived-exporter, with its names and labels, for existing dashboards and alert rules",
     since=RELEVO_ONLY,
 )
 

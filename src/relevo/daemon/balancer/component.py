@@ -82,6 +82,7 @@ class BalancerComponent(WorkerComponent[ipc_messages.ToWorker]):
     from_worker = ipc_messages.FromWorker
     to_worker = ipc_messages.ToWorker
     section = "balancer"
+    accepts_dump_signals = True
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)

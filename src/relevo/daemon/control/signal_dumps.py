@@ -1,6 +1,7 @@
 """Dump files that are written on keepalived's signals: Relevo's JSON files in the run directory, and keepalived's own formats.
 
 keepalived's files are written to their usual location when Relevo runs as keepalived, or wherever the configuration specifies.
+The signals may also be sent to the VRRP or the balancer process, whose PID files replace those of keepalived's children.
 """
 
 from __future__ import annotations
@@ -8,87 +9,136 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Callable
+import socket
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from relevo.daemon.component import Component
+from relevo.daemon.component import Component, Daemon
 from relevo.fsm.reporting import Incident
 from relevo.host.files.atomic_write import write_atomically
-from relevo.model import Configuration
-from relevo.model.configuration import DumpFiles
 from relevo.model.problem_kinds import IncidentKind
 from relevo.observe import keepalived_dumps
+from relevo.observe.keepalived_json import json_dump
 from relevo.observe.snapshot import Snapshot
 from relevo.severity import Severity
 
-FILE_MODE: Final = 0o600
-
-
-class Dump(msgspec.Struct, frozen=True):
-    """The files for one signal: Relevo's file name, keepalived's file name, and the configured location of the latter."""
-
-    relevo_file: str
-    keepalived_file: str
-    declared: Callable[[DumpFiles], str]
-    write: Callable[[Configuration, Snapshot], bytes]
-
-
-DUMPS: Final = {
-    signal.SIGUSR1: Dump(
-        "relevo.data.json",
-        "keepalived.data",
-        lambda declared: declared.state,
-        lambda configuration, snapshot: keepalived_dumps.data(configuration, snapshot).encode(),
-    ),
-    signal.SIGUSR2: Dump(
-        "relevo.stats.json",
-        "keepalived.stats",
-        lambda declared: declared.stats,
-        lambda _, snapshot: keepalived_dumps.statistics(snapshot).encode(),
-    ),
-    signal.SIGRTMIN + 2: Dump("relevo.json", "keepalived.json", lambda declared: declared.json, keepalived_dumps.as_json),
+DATA: Final = signal.SIGUSR1
+STATS: Final = signal.SIGUSR2
+JSON: Final = signal.SIGRTMIN + 2
+STATS_CLEAR: Final = signal.SIGRTMAX - 1
+RELEVO_FILES: Final = {
+    DATA: "relevo.data.json",
+    STATS: "relevo.stats.json",
+    STATS_CLEAR: "relevo.stats.json",
+    JSON: "relevo.json",
 }
-"""The data, statistics and JSON dumps of keepalived(8), "SIGNALS"."""
-CLEAR: Final = signal.SIGRTMAX - 1
-NOT_CLEARED: Final = "ignoring the signal to clear statistics: counters cannot be reset; read them twice and subtract"
+"""The dump signals of keepalived(8), "SIGNALS", and Relevo's own file for each."""
+PRIVATE_MODE: Final = 0o600
+"""The mode of Relevo's own files, and of keepalived's if no umask is configured."""
 
 
 class DumpsComponent(Component):
-    """Writes the snapshot that ``relevo status -j`` prints or, for statistics, only its VRRP section."""
+    """Writes keepalived's files, and the snapshot that ``relevo status -j`` prints or, for statistics, only its VRRP section."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._statistics = keepalived_dumps.Statistics()
+        self._writing: set[int] = set()
+        self._requested: set[int] = set()
 
     def start(self) -> None:
-        loop = asyncio.get_running_loop()
-        for number in DUMPS:
-            loop.add_signal_handler(number, self._begin, number)
-        loop.add_signal_handler(CLEAR, lambda: self.daemon.log(NOT_CLEARED, Severity.NOTICE))
+        for number in RELEVO_FILES:
+            asyncio.get_running_loop().add_signal_handler(number, self._request, number)
 
-    def _begin(self, number: int) -> None:
-        self.daemon.start_task(self.write(number), "dump")
+    def _request(self, number: int) -> None:
+        """Start a dump. All signals that arrive while it is being written cause one further dump."""
+        self._requested.add(number)
+        if number not in self._writing:
+            self._writing.add(number)
+            self.daemon.start_task(self._write_requested(number), "dump")
+
+    async def _write_requested(self, number: int) -> None:
+        try:
+            while number in self._requested:
+                self._requested.remove(number)
+                await self.write(number)
+        finally:
+            self._writing.remove(number)
 
     async def write(self, number: int) -> str:
-        """Write the files of a dump signal. Return the error, or an empty string."""
-        dump, configuration = DUMPS[number], self.daemon.configuration
+        """Write the files of a dump signal. Return the first error, or an empty string."""
         snapshot = await self.daemon.snapshot()
-        content = msgspec.json.encode(snapshot.director if number == signal.SIGUSR2 else snapshot)
-        error = self._replace(self.daemon.options.runtime / dump.relevo_file, msgspec.json.format(content, indent=2) + b"\n")
-        location = dump.declared(configuration.global_defs.dumps)
-        if not location and self.daemon.options.in_place_of_keepalived:
-            location = f"{os.environ.get('TMPDIR') or '/tmp'}/"  # noqa: S108 - an existing file is replaced, never opened
-        if location:
-            path = Path(location) / dump.keepalived_file if location.endswith("/") else Path(location)
-            error = self._replace(path, dump.write(configuration, snapshot)) or error
-        return error
+        umask = self.daemon.configuration.global_defs.processes.umask
+        mode = PRIVATE_MODE if umask is None else 0o666 & ~umask
+        # keepalived's files come first: an exporter reads them a fixed time after its signal.
+        errors = [self._replace(path, text, mode) for path, text in self._keepalived_files(number, snapshot)]
+        content = msgspec.json.encode(snapshot.director if number in (STATS, STATS_CLEAR) else snapshot)
+        text = msgspec.json.format(content, indent=2).decode() + "\n"
+        errors.append(self._replace(self.daemon.options.runtime / RELEVO_FILES[number], text, PRIVATE_MODE))
+        if number == STATS_CLEAR:
+            self._statistics.clear(snapshot)
+        return next(filter(None, errors), "")
 
-    def _replace(self, path: Path, content: bytes) -> str:
+    def _keepalived_files(self, number: int, snapshot: Snapshot) -> Iterator[tuple[Path, str]]:
+        """Yield the path and content of each file that keepalived writes on a signal."""
+        configuration = self.daemon.configuration
+        declared, processes = configuration.global_defs.dumps, configuration.global_defs.processes
+        if number == JSON:
+            if path := self._path(declared.json, "keepalived.json"):
+                yield path, json_dump(configuration, snapshot, self._statistics.counters(snapshot))
+        elif number != DATA:
+            if path := self._path(declared.stats, "keepalived.stats"):
+                yield path, keepalived_dumps.statistics(self._statistics.counters(snapshot))
+        elif path := self._path(declared.state, "keepalived.data"):
+            names = (os.path.basename(processes.net_namespace), processes.instance) if declared.use_instance else ()
+            instance = f".{'_'.join(filter(None, names))}" if any(names) else ""
+            for process, text in keepalived_dumps.state_dumps(configuration, snapshot):
+                yield path.parent / f"{path.stem}{process}{instance}{path.suffix}", text
+
+    def _path(self, location: str, name: str) -> Path | None:
+        """Return the path for a ``…_dump_file`` value. As in keepalived, a relative one is in the temporary directory."""
+        if not location and not self.daemon.options.in_place_of_keepalived:
+            return None
+        path = Path(os.environ.get("TMPDIR") or "/tmp", location)  # noqa: S108 - an existing file is replaced, never opened
+        return path / name if not location or location.endswith("/") else path
+
+    def _replace(self, path: Path, text: str, mode: int) -> str:
         """Write a file atomically, and return any error. A symbolic link is replaced, not followed."""
         try:
-            write_atomically(path, content, FILE_MODE)
+            write_atomically(path, text.encode(), mode)
             self.daemon.log(f"wrote {path}", Severity.NOTICE)
         except OSError as error:
-            text = f"cannot write {path}: {error.strerror}"
-            self.report(Incident(text, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
-            return text
+            message = f"cannot write {path}: {error.strerror}"
+            self.report(Incident(message, severity=Severity.ERROR, kind=IncidentKind.NOT_WRITTEN))
+            return message
         return ""
+
+
+class DumpSignalPipe:
+    """Passes the dump signals that a worker receives to the supervisor, which the worker has no permission to signal.
+
+    Python's own handler writes each signal number to the pipe (``signal.set_wakeup_fd``), so the worker's loop is not involved.
+    """
+
+    def __init__(self) -> None:
+        self._reader, self.writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        asyncio.get_running_loop().add_reader(self._reader, self._raise_signals)
+
+    def forwarding(self, entry_point: Callable[[socket.socket], None]) -> Callable[[socket.socket], None]:
+        """Return an entry point that also forwards the signals. The worker must inherit ``writer``."""
+
+        def run(sock: socket.socket) -> None:
+            signal.set_wakeup_fd(self.writer, warn_on_full_buffer=False)
+            for number in RELEVO_FILES:
+                signal.signal(number, lambda *_: None)
+                signal.siginterrupt(number, False)  # calls through ctypes are not repeated after EINTR
+            entry_point(sock)
+
+        return run
+
+    def _raise_signals(self) -> None:
+        for number in RELEVO_FILES.keys() & os.read(self._reader, 4096):  # a worker must not cause any other signal
+            signal.raise_signal(number)

@@ -9,7 +9,6 @@ As in keepalived, the bus policy alone decides which users may call a method.
 from __future__ import annotations
 
 import re
-import signal
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -20,7 +19,7 @@ from msgspec.structs import replace
 from relevo.api.rate_limiter import RateLimiter
 from relevo.daemon.component import Daemon
 from relevo.daemon.control.request_handlers import reload_for
-from relevo.daemon.control.signal_dumps import NOT_CLEARED, DumpsComponent
+from relevo.daemon.control.signal_dumps import DATA, STATS, STATS_CLEAR, DumpsComponent
 from relevo.daemon.dbus import ENTRY
 from relevo.daemon.dbus.ipc_messages import (
     ConfigurationReloaded,
@@ -41,7 +40,6 @@ from relevo.model.problem_kinds import Kind, Level
 from relevo.node.vrrp.effects import InstanceChanged, InstanceHandover
 from relevo.node.vrrp.inputs import AnnouncementRequested
 from relevo.non_utf8 import escape_line
-from relevo.severity import Severity
 
 MAX_CALLS: Final = 64
 """Method calls that may be pending in the supervisor. Further calls get an error."""
@@ -179,6 +177,5 @@ class DbusComponent(WorkerComponent[ToWorker]):
 
     async def _dump(self, method: Method) -> str:
         """Write the files of the corresponding signal. Return the error, or an empty string."""
-        if method is Method.PRINT_STATS_CLEAR:
-            self.daemon.log(NOT_CLEARED, Severity.NOTICE)
-        return await self.daemon.find(DumpsComponent).write(signal.SIGUSR1 if method is Method.PRINT_DATA else signal.SIGUSR2)
+        signals = {Method.PRINT_DATA: DATA, Method.PRINT_STATS: STATS, Method.PRINT_STATS_CLEAR: STATS_CLEAR}
+        return await self.daemon.find(DumpsComponent).write(signals[method])

@@ -61,6 +61,7 @@ class VrrpComponent(WorkerComponent[ToWorker]):
     from_worker = FromWorker
     to_worker = ToWorker
     section = "director"
+    accepts_dump_signals = True
 
     def __init__(self, daemon: Daemon) -> None:
         super().__init__(daemon)

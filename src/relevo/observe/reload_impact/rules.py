@@ -63,7 +63,7 @@ RULES: Final[dict[type, dict[str, Rule]]] = {
         "lvs_sync_daemon": synchronisation,
     },
     Mail: _all(no_impact, "recipients sender server connect_timeout_s helo_name security user password_file webhook"),
-    DumpFiles: _all(no_impact, "state stats json"),
+    DumpFiles: _all(no_impact, "state stats json json_version use_instance"),
     ReloadSettings: _all(no_impact, "time_file repeat marker"),
     Directors: _all(directors, " ".join(setting.fields for setting in DIRECTORS_SETTINGS)),
     Web: _all(web, "listen sockets certificate key read_token write_token host_names keepalived_metrics"),
