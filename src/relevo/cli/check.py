@@ -80,6 +80,7 @@ def check(
     notices = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
     for model_diagnostic in *host_results, *likely_mistakes(compiled.configuration, positions, plane), *obstacles:
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
+    compiled.diagnostics.release_likely_mistakes()
     diagnostics = compiled.diagnostics.in_order()
     status = exit_status(diagnostics) or (STATUS_DIAGNOSTICS if strict and diagnostics else 0)  # only --strict fails on notes
     notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]

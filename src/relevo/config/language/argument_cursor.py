@@ -23,7 +23,7 @@ import msgspec
 
 from relevo.config.text.diagnostics import Diagnostics, Severity
 from relevo.config.text.parse_tree import Statement
-from relevo.config.text.script_command import command_words, keepalived_difference, script_words
+from relevo.config.text.script_command import command_words, keepalived_difference, script_words, shell_operator
 from relevo.config.text.tokenizer import Quoted, columns
 from relevo.model import Endpoint, Script
 
@@ -292,6 +292,10 @@ class Cursor(msgspec.Struct, eq=False, gc=False):
         argv = command_words(command)
         if why := keepalived_difference(command):
             self.report(Severity.NOTE, why, word=1)
+        if operator := shell_operator(command):
+            message = f"'{operator}' is passed to the program as an argument: commands are not run by a shell"
+            hint = """write "/bin/sh -c 'COMMAND'", or put the command in a script; if the argument is intended, quote it"""
+            self.diagnostics.add_likely_mistake(self.statement.position(1), message, hint, self.statement.keyword)
         if names and not identity:
             message = f"'{' '.join(names)}' after the command is ignored, as in keepalived"
             self.warn(message, "write the command with its arguments in quotes", word=2)

@@ -84,6 +84,7 @@ class Diagnostics:
         """The number of diagnostics so far, including those that were only counted."""
         self._strict_failure_index: int | None = None
         self._advisory = False
+        self._likely_mistakes: dict[Diagnostic, None] = {}  # an ordered set
         self._counts: Counter[Severity] = Counter()
         self._first_omitted: dict[Severity, Position] = {}
 
@@ -125,6 +126,19 @@ class Diagnostics:
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
         self.items.append(Diagnostic(severity, position, message, hint, keyword))
+
+    def add_likely_mistake(self, position: Position, message: str, hint: str, keyword: str) -> None:
+        """Record a lint warning that needs the text, not only the model. It is withheld, because ``keepalived -t`` has none."""
+        if len(self._likely_mistakes) < MAX_DIAGNOSTICS:
+            self._likely_mistakes[Diagnostic(Severity.WARNING, position, message, hint, keyword)] = None
+
+    def release_likely_mistakes(self) -> None:
+        """Add the withheld lint warnings to the diagnostics."""
+        for mistake in self._likely_mistakes:
+            self.add(mistake.severity, mistake.position, mistake.message, mistake.hint, mistake.keyword)
+        if self._likely_mistakes:
+            self._likely_mistakes.clear()
+            self.hide_secrets()
 
     def strict_failure(self) -> Diagnostic | None:
         """Return the first recorded diagnostic that fails ``relevo run --strict``: neither a note nor advisory."""

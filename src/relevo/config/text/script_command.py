@@ -24,6 +24,17 @@ _ESCAPED_QUOTES: Final = rf"""(?sx)
     | \\.                                             # skipped: any other escape
     """
 _ESCAPE: Final = r"(?sx) \\ (?: (?P<octal>[0-7]{1,3}) | x(?P<hex>[0-9A-Fa-f]{1,2}) | c(?P<control>.) | (?P<other>.) )"
+_QUOTED: Final = rf"""(?sx) "{_IN_DOUBLE}"? | '{_IN_SINGLE}'? | \\."""
+_OPERATOR: Final = r"""(?x)
+      && | \|\| | \$\( | `
+    | ^\| | \|$ | \|(?=(?:/\S*/)?(?:e?grep|wc|awk|sed|cut|head|tail|jq|tee|logger)$)   # inside a word, | is common in patterns
+    | ;$ | ^&$
+    | ^[0-9&]?>>?(?!=) | >>?(?=/) | ^<(?=/|$)
+    """
+_DELIMITER_OPTION: Final = r"(?:\S*/)?(?:cut|g?awk|sort) (?:.* )?-[dFt] ?[|;]"
+"""A command up to a field delimiter that looks like an operator."""
+_OWN_OPERATORS: Final = {"test": "< >", "[": "< >", "expr": "< > | &", "find": ";"}
+"""Programs that take some operators as arguments."""
 _LETTER_ESCAPES: Final = {"a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 
@@ -50,6 +61,22 @@ def keepalived_difference(command: str) -> str:
         )
     if "\\ " in command:
         return "'\\ ' is a space inside the argument; keepalived 2.2.7 ends the argument there"
+    return ""
+
+
+def shell_operator(command: str) -> str:
+    """Return the first operator, such as ``|``, that a shell would interpret and that is probably not meant as an argument."""
+    accepted: list[str] = []
+    words = re.findall(_WORD, re.sub(_ESCAPED_QUOTES, _as_plain_quotes, command))
+    for number, word in enumerate(words):
+        unquoted, program = re.sub(_QUOTED, "_", word), word.rpartition("/")[2]
+        if program == "ssh":  # the remote shell interprets the rest
+            break
+        is_redirection = number == 0 and word[0] in "<>"  # Relevo executes a leading redirection itself
+        operator = None if is_redirection else re.search(_OPERATOR, unquoted)
+        if operator and operator[0] not in accepted and not re.fullmatch(_DELIMITER_OPTION, " ".join(words[: number + 1])):
+            return operator[0]
+        accepted += _OWN_OPERATORS.get(program, "").split()
     return ""
 
 
