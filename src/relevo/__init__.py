@@ -3,6 +3,8 @@
 import sys
 
 __version__ = "0.2.0.dev0"  # builds set their own version: packaging/relevo_version.py
+KEEPALIVED_VERSION = "2.4.3"
+"""The keepalived release whose configuration language Relevo implements. Scripts parse it from ``--version`` and from SNMP."""
 
 # The build runs this file first, so that an old Python gets this message instead of a syntax or import error.
 if sys.version_info < (3, 11):  # noqa: UP036

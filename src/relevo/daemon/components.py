@@ -4,6 +4,7 @@ Every component lives in the supervisor. Some have a worker process, which runs 
 
     worker      function                                      between its death and the next worker
     dbus        keepalived's D-Bus interface                  calls fail; the next worker signals all states
+    snmp        SNMP queries and traps, through snmpd         queries fail; undelivered traps are lost
     web         dashboard, API, metrics                       clients are disconnected, new ones wait
     proxy       relays connections (``data_plane proxy``)     its connections are lost
     balancer    health checks, programs the data plane        traffic flows; a failed server stays in service
@@ -31,7 +32,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from relevo.daemon import balancer, bgp, dbus, discovery, mail, proxy, vrrp, web
+from relevo.daemon import balancer, bgp, dbus, discovery, mail, proxy, snmp, vrrp, web
 from relevo.daemon.component import ComponentSpec
 from relevo.daemon.config.compiler_process import COMPILER
 from relevo.daemon.config.scheduled_reload import ScheduledReload
@@ -56,6 +57,7 @@ COMPONENTS: Final = (
     ComponentSpec("firewall", Firewall),  # its rules must stay until their VIPs are removed
     ComponentSpec("trackers", TrackersComponent),  # the balancer and VRRP processes start with its values
     dbus.ENTRY,  # stops after the VRRP process, whose last states it signals
+    snmp.ENTRY,  # stops after the VRRP and balancer processes, whose last traps it sends
     web.ENTRY,
     proxy.ENTRY,  # the balancer fills the proxy's table, and empties it at the stop
     balancer.ENTRY,  # services stop after the VIPs are released: until a peer has them, clients still come here

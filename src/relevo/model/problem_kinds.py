@@ -101,6 +101,9 @@ class Kind(enum.StrEnum):
         "check the system bus and its policy; the connection is retried automatically",
     )
     """With ``enable_dbus``, the system bus is stopped or hung, its policy does not allow the name, or another process owns it."""
+    SNMP_FAILS = "snmp_fails", "is unavailable; SNMP queries and traps fail"
+    """snmpd is not running, has no ``master agentx`` line or denies access to its socket, or another daemon serves the same MIB.
+    Fix the cause that the problem names; the subagent reconnects without a reload."""
     FLAPPING = "flapping", "is flapping"
     """A VRRP instance or real server changes state repeatedly, or a worker process crashes repeatedly. Run ``relevo events`` to
     find the cause, such as an unstable link or a check timeout that is too short."""

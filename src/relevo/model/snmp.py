@@ -25,6 +25,8 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     name: str
     """The name of the virtual server. For a real server, its endpoint follows after a space, or ``*`` for discovered servers."""
+    port: int = 0
+    """The port that is written for a real server whose packets keep their port: one with DR or TUN in a group."""
     snmp_name: str = ""
     virtualhost: str = ""
     alpha: bool = False

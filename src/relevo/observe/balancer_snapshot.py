@@ -69,6 +69,8 @@ class ServiceView(msgspec.Struct, frozen=True):
             connections=state.traffic.connections,  # not the sum over the servers, which omits removed ones
             bytes_in=state.traffic.bytes_in,
             bytes_out=state.traffic.bytes_out,
+            packets_in=state.traffic.packets_in,
+            packets_out=state.traffic.packets_out,
             servers=tuple(self._servers(pool, key, state, waits)),
         )
 
@@ -118,6 +120,8 @@ class ServiceView(msgspec.Struct, frozen=True):
             connections=state.traffic.connections,
             bytes_in=state.traffic.bytes_in,
             bytes_out=state.traffic.bytes_out,
+            packets_in=state.traffic.packets_in,
+            packets_out=state.traffic.packets_out,
             since_at=health.since + self.offset,
             sorry=sorry,
             source=server.source,

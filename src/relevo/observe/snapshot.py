@@ -275,6 +275,10 @@ class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Bytes sent to the server."""
     bytes_out: int = 0
     """Bytes received from the server."""
+    packets_in: int = 0
+    """Packets sent to the server. The proxy data plane does not count packets."""
+    packets_out: int = 0
+    """Packets received from the server."""
     since_at: float
     """When the server last changed between up and down."""
     sorry: bool = False
@@ -360,6 +364,10 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Bytes from clients."""
     bytes_out: int = 0
     """Bytes to clients."""
+    packets_in: int = 0
+    """Packets from clients. The proxy data plane does not count packets."""
+    packets_out: int = 0
+    """Packets to clients."""
     servers: tuple[ServerSnapshot, ...] = ()
     """Real servers of the service, and the sorry server while it is in use."""
 

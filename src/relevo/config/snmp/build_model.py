@@ -45,7 +45,8 @@ def snmp(
         rfc2787_mib=both_rfcs or defaults.effective(RFCV2),
         rfc6527_mib=both_rfcs or defaults.effective(RFCV3),
         **{name: defaults.get(name) for name in ("smtp_alert", "smtp_alert_vrrp", "smtp_alert_checker")},
-        dynamic_interfaces="dynamic_interfaces" in defaults,
+        # A keyword without effect stores no value.
+        dynamic_interfaces=any(line.keyword == "dynamic_interfaces" for line in defaults.cursor.statement.block or ()),
         flushes_own_services=defaults.get("lvs_flush_on_stop") is False,
         default_weights=tuple(
             Tracked(kind, name, weight.value, weight.reverse)
@@ -87,13 +88,13 @@ def _server_settings(service: VirtualServer, fields: Fields) -> Iterator[ServerS
     endpoints = {server.endpoint for server in service.real_servers}
     blocks: list[Fields] = fields.given(REAL_SERVERS, [])
     for block in blocks:
-        if _SERVER_FIELDS.keys().isdisjoint(block):
-            continue
-        endpoint = endpoint_of(block)
+        endpoint = written = endpoint_of(block)
         if endpoint not in endpoints:  # the server has the port of the service, because of DR, TUN or a missing port
             endpoint = replace(endpoint, port=0 if service.group else service.endpoint.port)
-        name = f"{service.name} {ANY.address if endpoint.address == ANY.address else endpoint}"
-        yield _with_written(replace(settings, name=name, snmp_name="", virtualhost=""), block)
+        port = 0 if endpoint.port else written.port
+        if port or not _SERVER_FIELDS.keys().isdisjoint(block):
+            name = f"{service.name} {ANY.address if endpoint.address == ANY.address else endpoint}"
+            yield _with_written(replace(settings, name=name, snmp_name="", virtualhost="", port=port), block)
 
 
 def _with_written(inherited: ServerSettings, fields: Fields) -> ServerSettings:

@@ -38,8 +38,10 @@ _ADD_MEMBERSHIP: Final = 1
 
 
 class Interfaces:
-    def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    """Looks up interfaces through a socket of ``family``. Any family will do, so a sandbox need not allow IP sockets."""
+
+    def __init__(self, family: socket.AddressFamily = socket.AF_INET) -> None:
+        self._socket = socket.socket(family, socket.SOCK_DGRAM)
         self._netlink: NetlinkSocket | None = None
 
     def find(self, name: str, *, virtual: bool = False) -> Link | None:

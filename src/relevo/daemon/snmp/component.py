@@ -1,0 +1,116 @@
+"""The supervisor's side of the SNMP process: connects to snmpd, supplies snapshots, and forwards events.
+
+Only root may connect to snmpd's default socket. The supervisor therefore connects, and passes the descriptor to the worker
+without reading from it. The worker itself cannot connect to anything.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from relevo.daemon.balancer.component import BalancerComponent
+from relevo.daemon.child_process import Process
+from relevo.daemon.component import Daemon
+from relevo.daemon.control.snapshot_cache import SnapshotCache
+from relevo.daemon.snmp import ENTRY, worker
+from relevo.daemon.snmp.ipc_messages import FromWorker, Reply, Request, Resource, ToWorker, TrackerChanged
+from relevo.daemon.vrrp.component import VrrpComponent
+from relevo.daemon.worker_component import WorkerComponent
+from relevo.errors import HostError
+from relevo.fsm.events import QuorumChanged, ServerChanged
+from relevo.host.sockets import agentx_socket
+from relevo.model import Configuration
+from relevo.model.problem_kinds import Level
+from relevo.model.process import PlaneAtStop
+from relevo.node.balancer.effects import ServerFound
+from relevo.node.balancer.inputs import UseConfiguration
+from relevo.node.vrrp.effects import GroupChanged, InstanceChanged
+from relevo.node.vrrp.inputs import Observation
+from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
+from relevo.snmp.traps import ServicesStopped
+
+
+class SnmpComponent(WorkerComponent[ToWorker]):
+    failure_level = Level.WARNING
+    entry = ENTRY
+    from_worker = FromWorker
+    to_worker = ToWorker
+
+    def __init__(self, daemon: Daemon) -> None:
+        super().__init__(daemon)
+        self._pair: tuple[socket.socket, ...] = ()  # passes connections to the current worker, which has the second socket
+        self._pending: set[tuple[int, Resource]] = set()  # by the worker's PID
+        # The caches limit the time that the other processes spend on snapshots, however often the worker requests them.
+        self._vrrp = SnapshotCache(lambda: daemon.find(VrrpComponent).snapshot())
+        self._balancer = SnapshotCache(lambda: daemon.find(BalancerComponent).snapshot())
+
+    def entry_point(self) -> Callable[[socket.socket], None]:
+        self._close_pair()  # it may still contain a connection for the previous worker
+        self._pair = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        return partial(worker.serve, self.daemon.configuration, self._pair[1])
+
+    def inherited_fds(self) -> list[int]:
+        return [self._pair[1].fileno()]
+
+    def configure(self, configuration: Configuration) -> None:
+        if configuration.snmp is not None:
+            self.send(UseConfiguration(configuration))
+
+    def receive(self, event: object) -> None:
+        match event:
+            case InstanceChanged() | GroupChanged() | ServerChanged(transition=True) | ServerFound() | QuorumChanged():
+                self.send(event)
+            case Observation():
+                self.send(TrackerChanged())
+            case UseConfiguration(configuration=configuration):
+                self.configure(configuration)
+
+    def handle_message(self, message: Request) -> None:
+        process = self.process
+        if process is not None and (process.pid, message.resource) not in self._pending:
+            self._pending.add((process.pid, message.resource))
+            self.daemon.start_task(self._reply(process, message), "SNMP request")
+
+    async def _reply(self, process: Process, request: Request) -> None:
+        """Reply to the worker that sent the request. A process that does not respond has an empty snapshot."""
+        fields: dict[str, Any] = {}
+        try:
+            match request.resource:
+                case Resource.VRRP_SNAPSHOT:
+                    fields["vrrp"] = (await self._vrrp.get()).get("director", VrrpSnapshot())
+                case Resource.BALANCER_SNAPSHOT:
+                    fields["balancer"] = (await self._balancer.get()).get("balancer", BalancerSnapshot())
+                case Resource.CONNECTION:
+                    fields["error"] = await self._pass_connection(self._pair[0])
+        finally:  # the worker waits for every reply
+            self._pending.discard((process.pid, request.resource))
+            process.channel.send(Reply(request.number, **fields))
+
+    async def _pass_connection(self, to_worker: socket.socket) -> str:
+        """Return why no connection was passed, or an empty string."""
+        snmp = self.daemon.configuration.snmp
+        if snmp is None:
+            return "SNMP is no longer configured"
+        try:
+            with await agentx_socket.connect(snmp.socket) as connection:
+                socket.send_fds(to_worker, [b"\0"], [connection.fileno()])
+        except HostError as error:
+            return str(error)
+        except OSError as error:
+            return f"cannot pass the connection to the SNMP process: {error.strerror}"
+        return ""
+
+    def _close_pair(self) -> None:
+        for sock in self._pair:
+            sock.close()
+
+    def on_death(self) -> None:
+        self._close_pair()
+
+    async def shutdown(self) -> None:
+        if self.daemon.at_stop is not PlaneAtStop.KEEP:
+            self.send(ServicesStopped())
+        await super().shutdown()

@@ -1,0 +1,99 @@
+"""The data that the MIBs format: the configuration, and cached snapshots of the VRRP process and of the balancer.
+
+A snapshot is requested only when a query or a trap needs it. The two are separate, so that a query about VRRP neither waits for
+ten thousand real servers nor fails when the balancer hangs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from relevo.model import Configuration
+from relevo.model.link import Link
+from relevo.model.snmp import Snmp
+from relevo.observe.snapshot import BalancerSnapshot, VrrpSnapshot
+
+MIN_AGE_FACTOR: Final = 4
+"""A snapshot is used for at least this multiple of the time that it took to obtain, so that a long walk makes progress."""
+MIN_AGE_S: Final = 0.1
+"""The same limit for snapshots that are obtained quickly."""
+MIN_RATE_PERIOD_S: Final = 2.0
+"""Shortest period over which a rate is calculated. It equals the period of the IPVS estimator."""
+
+S = TypeVar("S")
+
+
+class Sample(NamedTuple, Generic[S]):
+    """A snapshot, and the monotonic time of its arrival."""
+
+    snapshot: S
+    at: float
+
+
+class CachedSnapshot(Generic[S]):
+    """The latest snapshot of one process. ``fetch`` returns an empty snapshot if the process does not respond."""
+
+    def __init__(self, fetch: Callable[[], Awaitable[S]], empty: S) -> None:
+        self.latest = Sample(empty, -math.inf)
+        self.baseline = self._next_baseline = self.latest
+        """An earlier sample to calculate rates from."""
+        self._fetch = fetch
+        self._fetching: asyncio.Task[None] | None = None
+        self._min_age_s = 0.0
+        self._changed = False
+
+    def invalidate(self) -> None:
+        """Record that the state has changed since the latest snapshot."""
+        self._changed = True
+
+    def is_usable(self, max_age_s: float) -> bool:
+        age_s = time.monotonic() - self.latest.at
+        return age_s < self._min_age_s or (age_s < max_age_s and not self._changed)
+
+    async def refresh(self) -> None:
+        """Obtain a new snapshot. Concurrent callers share one request."""
+        if self._fetching is None or self._fetching.done():
+            self._fetching = asyncio.create_task(self._update(), name="snapshot")
+        await asyncio.shield(self._fetching)
+
+    async def _update(self) -> None:
+        started, self._changed = time.monotonic(), False
+        self.latest = Sample(await self._fetch(), time.monotonic())
+        self._min_age_s = max(MIN_AGE_S, MIN_AGE_FACTOR * (self.latest.at - started))
+        if self.latest.at - self._next_baseline.at >= MIN_RATE_PERIOD_S:
+            self.baseline, self._next_baseline = self._next_baseline, self.latest
+
+
+class NodeState:
+    """``find_link`` looks up a network interface by name. ``started_at`` is the Unix time at which the subagent started."""
+
+    def __init__(
+        self,
+        configuration: Configuration,
+        vrrp: CachedSnapshot[VrrpSnapshot],
+        balancer: CachedSnapshot[BalancerSnapshot],
+        find_link: Callable[[str], Link | None],
+    ) -> None:
+        self.configuration = configuration
+        self.vrrp = vrrp
+        self.balancer = balancer
+        self.find_link = find_link
+        self.started_at = time.time()
+
+    @property
+    def snmp(self) -> Snmp:
+        assert self.configuration.snmp is not None
+        return self.configuration.snmp
+
+    @property
+    def router_id(self) -> str:
+        return self.configuration.global_defs.router_id or socket.gethostname()
+
+    def interface_index(self, name: str) -> int | None:
+        link = self.find_link(name) if name else None
+        return None if link is None else link.index
