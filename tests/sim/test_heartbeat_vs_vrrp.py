@@ -17,6 +17,7 @@ REGRESSIONS = {
     702979: "preemption whose gratuitous ARP is lost",
     703744: "end of an isolation with slow adverts",
     705584: "one of three masters steps down",
+    712865: "backup's heartbeats return before those of the preferred master",
 }
 
 

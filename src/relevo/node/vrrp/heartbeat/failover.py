@@ -53,7 +53,7 @@ class HeartbeatFailover:
         self.evidence = EvidenceCollector(context, routers.groups, self.network, self._update)
         self._fast_adverts = FastAdverts(context)
         self._numbers: dict[str, int] = {}  # of the instances that heartbeats cover
-        self._bidirectional: set[str] = set()  # peers
+        self._bidirectional: dict[str, float] = {}  # since when, by peer
         self._is_enabled = False
         self._stale_until = -math.inf  # until then, the peers' statuses may predate a stall of this node
         # From the last evaluation:
@@ -92,9 +92,9 @@ class HeartbeatFailover:
                 self._possible_masters.update(other.key for other in self.evidence.others)
                 self._context.needs_reconcile, self._stale_until = True, now + FRESH_STATUS_S
         elif observed.is_bidirectional:
-            self._bidirectional.add(observed.address)
+            self._bidirectional.setdefault(observed.address, now)
         elif observed.address in self._bidirectional:
-            self._bidirectional.remove(observed.address)
+            del self._bidirectional[observed.address]
             self._fast_adverts.start(self._numbers, now)
             self.network.probes.restart(now)
         return []
@@ -213,24 +213,26 @@ class HeartbeatFailover:
         self._possible_masters, self._still_cut_off = set(), {}
         for other in (other for other in others if other.router.machine.state is State.MASTER):
             was_possible = other.key in were_possible
-            if not other.peer.is_alive:
-                is_possible = was_possible or other.peer.liveness is Liveness.LOST
-            else:
-                replaced_at = min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)  # its status may lag
-                may_be_stale = was_possible and not self._update.has_passed(self._stale_until, now)
-                is_possible = may_be_stale or (
-                    other.status.master and (was_possible or self._update.has_passed(replaced_at, now))
-                )
-            if is_possible:
+            rivals = [each for each in self.evidence.by_instance[other.key[0]] if each.status.master and each.is_preferred]
+            if self._may_be_master(other, now, was_possible=was_possible, has_rivals=bool(rivals)):
                 self._possible_masters.add(other.key)
             elif was_possible or other.key in were_cut_off:
                 if self.evidence.is_cut_off(other, now):
                     self._still_cut_off[other.key] = other.status
                 # A new status, such as the end of its isolation, may be the first sign that the network has been repaired.
                 is_due = was_possible or self._still_cut_off.get(other.key) != were_cut_off[other.key]
-                peers = self.evidence.alive(other.router.instance.name)
-                if is_due and not any(each.status.master and each.is_preferred for each in peers):  # it keeps its clients
+                if is_due and not any(each.peer.is_alive for each in rivals):  # a preferred master keeps its clients
                     self._announcements.announce_all(other.router, other.router.instance.garp.lower_prio_repeat, now)
+
+    def _may_be_master(self, other: PeerInstance, now: float, *, was_possible: bool, has_rivals: bool) -> bool:
+        if not other.peer.is_alive:
+            return was_possible or other.peer.liveness is Liveness.LOST
+        if not was_possible:  # just after this node's takeover, the status of the previous master lags
+            replaced_at = min(other.overdue_at, other.router.machine.since + ECHO_TOLERANCE_S)
+            return other.status.master and self._update.has_passed(replaced_at, now)
+        # After an outage, the heartbeats of a preferred master may return later than this peer's.
+        returned_at = self._bidirectional.get(other.peer.address, math.inf) + SHORTEST_LOSS_S if has_rivals else -math.inf
+        return other.status.master or not self._update.has_passed(max(self._stale_until, returned_at), now)
 
     # -- reports to the peers and to the operator --------------------------------------------------------------
 
