@@ -15,12 +15,15 @@ The global defaults for VRRP instances are declared in the ``vrrp`` package, nex
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from relevo.config.global_defs.data_plane import PLANE_KEYWORDS
 from relevo.config.global_defs.mail import MAIL_KEYWORDS
 from relevo.config.global_defs.process import KEYWORDS as PROCESS_KEYWORDS
+from relevo.config.language.argument_cursor import Cursor
 from relevo.config.language.argument_types import (
+    Argument,
     addresses,
     flag,
     interface,
@@ -45,6 +48,19 @@ from relevo.model.configuration import HEARTBEAT_TIMEOUT_S, DumpFiles, Firewall
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.script import DEFAULT_USER
 from relevo.model.snmp import Snmp
+
+_BUS_NAME: Final = r"(?=.{,255}$)[A-Za-z_-][A-Za-z0-9_-]*(\.[A-Za-z_-][A-Za-z0-9_-]*)+"
+"""A well-known name (D-Bus specification, "Bus names")."""
+
+
+def _bus_name(cursor: Cursor) -> str:
+    name = text("a name").read(cursor)
+    if not re.fullmatch(_BUS_NAME, name):
+        hint = "write two or more parts of letters, digits, _ and -, none starting with a digit, as in org.example.Vrrp1"
+        with cursor.diagnostics.advisory():
+            cursor.warn(f"'{name}' is not a valid D-Bus name: the bus rejects it", hint)
+    return name
+
 
 DEFAULT_INTERFACE: Final = Keyword(
     "default_interface", interface(), "interface for `static_ipaddress` entries that have no `dev`", default="eth0"
@@ -129,7 +145,7 @@ GLOBAL_DEFS: Final = Block(
         Keyword("script_timeout", seconds(0.1, 3600, "a timeout"), "timeout of notify scripts", target="script_timeout_s", since=RELEVO_ONLY),
         ENABLE_SCRIPT_SECURITY,
         Keyword("enable_dbus", flag(), "offer keepalived's VRRP objects, methods and signals on the D-Bus system bus"),
-        Keyword("dbus_service_name", text("a name"), "name that the daemon owns on the D-Bus system bus"),
+        Keyword("dbus_service_name", Argument(_bus_name, "NAME"), "name that the daemon owns on the D-Bus system bus"),
         Keyword("dbus_no_interface_name", text("a name"), "interface name in the D-Bus object path of an instance that has no interface"),
         *MAIL_KEYWORDS,
         *ADVERT_KEYWORDS,

@@ -18,6 +18,7 @@ def declared(body: str) -> GlobalDefs:
     [
         ("router_id lb1", "router_id", "lb1"),
         ('router_id "the first"', "router_id", "the first"),
+        ("dbus_service_name org.example-site.Vrrp_1", "dbus_service_name", "org.example-site.Vrrp_1"),
         ("no_email_faults", "no_email_faults", True),
         ("no_checker_emails", "no_checker_emails", True),
         ("script_timeout 0.5", "script_timeout_s", 0.5),
@@ -318,3 +319,10 @@ def test_without_proof_is_a_silent_synonym_of_no_quorum_policy(policy, yields):
     assert new.configuration.global_defs.directors.yields_without_proof is yields
     assert old.configuration == new.configuration
     assert messages(old) == messages(new) == []
+
+
+@pytest.mark.parametrize("name", ["keepalived", "org.example.1", "org..example", ":1.5", "org.ex/ample", "org." + "x" * 252])
+def test_invalid_dbus_service_name_is_a_warning_that_allows_a_strict_start(name):
+    result = with_globals(f"dbus_service_name {name}")
+    assert messages(result) == [f"warning: '{name}' is not a valid D-Bus name: the bus rejects it"]
+    assert result.diagnostics.strict_failure() is None
