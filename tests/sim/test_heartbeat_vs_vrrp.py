@@ -18,6 +18,7 @@ REGRESSIONS = {
     703744: "end of an isolation with slow adverts",
     705584: "one of three masters steps down",
     712865: "backup's heartbeats return before those of the preferred master",
+    715832: "master crashes while the backup is isolated",
 }
 
 

@@ -60,6 +60,7 @@ class HeartbeatFailover:
         self._advertising: list[PeerInstance] = []  # the masters whose adverts arrive
         self._followed: dict[Key, tuple[PeerInstance, float]] = {}  # with the time of the next substitute advert
         self._masters: set[Key] = set()
+        self._stepped_down_for: set[Key] = set()  # the peers to which isolated instances have left their VIPs, until they recover
         self._resigned: set[Key] = set()  # the masters whose advert with priority 0 was lost, until they are backup
         self._possible_masters: set[Key] = set()  # those that may hold the VIPs of a local master
         self._still_cut_off: dict[Key, InstanceStatus] = {}  # former possible masters whose neighbours cannot be reached yet
@@ -134,6 +135,7 @@ class HeartbeatFailover:
             chosen[decide(self.evidence.about(other, now, is_fenced=other.peer.address in fenced))].append(other)
 
         self._set_faults(chosen[Action.STEP_DOWN], now)
+        effects += self._resume_without_peer(chosen[Action.STEP_DOWN], others, now)
         effects += self._follow(chosen[Action.FOLLOW], now) + self._pass_on_resignations(others, now)
         fenced_first = {other.router.instance.name for other in chosen[Action.FENCE]}
         for name in self._numbers:
@@ -158,6 +160,14 @@ class HeartbeatFailover:
         if faults != self._context.faults:
             self._context.faults = faults
             self._update.at = now  # the routers get their faults in the next step
+
+    def _resume_without_peer(self, isolated_from: list[PeerInstance], others: list[PeerInstance], now: float) -> list[Effect]:
+        """If an isolation ends because the peer has failed, wait only for the skew time: with VRRP, this node would be master."""
+        failed = [other for other in others if other.key in self._stepped_down_for and not other.peer.is_alive]
+        recovering = [other for other in failed if other.router.machine.state is State.FAULT]
+        self._stepped_down_for = {other.key for other in (*isolated_from, *recovering)}
+        recovered = (other for other in failed if other.router.machine.state is State.BACKUP)
+        return [effect for other in recovered for effect in self._substitute_advert(other, PRIORITY_STOP, now)]
 
     def _follow(self, masters: list[PeerInstance], now: float) -> list[Effect]:
         """Substitute adverts for these masters from now on. A changed status is passed on immediately."""
