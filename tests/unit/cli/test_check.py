@@ -61,3 +61,10 @@ def test_shell_operator_in_a_command_is_a_warning_of_check_only(tmp_path: Path, 
     assert done.exit_code == (5 if operator else 0)
     assert (f"test.conf:8:8: warning: '{operator}' is passed to the program" in done.stderr) == bool(operator)
     assert not list(compile_text(NOTIFYING % command, "test.conf").diagnostics)
+
+
+def test_instance_without_addresses_gets_a_hint_that_names_no_virtual_ipaddress(tmp_path: Path) -> None:
+    file = tmp_path / "test.conf"
+    file.write_text((NOTIFYING % "/bin/true").replace("no_virtual_ipaddress\n", ""))
+    done = CliRunner().invoke(check, ["--offline", str(file)])
+    assert (done.exit_code, "or no_virtual_ipaddress if" in done.stderr) == (5, True)

@@ -98,7 +98,8 @@ def limited_to_one_advert(
     """Return the advertised and the excluded addresses, after moving those that do not fit into an advert to the excluded."""
     if not advertised and not excluded and not fields.effective(NO_ADDRESSES):
         message = "no virtual_ipaddress: the instance has no addresses"
-        fields.report(Severity.ERROR, "name", message, "add a virtual_ipaddress block")
+        hint = f"add a virtual_ipaddress block, or {NO_ADDRESSES.name} if a notify script moves the address, as in a cloud"
+        fields.report(Severity.WARNING, "name", message, hint)  # not an error: nothing is ignored, and the instance runs
     ipv6 = bool(advertised) and is_ipv6(advertised[0].address)
     limit = MAX_ADVERTISED_IPV6 if ipv6 else MAX_ADVERTISED
     if len(advertised) > limit:

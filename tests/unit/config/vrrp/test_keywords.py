@@ -663,7 +663,7 @@ def test_lvs_sync_daemon_interface_configures_sync_daemon(keyword):
 
 def test_an_instance_without_addresses_is_reported():
     result = compiled("vrrp_instance A {\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {\n}\n}")
-    assert messages(result) == ["error: no virtual_ipaddress: the instance has no addresses"]
+    assert messages(result) == ["warning: no virtual_ipaddress: the instance has no addresses"]
 
 
 def test_a_weight_out_of_range_is_0_and_the_interface_is_tracked():
