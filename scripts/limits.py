@@ -25,6 +25,7 @@ from relevo.node.discovery import validate_servers
 from relevo.observe import event_history
 from relevo.planes import persistence
 from relevo.planes.ebpf import layout
+from relevo.planes.ebpf import requirements
 from relevo.web import server
 
 Row = tuple[str, float, str, str]
@@ -61,7 +62,7 @@ SECTIONS: Final[dict[str, tuple[Row, ...]]] = {
         ("discovered servers per service", validate_servers.MAX_DISCOVERED, "", "the source's response is rejected"),
         ("size of a `discover` file", files.MAX_SIZE, "bytes", "the source's response is rejected"),
         ("length of a line in a `discover` stream", json_stream.MAX_LINE, "bytes", "the source's response is rejected"),
-        ("servers per service on the `ebpf` data plane", layout.MAX_SERVERS, "", "further servers are rejected and logged"),
+        ("servers per service on the `ebpf` data plane", requirements.MAX_SERVERS, "", "further servers are rejected and logged"),
         ("prefixes in the deny and allow lists", layout.MAX_LISTINGS, "", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("size of a `deny_file` or `allow_file`", prefix_lists.MAX_FILE, "bytes", "the file is not applied: the previous list, or none at a start, stays in use"),
         ("persistent clients per service on the `proxy` data plane", persistence.MAX_TEMPLATES, "", "further clients have no persistence"),

@@ -62,23 +62,18 @@ def check(
     positions = PositionIndex()  # source positions for diagnostics; the model itself stores none
     compiled = compile_or_exit(file, config_id, positions)
     plane = compiled.configuration.global_defs.plane
-    host_results, migration_results = [], []
+    migration_results = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import migration_diagnostics
         from relevo.daemon.config.check_host import Preflight  # imports sockets and netlink, which --offline does not need
-        from relevo.daemon.config.check_network import check_network
-        from relevo.daemon.config.check_startup import check_startup
-        from relevo.daemon.config.list_references import sync_path
 
         preflight = Preflight(compiled, positions, file)
         preflight.run()
         plane = preflight.plane
-        model = compiled.configuration
-        host_results = [*check_network(model, sync_path(model, positions)), *check_startup(model, plane)]
-        migration_results = list(migration_diagnostics(model, file, config_id))
+        migration_results = list(migration_diagnostics(compiled.configuration, file, config_id))
     obstacles = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is not Severity.NOTE]
     notices = [model_diagnostic for model_diagnostic in migration_results if model_diagnostic.severity is Severity.NOTE]
-    for model_diagnostic in *host_results, *likely_mistakes(compiled.configuration, positions, plane), *obstacles:
+    for model_diagnostic in *likely_mistakes(compiled.configuration, positions, plane), *obstacles:
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.release_likely_mistakes()
     diagnostics = compiled.diagnostics.in_order()

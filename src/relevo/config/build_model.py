@@ -130,7 +130,9 @@ def _positions(root: Fields) -> Iterator[DeclarationSite]:
         for keyword, statement in root.given(keyword_def, root).origin.items():
             yield _at_argument((keyword_def.key, keyword), statement)
     for block in root.cursor.statement.block or ():
-        if block.keyword in (WEB.key, "bfd_instance"):
+        if block.keyword in ("net_namespace", "static_ipaddress", "static_routes"):
+            yield (block.keyword,), block, 0
+        elif block.keyword in (WEB.key, "bfd_instance", "track_file"):
             for line in block.block or ():
                 path = (block.keyword, *block.args[:1], line.keyword)
                 yield _at_argument((*path, *line.args[:1]), line)  # the argument distinguishes repeated keywords

@@ -28,11 +28,10 @@ from relevo.host.processes.run_command import run_for_error
 from relevo.model import Configuration, Script
 from relevo.model.configuration import Firewall as FirewallSettings
 from relevo.model.problem_kinds import IncidentKind, Kind
+from relevo.model.process import NETWORK_NAMESPACES
 from relevo.node.vrrp.effects import LocalAddresses
 from relevo.wire import nftables
 
-NETWORK_NAMESPACES: Final = "/run/netns"
-"""The directory in which ip-netns(8) keeps named namespaces."""
 IGMP_REPORTS: Final = Path("/proc/sys/net/ipv4/igmp_link_local_mcast_reports")
 VERIFY_DELAY_S: Final = 0.5
 """Delay between an nftables change and the check of Relevo's rules. The check runs ``nft``, and some hosts change often."""

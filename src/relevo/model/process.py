@@ -9,6 +9,9 @@ import msgspec
 
 from relevo.model.script import Script
 
+NETWORK_NAMESPACES: Final = "/run/netns"
+"""The directory in which ip-netns(8) keeps named namespaces."""
+
 DEFAULT_REALTIME_PRIORITY: Final = 1
 """Default for the VRRP process: the lowest real-time priority, above normal processes but no other real-time ones."""
 

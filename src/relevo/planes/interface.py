@@ -81,6 +81,10 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """Whether connections can be synced to another node."""
     flood_protection: bool = False
     """Whether SYN flood protection and deny lists are supported."""
+    sync_peers: bool = False
+    """Whether connection sync messages can be sent by unicast."""
+    max_servers: int | None = None
+    """The limit of servers per service, if there is one."""
     sync_keys: bool = False
     """Whether connection sync messages can be authenticated with a key."""
     sysctls: frozenset[str] = frozenset()

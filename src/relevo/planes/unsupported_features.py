@@ -8,6 +8,7 @@ capability needs a rule here, or a configuration that requires it is accepted wi
 from __future__ import annotations
 
 from collections.abc import Iterator
+from ipaddress import ip_address
 
 import msgspec
 
@@ -23,6 +24,8 @@ class UnsupportedFeature(msgspec.Struct, frozen=True):
     keyword: str
     message: str
     hint: str
+    rejected: bool = False
+    """Whether the data plane rejects a service, a server or connection sync, which the daemon reports as a problem."""
 
 
 def unsupported_features(configuration: Configuration, capabilities: Capabilities) -> list[UnsupportedFeature]:
@@ -46,17 +49,22 @@ def _check_service(service: VirtualServer, capabilities: Capabilities) -> Iterat
     name, plane = service.name, f"data plane '{capabilities.name}'"
     if service.protocol not in capabilities.transports:
         message = f"{name}: {plane} does not support {service.protocol.value}: the virtual server is ignored"
-        yield UnsupportedFeature("protocol", message, "use data_plane ipvs")
+        yield UnsupportedFeature("protocol", message, "use data_plane ipvs", rejected=True)
     if service.scheduler not in capabilities.schedulers:
         message = f"{name}: {plane} does not support scheduler '{service.scheduler}': wlc is used"
         yield UnsupportedFeature("lb_algo", message, f"supported schedulers: {' '.join(sorted(capabilities.schedulers))}")
     # A firewall mark has port 0 too.
     if not capabilities.any_port and any(key.endpoint.port == 0 and not key.mark for key in service.keys):
-        yield UnsupportedFeature("virtual_server", f"{name}: {plane} does not support wildcard ports", "specify a port")
+        yield UnsupportedFeature(
+            "virtual_server", f"{name}: {plane} does not support wildcard ports", "specify a port", rejected=True
+        )
     if not capabilities.marks and any(key.mark for key in service.keys):
         yield UnsupportedFeature(
-            "virtual_server", f"{name}: {plane} does not support firewall marks", "specify addresses and ports"
+            "virtual_server", f"{name}: {plane} does not support firewall marks", "specify addresses and ports", rejected=True
         )
+    if (limit := capabilities.max_servers) is not None and len(service.real_servers) > limit:
+        message = f"{name}: {plane} supports at most {limit} servers per service: the others are not used"
+        yield UnsupportedFeature("virtual_server", message, "use data_plane ipvs, or fewer servers", rejected=True)
     if service.one_packet:
         yield from _check_one_packet(service, capabilities)
     if not capabilities.flood_protection:
@@ -91,17 +99,21 @@ def _check_forwarding(service: VirtualServer, capabilities: Capabilities) -> Ite
     for tunnel in sorted(unsupported):
         kinds = " ".join(sorted(capabilities.tunnels))
         message = f"{name}: {plane} does not support tunnel type {tunnel}: its servers are ignored"
-        yield UnsupportedFeature("lb_kind", message, f"supported types: {kinds}, without checksums" if kinds else "use NAT or DR")
+        hint = f"supported types: {kinds}, without checksums" if kinds else "use NAT or DR"
+        yield UnsupportedFeature("lb_kind", message, hint, rejected=True)
     if not capabilities.translates_versions and service.translates_versions:
         message = f"{name}: {plane} does not translate between IPv4 and IPv6: servers of the other IP version are not used"
-        yield UnsupportedFeature("lb_kind", message, "use data_plane auto, or lb_kind TUN")
+        yield UnsupportedFeature("lb_kind", message, "use data_plane auto, or lb_kind TUN", rejected=True)
+    elif Forwarding.FULLNAT in capabilities.forwarding and capabilities.any_address and _translates_to_loopback(service):
+        message = f"{name}: {plane} cannot reach a loopback address of the other IP version: that server is not used"
+        yield UnsupportedFeature("lb_kind", message, "use data_plane proxy, or another address of the server", rejected=True)
     methods = {server.forwarding for server in service.possible_servers}
     if service.sorry_forwarding is not None:
         methods.add(service.sorry_forwarding)
     for kind in sorted(methods - capabilities.forwarding):
         message = f"{name}: {plane} does not support lb_kind {kind.value}"
         if kind is Forwarding.FULLNAT:  # unsupported by IPVS; the proxy does not support DR and TUN
-            yield UnsupportedFeature("lb_kind", f"{message}: its servers are ignored", "use data_plane auto")
+            yield UnsupportedFeature("lb_kind", f"{message}: its servers are ignored", "use data_plane auto", rejected=True)
         else:
             hint = "servers see this node's address; use proxy_protocol to pass the client's address"
             yield UnsupportedFeature("lb_kind", f"{message}: it terminates connections", hint)
@@ -122,6 +134,19 @@ def _check_settings(settings: GlobalDefs, capabilities: Capabilities) -> Iterato
         yield UnsupportedFeature(
             "lvs_sync_daemon", message, "use data_plane ebpf or ipvs, or clients must reconnect after a failover"
         )
+    elif (daemon := settings.lvs_sync_daemon) is not None:
+        if daemon.peers and not capabilities.sync_peers:
+            message = f"connection sync does not start: {plane} cannot send to a peer by unicast"
+            yield UnsupportedFeature("lvs_sync_daemon", message, "remove 'peer', or use data_plane ebpf", rejected=True)
+        if daemon.key_file and not capabilities.sync_keys:
+            message = f"connection sync does not start: {plane} cannot authenticate its messages"
+            yield UnsupportedFeature("lvs_sync_key", message, "remove lvs_sync_key, or use data_plane ebpf", rejected=True)
+
+
+def _translates_to_loopback(service: VirtualServer) -> bool:
+    """Whether a server has a loopback address and clients of the other IP version."""
+    servers = (server.endpoint.address for server in service.real_servers if server.forwarding is Forwarding.FULLNAT)
+    return any((":" in address) != (":" in service.endpoint.address) and ip_address(address).is_loopback for address in servers)
 
 
 def _supports_tunnel(capabilities: Capabilities, server: RealServer) -> bool:

@@ -159,7 +159,9 @@ def test_cross_version_loopback_server_selects_proxy_unless_another_service_need
     assert (registry.choose(alone).name, unsupported_features(alone, PLANE)) == ("proxy", [])
     with_dr = Configuration(virtual_servers=(front, *configuration(forwarding=(Forwarding.DR,)).virtual_servers))
     assert registry._proxy_required_reason(with_dr) == ""
-    assert unsupported_features(with_dr, capabilities_of_ebpf()) == []
+    (feature,) = unsupported_features(with_dr, capabilities_of_ebpf())
+    assert feature.rejected
+    assert "cannot reach a loopback address" in feature.message
     feature, _ = unsupported_features(with_dr, registry.capabilities("ipvs"))
     assert feature.message.startswith("[2001:db8::1]:tcp:80: data plane 'ipvs' does not translate between IPv4 and IPv6")
 

@@ -106,7 +106,7 @@ def _test_configuration(file: str, config_id: str | None, out: TextIO) -> int:
     except ConfigurationError as error:
         out.write(f"{error}\n")
         return STATUS_UNREADABLE
-    Preflight(compiled, positions, file).run()
+    Preflight(compiled, positions, file).run(as_keepalived=True)
     for diagnostic in compiled.diagnostics.in_order():
         out.write(render(diagnostic, compiled.sources) + "\n")
     # For keepalived, a missing include file does not affect the exit status: the file may be created later.

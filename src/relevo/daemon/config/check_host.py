@@ -11,6 +11,7 @@ The compiler does no I/O, so it cannot run these checks. ``relevo check --offlin
 
 from __future__ import annotations
 
+import os
 from ipaddress import ip_address
 from typing import Final
 
@@ -18,7 +19,9 @@ from relevo.config import Compiled, PositionIndex, Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.config.tools.own_addresses import own_addresses
 from relevo.daemon.config import list_references
+from relevo.daemon.config.check_network import check_network
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_files, check_prefix_lists, permission_note
+from relevo.daemon.config.check_startup import check_startup
 from relevo.errors import HostError, PlaneError
 from relevo.host.network.interfaces import Interfaces
 from relevo.host.network.local_addresses import local_addresses, local_networks
@@ -37,9 +40,10 @@ class Preflight:
         self._compiled, self._positions, self._file = compiled, positions, file
         self.plane = compiled.configuration.global_defs.plane  # after ``run``, the data plane that "auto" selects on this host
 
-    def run(self) -> None:
+    def run(self, *, as_keepalived: bool = False) -> None:
+        """Run the checks. ``as_keepalived`` omits the warnings for which ``keepalived -t`` has no counterpart."""
         model = self._compiled.configuration
-        checks = HostChecks(model, list_references.sync_path(model, self._positions))
+        checks = HostChecks(model, list_references.sync_path(model, self._positions), as_keepalived=as_keepalived)
         checks.run()
         self.plane = checks.plane
         for diagnostic in checks.diagnostics:
@@ -49,8 +53,9 @@ class Preflight:
 class HostChecks:
     """Checks a model against this host. A user is waiting, so each check imports its dependencies only if it is needed."""
 
-    def __init__(self, model: Configuration, sync_path: list_references.KeywordPath) -> None:
+    def __init__(self, model: Configuration, sync_path: list_references.KeywordPath, *, as_keepalived: bool = False) -> None:
         self.model = model
+        self._as_keepalived = as_keepalived
         self.diagnostics: list[ModelDiagnostic] = []
         self.plane = model.global_defs.plane  # after the checks, the data plane that "auto" selects on this host
         self._sync_path = sync_path
@@ -60,6 +65,8 @@ class HostChecks:
         self._check_regexes()
         self._check_mail_server()
         self.diagnostics += check_prefix_lists(self.model)
+        if not self._as_keepalived:
+            self.diagnostics += check_startup(self.model, self.plane)
 
     def run_in_daemon(self) -> None:
         """Run the checks that are safe in the daemon: root parses no regex or prefix list, and a reload must not wait for DNS."""
@@ -68,6 +75,8 @@ class HostChecks:
         self._check_certificates()
         self._check_own_addresses()
         self.diagnostics += check_files(self.model)
+        if not self._as_keepalived:
+            self.diagnostics += check_network(self.model, self._sync_path)
         if self._uses_data_plane():
             self._check_data_plane()
 
@@ -218,10 +227,13 @@ class HostChecks:
             return
         self.plane, capabilities = plane.name, registry.capabilities(plane.name)
         names = {service.name for service in self.model.virtual_servers}
+        # For another user, ``auto`` may select a different data plane than for the daemon.
+        warns = not self._as_keepalived and (self.model.global_defs.plane != "auto" or os.geteuid() == 0)
         for unsupported in unsupported_features(self.model, capabilities):
             name = unsupported.message.partition(": ")[0]
             path = ("virtual_server", name) if name in names else ("global_defs",)
-            self._add(Severity.NOTE, unsupported.message, unsupported.hint, *path, unsupported.keyword)
+            severity = Severity.WARNING if unsupported.rejected and warns else Severity.NOTE
+            self._add(severity, unsupported.message, unsupported.hint, *path, unsupported.keyword)
         for message in registry.host_limitations(plane.name, self.model) if self.model.virtual_servers else ():
             text = f"data plane {plane.name} on this host: {message}"
             hint = "run relevo doctor to see what the other data planes support"

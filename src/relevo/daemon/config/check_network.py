@@ -2,7 +2,8 @@
 
     keepalived.conf:5:9: warning: 192.0.2.80 is the only IPv4 address of eth0: the daemon removes it at startup, …
 
-``keepalived -t`` accepts these mistakes, so only ``relevo check`` reports them. ``check_host`` reports missing interfaces.
+``keepalived -t`` accepts these mistakes, so only ``relevo check``, a plan and a reload report them.
+``check_host`` reports missing interfaces.
 """
 
 from __future__ import annotations

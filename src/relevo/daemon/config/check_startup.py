@@ -13,10 +13,11 @@ from typing import Final
 from relevo.config import Severity
 from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_server_lists
+from relevo.errors import HostError
 from relevo.host.processes.resolve_script import missing_identity
 from relevo.model import Configuration, Endpoint, Protocol
+from relevo.model.process import NETWORK_NAMESPACES
 
-NETWORK_NAMESPACES: Final = "/run/netns"
 OWN_PROGRAMS: Final = ("relevo", "keepalived")
 """A listener is the running daemon if it has such a name, or is an interpreter that runs such a program or module."""
 
@@ -25,7 +26,11 @@ def check_startup(configuration: Configuration, plane: str) -> Iterator[ModelDia
     yield from _check_processes(configuration)
     yield from _check_fifos(configuration)
     yield from _check_track_files(configuration)
-    yield from check_server_lists(configuration, None)
+    yield from _check_firewall(configuration)
+    if any(service.discovery for service in configuration.virtual_servers):
+        from relevo.planes import registry
+
+        yield from check_server_lists(configuration, registry.capabilities(plane).max_servers)
     if not configuration.global_defs.processes.net_namespace:
         yield from _check_ports(configuration, plane)
 
@@ -82,7 +87,18 @@ def _check_track_files(configuration: Configuration) -> Iterator[ModelDiagnostic
     for file in configuration.trackers.files:
         if file.init_value is not None and (directory := _missing_directory(configuration, file.path)):
             message = f"cannot write the initial value of track_file '{file.name}': the directory {directory} does not exist"
-            yield _warning(message, "create it", "track_file", file.name, "file")
+            yield _warning(message, "create it", "track_file", file.name, "file", file.path, keyword="file")
+
+
+def _check_firewall(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    instance = next((instance for instance in configuration.vrrp_instances if not instance.accept), None)
+    if instance is not None:
+        from relevo.host.network.firewall import nft_program  # imports asyncio, which is slow
+
+        try:
+            nft_program(configuration.global_defs.firewall)
+        except HostError as error:
+            yield _warning(str(error), error.hint, "vrrp_instance", instance.name, "accept")
 
 
 def _check_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:

@@ -57,6 +57,7 @@ def add_diagnostics(compiled: Compiled, positions: PositionIndex, file: str, sen
     for diagnostic in (*response.diagnostics, *likely_mistakes(model, positions, response.plane)):
         if diagnostic.severity is not Severity.NOTE:  # notes also apply to correct files, and would repeat at every reload
             diagnostic.add_to(compiled.diagnostics, positions, file)
+    compiled.diagnostics.release_likely_mistakes()
     compiled.diagnostics.hide_secrets()
 
 

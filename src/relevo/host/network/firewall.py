@@ -21,6 +21,7 @@ import re
 from collections.abc import Collection
 from typing import Final
 
+from relevo.errors import HostError
 from relevo.host.processes.resolve_script import DEFAULT_PATH
 from relevo.model.configuration import Firewall
 
@@ -68,15 +69,24 @@ async def apply(firewall: Firewall, addresses: Collection[str]) -> str:
     return failure
 
 
-async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
-    """Run nft; return its output and an error message, which is empty on success."""
+def nft_program(firewall: Firewall) -> str:
+    """Return the path of nft. Raise ``HostError`` if it is missing or would reject the table's name."""
     from shutil import which  # imported lazily: shutil loads three compression libraries
 
     program = which("nft", path=DEFAULT_PATH)
     if program is None:
-        return "", "nft is not installed: packets for no_accept addresses are not dropped"
+        raise HostError("nft is not installed: packets for no_accept addresses are not dropped", hint="install nftables")
     if not _NAME.fullmatch(firewall.table):
-        return "", f"'{firewall.table}' is not a valid nftables table name"
+        raise HostError(f"'{firewall.table}' is not a valid nftables table name", hint="use at most 31 letters and digits")
+    return program
+
+
+async def _nft(firewall: Firewall, commands: str) -> tuple[str, str]:
+    """Run nft; return its output and an error message, which is empty on success."""
+    try:
+        program = nft_program(firewall)
+    except HostError as error:
+        return "", str(error)
     process = await asyncio.create_subprocess_exec(
         program, "-f", "-", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )

@@ -21,8 +21,6 @@ FILTER_BITS: Final = 15
 TIMEOUTS: Final = 16
 NOWHERE: Final = 0xFFFFFFFF
 """The slot number that means "no entry in the connection table"."""
-MAX_SERVERS: Final = 4096
-"""Maximum servers per service: the programs do not iterate over longer lists."""
 MAX_LISTINGS: Final = 1_048_576
 LAST_SYNC_RETRIES: Final = 3
 """Mask of the bits of ``last_sync`` that count retries; the other bits are ticks."""

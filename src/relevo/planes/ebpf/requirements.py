@@ -34,6 +34,8 @@ of IPVS's default (without ``expire_nodest_conn``, connections to a removed serv
 """
 SYNC_SYSCTLS: Final = ("sync_ports", "sync_refresh_period", "sync_retries", "sync_threshold")
 """The numeric sysctls, all of which control connection sync."""
+MAX_SERVERS: Final = 4096
+"""Maximum servers per service: the programs do not iterate over longer lists."""
 MISSING_CAPABILITIES: Final = "CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN are required"
 MIN_NETFILTER_KERNEL: Final = (6, 4)
 """The first Linux version that supports eBPF programs at netfilter hooks."""
@@ -53,7 +55,9 @@ def capabilities_of_ebpf() -> Capabilities:
         tunnels=frozenset(TUNNEL_KINDS),
         connection_sync=True,
         flood_protection=True,
+        sync_peers=True,
         sync_keys=True,
+        max_servers=MAX_SERVERS,
         sysctls=frozenset((*SYSCTL_FLAGS, *SYNC_SYSCTLS)),
     )
 

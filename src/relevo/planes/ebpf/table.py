@@ -34,7 +34,6 @@ from relevo.model.service_table import (
 from relevo.planes.ebpf.array_slot_allocator import SlotAllocator
 from relevo.planes.ebpf.flood_protection import FloodProtection
 from relevo.planes.ebpf.layout import (
-    MAX_SERVERS,
     ConnectionFlag,
     Counters,
     SchedulerNumber,
@@ -67,6 +66,7 @@ from relevo.planes.ebpf.map_entries import (
     traffic_of,
 )
 from relevo.planes.ebpf.mmap_array import MmapArray
+from relevo.planes.ebpf.requirements import MAX_SERVERS
 from relevo.planes.ebpf.server_lists import ServerLists, restart_wrr
 from relevo.planes.ebpf.server_slots import ServerSlots
 from relevo.planes.ebpf.snat_addresses import SnatAddresses

@@ -1,10 +1,12 @@
 """``relevo check`` compares VRRP instances with the interfaces and addresses of the host."""
 
+import io
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from relevo.compat.keepalived.command import _test_configuration
 from tests.unit.daemon.config.test_check_host import run_check
 
 pytestmark = pytest.mark.usefixtures("lone_host")
@@ -44,8 +46,8 @@ def diagnostics(tmp_path: Path, commands: str, text: str) -> list[str]:
             "2: warning: eth0 is a port of bridge br0",
         ),
         (OWN, "global_defs {\ndirectors 192.0.2.1 192.0.2.2\nwitness 10.0.0.1\n}\n" + instance(), "3: warning: witness 10.0.0.1"),
-        (OWN, instance() + "static_ipaddress {\n10.0.0.1/8 dev eth7\n}\n", "warning: interface eth7 of static_ipaddress"),
-        (OWN, instance() + "static_routes {\n10.0.0.0/8 dev eth7\n}\n", "warning: interface eth7 of static_routes"),
+        (OWN, instance() + "static_ipaddress {\n10.0.0.1/8 dev eth7\n}\n", "9: warning: interface eth7 of static_ipaddress"),
+        (OWN, instance() + "static_routes {\n10.0.0.0/8 dev eth7\n}\n", "9: warning: interface eth7 of static_routes"),
     ],
 )
 def test_mistake_is_reported_once_at_its_line(tmp_path: Path, commands: str, text: str, expected: str) -> None:
@@ -77,3 +79,8 @@ def test_vip_on_an_interface_without_ipv6_is_reported(tmp_path: Path) -> None:
     Path("/proc/sys/net/ipv6/conf/eth0/disable_ipv6").write_text("1")
     expected = "5: warning: IPv6 is disabled on eth0: fe80::9 cannot be added"
     assert diagnostics(tmp_path, "", instance(address="fe80::9/64")) == [expected]
+
+
+def test_configuration_test_of_keepalived_accepts_what_keepalived_accepts(tmp_path: Path) -> None:
+    assert diagnostics(tmp_path, f"{VIP}\n{BRIDGED}", instance())
+    assert _test_configuration(str(tmp_path / "test.conf"), None, io.StringIO()) == 0

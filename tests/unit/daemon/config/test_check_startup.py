@@ -10,9 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from relevo.host.network import firewall
 from relevo.node.discovery.validate_servers import MAX_DISCOVERED
+from relevo.planes import registry
 from relevo.planes.ebpf import layout
-from tests.unit.daemon.config.test_check_host import HEAD, SERVICE, run_check
+from relevo.planes.ebpf.requirements import MAX_SERVERS
+from tests.unit.daemon.config.test_check_host import HEAD, INSTANCE, SERVICE, run_check
 
 WEB_SERVICE = SERVICE % (80, "NAT", 80, "")
 DISCOVERING = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nlb_kind NAT\ndiscover file %s\nreal_server * 80 {\n}\n}\n"
@@ -113,3 +116,41 @@ def test_distinct_prefixes_of_both_lists_count_towards_the_limit(
     (tmp_path / "allow").write_text(allowed)
     found = warnings(tmp_path, HEAD % f"deny_file {tmp_path}/deny\nallow_file {tmp_path}/allow" + WEB_SERVICE)
     assert [message.startswith(f"{tmp_path}/deny: ") and "more than 4 prefixes" in message for message in found] == [True] * count
+
+
+def many_servers(count: int) -> str:
+    return "".join(f"real_server {address} 80 {{\n}}\n" for address in addresses(count).split())
+
+
+@pytest.mark.parametrize(
+    ("plane", "settings", "service", "expected"),
+    [
+        pytest.param("ebpf", "", many_servers(MAX_SERVERS), "", id="at the limit"),
+        pytest.param("ebpf", "", many_servers(MAX_SERVERS + 1), "at most 4096 servers per service", id="too many"),
+        ("ebpf", "", "discover file DIR/servers\nreal_server * 80 {\n}", "has 4097 servers with those of its files"),
+        ("ipvs", "", "discover file DIR/servers\nreal_server * 80 {\n}", ""),
+        ("ebpf", "", "lb_kind FULLNAT\nreal_server ::1 80 {\n}", "cannot reach a loopback address"),
+        ("proxy", "", "lb_kind FULLNAT\nreal_server ::1 80 {\n}", ""),
+        ("ipvs", "", "lb_kind FULLNAT\n" + many_servers(1), "does not support lb_kind FULLNAT"),
+        ("proxy", "", "protocol SCTP\n" + many_servers(1), "does not support SCTP"),
+        ("proxy", "", "lb_algo lblc\n" + many_servers(1), ""),  # a note: the service works
+        ("ipvs", "lvs_sync_daemon lo peer 192.0.2.2", many_servers(1), "cannot send to a peer by unicast"),
+        ("ebpf", "lvs_sync_daemon lo peer 192.0.2.2", many_servers(1), ""),
+    ],
+)
+def test_what_the_data_plane_would_reject_is_a_warning(
+    public: Path, monkeypatch: pytest.MonkeyPatch, plane: str, settings: str, service: str, expected: str
+) -> None:
+    monkeypatch.setattr(registry, "_unavailable_reason", lambda _: "")
+    (public / "servers").write_text(addresses(MAX_SERVERS + 1))
+    (public / "servers").chmod(0o644)
+    protocol = "" if "protocol" in service else "protocol TCP"
+    text = f"global_defs {{\ndata_plane {plane}\n{settings}\n}}\nvirtual_server 192.0.2.1 80 {{\n{protocol}\n{service}\n}}\n"
+    found = warnings(public, text.replace("DIR", str(public)))
+    assert [expected in message for message in found] == [True] * bool(expected)
+
+
+def test_no_accept_needs_nft(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(firewall, "DEFAULT_PATH", str(tmp_path))
+    text = INSTANCE % ("A", "lo", 1, "192.0.2.1", "no_accept")
+    assert warnings(tmp_path, text) == ["nft is not installed: packets for no_accept addresses are not dropped"]
