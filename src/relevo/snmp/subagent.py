@@ -99,7 +99,7 @@ class Subagent:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._all_delivered.wait(), FLUSH_TIMEOUT_S)
         if lost := self._dropped_traps + len(self._traps):
-            self._report(Incident(f"SNMP: {lost} traps were not delivered to snmpd before the stop", kind=IncidentKind.AT_STOP))
+            self._report(Incident(f"SNMP: stopping with undelivered traps: {lost}", kind=IncidentKind.AT_STOP))
 
     # -- the session -------------------------------------------------------------------------------------------
 
@@ -206,7 +206,7 @@ class Subagent:
                 self._all_delivered.set()
             if dropped := self._dropped_traps:
                 self._dropped_traps = 0
-                text = f"SNMP: dropped {dropped} traps, because snmpd was unreachable or too slow, or rejected them"
+                text = f"SNMP: traps dropped because snmpd was unreachable, was too slow or rejected them: {dropped}"
                 self._report(Incident(text, kind=IncidentKind.LOST))
 
     async def _deliver_first_trap(self, session: Session) -> None:

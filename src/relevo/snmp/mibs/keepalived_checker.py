@@ -220,7 +220,9 @@ def _has_flag(row: ServiceRow, number: int) -> int:
 
 
 def _is_installed(row: ServiceRow) -> bool:
-    return row.plane_works and not row.snapshots[0].waits
+    """A service without servers does not listen on the proxy data plane, which is not a failure."""
+    cannot_listen = any(state.listening and any(server.in_plane for server in state.servers) for state in row.snapshots)
+    return row.plane_works and not row.snapshots[0].waits and not cannot_listen
 
 
 def _netmask(row: ServiceRow) -> bytes | None:
