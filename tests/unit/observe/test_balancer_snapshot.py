@@ -64,11 +64,14 @@ def test_service_counters_come_from_data_plane():
     """The sum over its servers can be lower, because some were removed."""
     story = Scenario(service(server(1))).wait(12.0)
     states = {
-        state.service.key: replace(state, traffic=Traffic(connections=3, bytes_in=500, bytes_out=900))
+        state.service.key: replace(
+            state, traffic=Traffic(connections=3, bytes_in=500, bytes_out=900, packets_in=5, packets_out=9)
+        )
         for state in story.host.table.values()
     }
     (virtual,) = ServiceView(story.host.balancer, states, 0.0).services()
     assert (virtual.connections, virtual.bytes_in, virtual.bytes_out) == (3, 500, 900)
+    assert (virtual.packets_in, virtual.packets_out) == (5, 9)
 
 
 def test_server_snapshot_has_override_user_time_and_reason():

@@ -1,0 +1,85 @@
+"""A node with one VRRP instance and one virtual server, whose snapshots a test can replace."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from relevo.config import compile_text
+from relevo.model import Configuration
+from relevo.model.link import Link
+from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, VrrpSnapshot
+from relevo.snmp.node_state import CachedSnapshot, NodeState
+
+FILE = """
+global_defs {
+    router_id lb1
+    enable_snmp_vrrp
+    enable_snmp_checker
+    enable_snmp_rfc
+    enable_traps
+}
+vrrp_instance VI_1 {
+    interface eth0
+    virtual_router_id 51
+    virtual_ipaddress {
+        192.0.2.80
+    }
+}
+virtual_server 192.0.2.80 80 {
+    protocol TCP
+    real_server 10.0.0.1 80 {
+    }
+    real_server 10.0.0.2 80 {
+        uthreshold 9
+    }
+}
+"""
+SERVICE = "[192.0.2.80]:tcp:80"
+FIRST, SECOND = "[10.0.0.1]:tcp:80", "[10.0.0.2]:tcp:80"
+
+
+def compiled(text: str = FILE) -> Configuration:
+    return compile_text(text, "file").configuration
+
+
+def vrrp_snapshot(state: str = "MASTER", **fields: Any) -> VrrpSnapshot:
+    instance = InstanceSnapshot(
+        name="VI_1", state=state, reason="", since_at=0.0, interface="eth0", virtual_router_id=51, version=2, priority=100,
+        base_priority=100, advert_interval_s=1.0, master_down_s=3.6, addresses=("192.0.2.80/32",), advertised=1,
+        own_address="192.0.2.1", master_address="", master_priority=0, **fields,
+    )  # fmt: skip
+    return VrrpSnapshot(instances=(instance,))
+
+
+def balancer_snapshot(up: tuple[bool, ...] = (True, True), **counters: int) -> BalancerSnapshot:
+    servers = tuple(
+        ServerSnapshot(
+            address=f"10.0.0.{number}", port=80, up=is_up, in_plane=is_up, weight=1, declared_weight=1, forwarding="NAT",
+            since_at=0.0, **counters,
+        )
+        for number, is_up in enumerate(up, 1)
+    )  # fmt: skip
+    service = ServiceSnapshot(
+        name=SERVICE, protocol="TCP", address="192.0.2.80", port=80, scheduler="wlc", persistence_timeout_s=0,
+        persistence_granularity=32, up=any(up), since_at=0.0, quorum=1, live_weight=sum(up), uses_sorry_server=False,
+        servers=servers,
+    )  # fmt: skip
+    return BalancerSnapshot(services=(service,))
+
+
+class SampleNode(NodeState):
+    """The next refreshes return ``next_vrrp`` and ``next_balancer``. ``fetched`` lists the refreshes."""
+
+    def __init__(self, text: str = FILE) -> None:
+        self.next_vrrp, self.next_balancer = vrrp_snapshot(), balancer_snapshot()
+        self.fetched: list[str] = []
+        vrrp, balancer = CachedSnapshot(self._vrrp, VrrpSnapshot()), CachedSnapshot(self._balancer, BalancerSnapshot())
+        super().__init__(compiled(text), vrrp, balancer, lambda name: Link(name, 2, True))
+
+    async def _vrrp(self) -> VrrpSnapshot:
+        self.fetched.append("vrrp")
+        return self.next_vrrp
+
+    async def _balancer(self) -> BalancerSnapshot:
+        self.fetched.append("balancer")
+        return self.next_balancer

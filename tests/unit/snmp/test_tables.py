@@ -1,0 +1,154 @@
+"""The lookup of variables, and the age of the snapshots that it uses."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from relevo.observe.snapshot import BalancerSnapshot
+from relevo.snmp import node_state
+from relevo.snmp.mibs import enabled_subtrees
+from relevo.snmp.mibs.keepalived_checker import SERVERS, SERVICES
+from relevo.snmp.mibs.keepalived_vrrp import INSTANCES
+from relevo.snmp.tables import SnapshotOutdated, VariableTree
+from relevo.wire.agentx import Oid, SearchRange, Syntax, VarBind
+from tests.unit.snmp.sample_node import FILE, SampleNode, balancer_snapshot, compiled, vrrp_snapshot
+
+STATE = (*INSTANCES.oid, 4, 1)
+
+
+class Agent:
+    """A tree whose lookups wait for the snapshots that they need."""
+
+    def __init__(self, text: str = FILE) -> None:
+        self.node = SampleNode(text)
+        self.tree = VariableTree(enabled_subtrees(self.node.configuration), self.node)
+
+    def get(self, name: Oid) -> VarBind:
+        return self._retry(lambda: self.tree.get(name))
+
+    def get_next(self, start: Oid, include: bool = False, end: Oid = ()) -> VarBind:
+        return self._retry(lambda: self.tree.get_next(SearchRange(start, include, end)))
+
+    def walk(self) -> list[VarBind]:
+        variables = [self.get_next(())]
+        while variables[-1].syntax is not Syntax.END_OF_MIB_VIEW:
+            variables.append(self.get_next(variables[-1].name))
+        return variables[:-1]
+
+    @staticmethod
+    def _retry(lookup: Callable[[], VarBind]) -> VarBind:
+        while True:
+            try:
+                return lookup()
+            except SnapshotOutdated as outdated:
+                asyncio.run(outdated.cache.refresh())
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    clock = SimpleNamespace(now=1000.0, time=lambda: 0.0)
+    clock.monotonic = lambda: clock.now
+    monkeypatch.setattr(node_state, "time", clock)
+    return clock
+
+
+@pytest.fixture(scope="module")
+def walked() -> tuple[Agent, list[Oid]]:
+    agent = Agent()
+    return agent, [variable.name for variable in agent.walk()]
+
+
+def test_walk_is_in_oid_order_and_get_finds_each_variable(walked: tuple[Agent, list[Oid]]) -> None:
+    agent, names = walked
+    assert names == sorted(set(names))
+    assert len(names) > 250
+    assert all(agent.get(name).value is not None for name in names)
+
+
+@given(data=st.data(), include=st.booleans())
+def test_get_next_returns_the_first_variable_in_any_range(
+    walked: tuple[Agent, list[Oid]], data: st.DataObject, include: bool
+) -> None:
+    agent, names = walked
+    suffixes = st.lists(st.integers(0, 60), max_size=2)
+    near = st.builds(lambda name, cut, more: (*name[:cut], *more), st.sampled_from(names), st.integers(0, 20), suffixes)
+    start, end = data.draw(near), data.draw(near)
+    inside = [name for name in names if (name >= start if include else name > start) and (not end or name < end)]
+    found = agent.get_next(start, include, end)
+    assert (found.name, found.syntax is Syntax.END_OF_MIB_VIEW) == ((inside[0], False) if inside else (start, True))
+
+
+@pytest.mark.parametrize(
+    ("name", "syntax"),
+    [
+        ((1, 2), Syntax.NO_SUCH_OBJECT),
+        ((*INSTANCES.oid, 99, 1), Syntax.NO_SUCH_OBJECT),
+        ((*INSTANCES.oid, 4), Syntax.NO_SUCH_INSTANCE),
+        ((*INSTANCES.oid, 4, 2), Syntax.NO_SUCH_INSTANCE),
+        ((*SERVERS.oid, 8, 1, 1), Syntax.NO_SUCH_INSTANCE),  # only the second server has a connection limit
+        ((*SERVERS.oid, 8, 1, 2), Syntax.GAUGE32),
+    ],
+)
+def test_get_distinguishes_missing_objects_from_missing_instances(name: Oid, syntax: Syntax) -> None:
+    assert Agent().get(name).syntax is syntax
+
+
+def test_vrrp_query_does_not_request_the_balancer_snapshot() -> None:
+    agent = Agent()
+    assert agent.get(STATE).value == 2
+    assert agent.node.fetched == ["vrrp"]
+
+
+def test_process_that_does_not_respond_has_no_rows() -> None:
+    agent = Agent()
+    agent.node.next_balancer = BalancerSnapshot()
+    assert not [variable for variable in agent.walk() if variable.name[: len(SERVERS.oid)] in (SERVERS.oid, SERVICES.oid)]
+
+
+def test_event_makes_the_next_query_fetch_a_snapshot(clock: SimpleNamespace) -> None:
+    agent = Agent()
+    agent.get(STATE)
+    agent.node.next_vrrp = vrrp_snapshot("FAULT")
+    clock.now += 0.5
+    assert agent.get(STATE).value == 2
+    agent.node.vrrp.invalidate()
+    assert agent.get(STATE).value == 3
+
+
+def test_update_intervals_limit_the_age_of_each_table(clock: SimpleNamespace) -> None:
+    agent = Agent(FILE.replace("enable_traps", "snmp_vs_stats_update_interval 20\nsnmp_rs_stats_update_interval 3"))
+    service, server = (*SERVICES.oid, 27, 1), (*SERVERS.oid, 14, 1, 1)
+    for passed_s, name, fetches in ((0, service, 1), (2, server, 1), (17, service, 1), (0, server, 2), (21, service, 3)):
+        clock.now += passed_s
+        agent.get(name)
+        assert len(agent.node.fetched) == fetches
+
+
+def test_rate_is_the_average_since_an_earlier_snapshot(clock: SimpleNamespace) -> None:
+    agent, rates = Agent(), []
+    for connections in (100, 400, 50):  # the last value is that of a server that was removed and added again
+        agent.node.next_balancer = balancer_snapshot(connections=connections)
+        rates.append(agent.get((*SERVERS.oid, 22, 1, 1)).value)
+        clock.now += 10
+    assert rates == [0, 30, 5]
+
+
+@pytest.mark.parametrize(
+    ("keywords", "descriptions"),
+    [
+        ("enable_snmp_keepalived", ["Keepalived", "KEEPALIVED-VRRP"]),
+        ("enable_snmp_checker", ["Keepalived", "Healthchecker"]),
+        ("enable_snmp_rfcv2", ["VRRP"]),
+        ("enable_snmp_rfcv3", ["VRRPV3"]),
+        ("enable_snmp_rfc", ["VRRP", "VRRPV3"]),
+    ],
+)
+def test_each_keyword_enables_its_own_subtrees(keywords: str, descriptions: list[str]) -> None:
+    configuration = compiled(f"global_defs {{\n{keywords}\n}}\n" + FILE.partition("}")[2])
+    assert [subtree.description for subtree in enabled_subtrees(configuration)] == descriptions
