@@ -4,10 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from relevo.config import compile_text
 from relevo.model import Configuration
 from relevo.model.link import Link
-from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, VrrpSnapshot
+from relevo.observe.snapshot import (
+    BalancerSnapshot,
+    InstanceSnapshot,
+    ServerSnapshot,
+    ServiceSnapshot,
+    TrackerSnapshot,
+    VrrpSnapshot,
+)
 from relevo.snmp.node_state import CachedSnapshot, NodeState
 
 FILE = """
@@ -75,6 +84,20 @@ class SampleNode(NodeState):
         self.fetched: list[str] = []
         vrrp, balancer = CachedSnapshot(self._vrrp, VrrpSnapshot()), CachedSnapshot(self._balancer, BalancerSnapshot())
         super().__init__(compiled(text), vrrp, balancer, lambda name: Link(name, 2, True))
+
+    def report_configuration(self) -> None:
+        """Make the next snapshots include every instance, tracker and server of the configuration."""
+        (instance,), (service,) = vrrp_snapshot().instances, balancer_snapshot().services
+        instances, services = [], []
+        for declared in self.configuration.vrrp_instances:
+            trackers = tuple(TrackerSnapshot(kind=each.kind, name=each.name, weight=each.weight) for each in declared.tracked)
+            instances.append(replace(instance, name=declared.name, trackers=trackers))
+        for virtual in self.configuration.virtual_servers:
+            for port in {key.endpoint.port for key in virtual.keys}:
+                endpoints = (real.endpoint for real in virtual.real_servers)
+                servers = tuple(replace(service.servers[0], address=each.address, port=each.port or port) for each in endpoints)
+                services.append(replace(service, name=virtual.name, group=virtual.group, port=port, servers=servers))
+        self.next_vrrp, self.next_balancer = VrrpSnapshot(instances=tuple(instances)), BalancerSnapshot(services=tuple(services))
 
     async def _vrrp(self) -> VrrpSnapshot:
         self.fetched.append("vrrp")

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from relevo.config import compile_text
+from relevo.config.text.macro_definitions import HostEnvironment
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.snmp import node_state
-from relevo.snmp.mibs import enabled_subtrees
+from relevo.snmp.mibs import SUBTREES, enabled_subtrees
 from relevo.snmp.mibs.keepalived_checker import SERVERS, SERVICES
 from relevo.snmp.mibs.keepalived_vrrp import INSTANCES
 from relevo.snmp.tables import SnapshotOutdated, VariableTree
-from relevo.wire.agentx import Oid, SearchRange, Syntax, VarBind
+from relevo.wire.agentx import Oid, SearchRange, Syntax, VarBind, encode_variables
+from tests.unit.config.compile_shortcuts import corpus_files, corpus_text
 from tests.unit.snmp.sample_node import FILE, SampleNode, balancer_snapshot, compiled, vrrp_snapshot
 
+OCTETS = (Syntax.STRING, Syntax.IP_ADDRESS)
 STATE = (*INSTANCES.oid, 4, 1)
 
 
@@ -97,6 +102,28 @@ def test_get_next_returns_the_first_variable_in_any_range(
 )
 def test_get_distinguishes_missing_objects_from_missing_instances(name: Oid, syntax: Syntax) -> None:
     assert Agent().get(name).syntax is syntax
+
+
+@pytest.mark.parametrize("path", corpus_files(), ids=lambda path: path.stem)
+def test_every_value_of_every_corpus_file_can_be_encoded(path: Path) -> None:
+    node = SampleNode()
+    node.configuration = compile_text(corpus_text(path), "file", environment=HostEnvironment(snmp=True)).configuration
+    node.report_configuration()
+    asyncio.run(node.vrrp.refresh())
+    asyncio.run(node.balancer.refresh())
+    cells = [
+        (column, row)
+        for subtree in SUBTREES
+        for table in subtree.tables
+        for row in table.rows(node).values()
+        for column in table.columns
+    ]
+    values = [(column, value) for column, row in cells if (value := column.read(row)) is not None]
+    assert [column.name for column, value in values if isinstance(value, int) is (column.syntax in OCTETS)] == []
+    assert encode_variables(VarBind((), column.syntax, value) for column, value in values)
+    assert len(SERVERS.rows(node)) == sum(
+        len(each.real_servers) + bool(each.sorry_server) for each in node.configuration.virtual_servers
+    )
 
 
 def test_vrrp_query_does_not_request_the_balancer_snapshot() -> None:

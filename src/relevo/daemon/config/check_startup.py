@@ -15,6 +15,7 @@ from relevo.config.tools.model_diagnostics import ModelDiagnostic
 from relevo.daemon.config.check_referenced_files import OFFLINE_HINT, check_server_lists
 from relevo.errors import HostError
 from relevo.host.processes.resolve_script import missing_identity
+from relevo.host.sockets.agentx_socket import parse_address
 from relevo.model import Configuration, Endpoint, Protocol
 from relevo.model.process import NETWORK_NAMESPACES
 
@@ -26,6 +27,7 @@ def check_startup(configuration: Configuration, plane: str) -> Iterator[ModelDia
     yield from _check_processes(configuration)
     yield from _check_fifos(configuration)
     yield from _check_track_files(configuration)
+    yield from _check_snmp_socket(configuration)
     yield from _check_firewall(configuration)
     if any(service.discovery for service in configuration.virtual_servers):
         from relevo.planes import registry
@@ -99,6 +101,15 @@ def _check_firewall(configuration: Configuration) -> Iterator[ModelDiagnostic]:
             nft_program(configuration.global_defs.firewall)
         except HostError as error:
             yield _warning(str(error), error.hint, "vrrp_instance", instance.name, "accept")
+
+
+def _check_snmp_socket(configuration: Configuration) -> Iterator[ModelDiagnostic]:
+    """Only the notation is checked, because snmpd may start after the daemon."""
+    try:
+        if configuration.snmp is not None:
+            parse_address(configuration.snmp.socket)
+    except HostError as error:
+        yield _warning(str(error), "use the address of agentXSocket in snmpd.conf", "global_defs", "snmp_socket")
 
 
 def _check_ports(configuration: Configuration, plane: str) -> Iterator[ModelDiagnostic]:
