@@ -71,6 +71,7 @@ class HttpServer:
 
     def __init__(self, groups: Sequence[tuple[Sequence[socket.socket], AccessMiddleware, ssl.SSLContext | None]]) -> None:
         self._servers: list[tuple[Server, list[socket.socket]]] = []
+        self._stopping = asyncio.Event()
         for sockets, app, context in groups:
             if not sockets:
                 continue
@@ -96,9 +97,12 @@ class HttpServer:
     async def run(self) -> None:
         """Serve until ``stop``."""
         await asyncio.gather(*(server.serve(sockets) for server, sockets in self._servers))
+        if not self._servers:  # no socket could be opened; an exit would be reported as a crash
+            await self._stopping.wait()
 
     def stop(self) -> None:
         """Stop after the responses in progress are sent. Streams never finish, and are closed after ``SHUTDOWN_TIMEOUT_S``."""
         logging.getLogger("uvicorn.error").disabled = True  # uvicorn logs an error for each stream that it closes
+        self._stopping.set()
         for server, _ in self._servers:
             server.should_exit = True
