@@ -193,7 +193,6 @@ virtual_server group web {
 WEB_PORT, DEFAULT_MODE_PORT = 9100, 9001
 WEB = f"web {{\n  listen 127.0.0.1 {WEB_PORT}\n  keepalived_metrics\n}}\n"
 HOST = """
-    mount -t tmpfs -o mode=755 run /run
     ip link set lo up
     for name in v w; do ip link add ${name}0 up type veth peer name ${name}1; ip link set ${name}1 up; done
     ip address add 10.9.0.1/24 dev v0
@@ -232,6 +231,11 @@ class Host:
         namespaces = [f"--{option}=/proc/{self.pid}/ns/{name}" for option, name in kinds.items()]
         environment = f"PATH={self.directory}/bin:{PATH}", f"RELEVO_STATE_DIR={self.directory}/state"
         return ["nsenter", *namespaces, "env", "-u", "RELEVO_RUN_DIR", *environment, *words]
+
+    def mount(self, arguments: str) -> None:
+        """Mount a file system. It can hide the host's directory, which is therefore mounted again at its own path."""
+        script = f'cd "$0"; mount {arguments}; mkdir -p "$0"; mount --no-canonicalize --bind . "$0"'
+        subprocess.run(self.command("sh", "-ec", script, str(self.directory)), check=True)
 
     def start(self, *words: str) -> None:
         """Start a program that runs until the namespaces are removed."""
@@ -294,7 +298,9 @@ def host(directory: Path, daemon: str, configuration: str) -> Iterator[Host]:
         [*unshare, "sh", "-ec", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | {"PATH": PATH}
     ) as holder:  # it exits when its input is closed, and the kernel then kills all processes of the PID namespace
         assert holder.stdout and holder.stdout.readline() == b"ready\n"
-        yield Host(directory, holder.pid)
+        created = Host(directory, holder.pid)
+        created.mount("-t tmpfs -o mode=755 run /run")
+        yield created
 
 
 @contextmanager
@@ -395,9 +401,7 @@ def test_exporters_report_equal_series_for_both_daemons_and_keepalived_metrics(t
         for each in (theirs, ours):
             for exporter in exporters:
                 shutil.copy(exporter, each.directory / "bin")
-            # The first mount can hide the directory, so it is mounted again at its own path.
-            mounts = f"mount --bind {each.directory} /tmp; mkdir -p {each.directory}; mount --bind /tmp {each.directory}"
-            subprocess.run(each.command("sh", "-ec", mounts), check=True)
+            each.mount("--bind . /tmp")
             each.start_daemon(Path("/tmp"))
         for each in (theirs, ours):
             each.wait_for_states()

@@ -37,6 +37,12 @@ from relevo.observe.redacted_config import without_secrets
 
 KEEPALIVED_VERSION: Final = "2.4.3"
 """The keepalived release whose configuration language Relevo implements. Scripts parse it from line 1 of ``--version``."""
+FEATURES: Final = """
+configure options: --enable-json --enable-bfd --enable-regex --enable-snmp --enable-snmp-rfcv2 --enable-snmp-rfcv3 --enable-dbus
+
+Config options:  NFTABLES LVS REGEX VRRP VRRP_AUTH VRRP_VMAC JSON BFD SNMP_VRRP SNMP_CHECKER SNMP_RFCV2 SNMP_RFCV3 DBUS
+"""
+"""The lines of ``--version`` in which exporters and installation scripts look for keepalived's optional features."""
 EXIT_FATAL: Final = 1
 EXIT_CONFIG: Final = 2
 EXIT_NO_CONFIG: Final = 6
@@ -67,6 +73,7 @@ def run(arguments: Arguments) -> int:
         sys.stderr.write(f"Invalid log facility '{facility}'\n")  # continue with the facility "daemon", as keepalived does
     if arguments.has("version"):
         sys.stderr.write(f"Keepalived v{KEEPALIVED_VERSION} (Relevo {__version__} in its place)\n")
+        sys.stderr.write(FEATURES)
         return 0
     if arguments.has("help"):
         sys.stderr.write(HELP)
