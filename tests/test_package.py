@@ -120,7 +120,7 @@ def test_old_python_is_rejected_with_one_sentence(module: str) -> None:
 @pytest.mark.full
 def test_lowest_declared_versions_of_the_dependencies_work(tmp_path: Path) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    lowest = [bound.replace(">=", "==") for bound in (*project["dependencies"], *project["optional-dependencies"]["lab"])]
+    lowest = [bound.replace(">=", "==") for bound in project["dependencies"]]
     assert [bound for bound in lowest if "==" not in bound] == [], "these have no lower bound"
     done = run("-m", "pip", "install", "--quiet", "--target", str(tmp_path), *lowest)
     assert done.returncode == 0, done.stderr

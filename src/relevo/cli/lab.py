@@ -16,11 +16,10 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from importlib.util import find_spec
 from itertools import zip_longest
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 import msgspec
@@ -40,9 +39,6 @@ from relevo.lab.topology import plan_topology
 
 if TYPE_CHECKING:
     from rich.console import Console
-
-LIBRARIES: Final = ("aiosmtpd", "pyroute2", "rich")
-"""The ``lab`` extra of the package. They are imported on use, so that help, completion and the manual work without them."""
 
 
 class _DefaultUp(click.Group):
@@ -102,7 +98,6 @@ _config_ids = click.option(
 @_config_ids
 def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
     """Start the cluster and keep it running until Ctrl-C."""
-    _require_libraries()
     console = _progress_console()
     interrupted = _unwind_on_signals()
     with contextlib.suppress(KeyboardInterrupt), _plan_cluster(files, config_ids, backend, speed_up, console, web=web) as cluster:
@@ -141,7 +136,6 @@ def drill(
     config_ids: tuple[str, ...],
 ) -> None:
     """Run load balancing and failover tests on the cluster. Exit 1 if a test fails."""
-    _require_libraries()
     console = _progress_console()
     _unwind_on_signals()
     started_at = time.monotonic()
@@ -244,13 +238,6 @@ def _plan_cluster(
     for director, (_, config_id), copy in zip(topology.directors, nodes, sanitised, strict=True):
         director.config_id, director.text = config_id, copy.text
     return Cluster(topology, chosen, speed_up=speed_up, web=web)
-
-
-def _require_libraries() -> None:
-    """Fail early if a library is missing, rather than in the middle of a drill."""
-    if missing := [library for library in LIBRARIES if find_spec(library) is None]:
-        hint = "in a clone of Relevo, run pip install '.[lab]' (or pipx install --force, or uv tool install)"
-        raise LabError(f"the lab needs libraries that are not installed: {', '.join(missing)}", hint=hint)
 
 
 def _progress_console() -> Console:

@@ -5,9 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import socket
-import subprocess
-import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -79,31 +76,6 @@ def test_lab_runs_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.
         run_dir = Path(next(line for line in lines() if line.startswith("relevo status")).split()[-1])
         assert (run_dir.exists(), errno_of(lambda: socket.create_connection((FIRST, 8080)).close())) == (True, 0)
     assert (run_dir.exists(), errno_of(socket.create_connection, (FIRST, 8080))) == (False, errno.ECONNREFUSED)
-
-
-def test_lab_libraries_are_only_in_the_lab_and_dev_extras() -> None:
-    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
-    extras = project["optional-dependencies"]
-    assert tuple(requirement.partition(">")[0] for requirement in extras["lab"]) == lab.LIBRARIES
-    assert [requirement for requirement in project["dependencies"] if requirement.startswith(lab.LIBRARIES)] == []
-    assert set(extras["lab"]) <= set(extras["dev"])
-
-
-@pytest.mark.slow
-def test_without_lab_libraries_all_commands_load_and_lab_prints_an_install_hint(tmp_path: Path) -> None:
-    (file := tmp_path / "file").write_text(FILE)
-    without = f"""
-import sys
-sys.modules.update(dict.fromkeys({lab.LIBRARIES}))
-from relevo.cli import commands, main
-for name in commands.COMMANDS:
-    commands.relevo.get_command(None, name)
-main.main()
-"""
-    done = subprocess.run([sys.executable, "-c", without, "lab", "drill", file], capture_output=True, text=True, check=False)
-    assert done.returncode == 1
-    assert "not installed: aiosmtpd, pyroute2, rich" in done.stderr
-    assert "pip install '.[lab]'" in done.stderr
 
 
 def test_invalid_options_are_reported_before_the_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
