@@ -135,7 +135,14 @@ class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
     ask_checks: bool = False
 
 
-class Stop(_Request[Done], frozen=True, tag="stop"):
+class Stopping(Done, frozen=True):
+    """Response to ``Stop``."""
+
+    delay_s: float = 0.0
+    """Maximum time that the configuration adds to the shutdown, by ``drain_time`` and ``shutdown_script_timeout``."""
+
+
+class Stop(_Request[Stopping], frozen=True, tag="stop"):
     """Stop the daemon gracefully. The response is sent when the shutdown begins."""
 
     plane: PlaneAtStop = PlaneAtStop.REMOVE

@@ -18,16 +18,20 @@ from relevo.model.process import PlaneAtStop
 
 QUIET_S: Final = 3.0
 """Seconds after which the command prints that it is still waiting. A normal stop is faster."""
+TIMEOUT_S: Final = 60
+"""Default timeout, to which the delays in the daemon's configuration are added."""
 
 
 @click.command()
 @click.option("--keep-plane", is_flag=True, help="Leave the data plane running; the next daemon adopts it.")
 @click.option("--for-restart", is_flag=True, help="Keep the connection table for the next daemon, as SIGTERM does.")
 @click.option(
-    "--timeout", type=click.IntRange(1, 86_400), default=60, show_default=True, help="Maximum seconds to wait for the daemon."
+    "--timeout",
+    type=click.IntRange(1, 86_400),
+    help=f"Maximum seconds to wait for the daemon [default: {TIMEOUT_S}, plus the time for drain_time and shutdown_script].",
 )
 @run_dir_option
-def stop(keep_plane: bool, for_restart: bool, timeout: int, run_dir: str | None) -> None:
+def stop(keep_plane: bool, for_restart: bool, timeout: int | None, run_dir: str | None) -> None:
     """Stop the daemon gracefully.
 
     A peer takes over before the VIPs are removed. The command returns when the daemon has exited, and exits 1 if that takes
@@ -48,9 +52,9 @@ def stop(keep_plane: bool, for_restart: bool, timeout: int, run_dir: str | None)
     if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_kept_connections(directory):
         echo("no daemon is running; removed the connections that the previous daemon had kept", err=True)
         return
-    send_request(directory, schema.Stop(at_stop))  # the reply is sent when the shutdown begins
+    stopping = send_request(directory, schema.Stop(at_stop))  # the reply is sent when the shutdown begins
     if daemon is not None and not daemon.is_our_ancestor():  # the daemon waits for its scripts, so waiting would deadlock
-        _wait(daemon, timeout)
+        _wait(daemon, timeout or TIMEOUT_S + stopping.delay_s)
 
 
 def _wait(daemon: RunningDaemon, timeout_s: float) -> None:

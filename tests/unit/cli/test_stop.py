@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from relevo.cli import stop
 from relevo.errors import ControlError, NoResponse
 from relevo.host.processes.wait_for_exit import RunningDaemon
+from tests.unit import in_process_daemon
 
 DAEMON = """
 import socket, sys
@@ -61,6 +62,18 @@ def test_stop_prints_a_waiting_message_and_returns_after_the_exit(
     assert CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exit_code == 0
     assert printed == [f"waiting for the daemon (pid {daemon.pid}) to exit" if seen else "waiting for the daemon to exit"]
     assert not seen or daemon.poll() == 0
+
+
+def test_default_timeout_includes_the_configured_delays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    timeouts = []
+    monkeypatch.setattr(stop, "_wait", lambda _, timeout_s: timeouts.append(timeout_s))
+    with in_process_daemon.RunningDaemon(
+        tmp_path, "global_defs {\nshutdown_script /bin/true\nshutdown_script_timeout 90\n}"
+    ) as daemon:
+        in_process_daemon.until((daemon.run_dir / "control.sock").exists)
+        assert CliRunner().invoke(stop.stop, ["--run-dir", str(daemon.run_dir)]).exit_code == 0
+        daemon.wait_for_exit()
+    assert timeouts == [150]
 
 
 def test_daemon_that_does_not_exit_in_time_is_an_error(daemon: subprocess.Popen[bytes], tmp_path: Path) -> None:

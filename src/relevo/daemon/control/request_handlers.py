@@ -129,9 +129,11 @@ async def _plan(request: schema.Plan, daemon: Daemon) -> schema.ReloadPlan:
 
 
 @dispatch.register
-async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Done:
+async def _stop(request: schema.Stop, daemon: Daemon) -> schema.Stopping:
     _stop_for(daemon, _requester(request), request.plane)
-    return schema.Done()
+    bgp, processes = daemon.configuration.bgp, daemon.configuration.global_defs.processes
+    drain_s = 2 * bgp.drain_time_s if bgp else 0.0  # the routes are marked first, and then withdrawn
+    return schema.Stopping(delay_s=drain_s + (processes.shutdown_script_timeout_s if processes.shutdown_script else 0.0))
 
 
 @dispatch.register
