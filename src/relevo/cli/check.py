@@ -57,7 +57,8 @@ def check(
     Print the errors, warnings and notes for FILE. Unless --offline is given, also check FILE against this host, its data plane,
     and the command line of any keepalived that is running with the same file.
 
-    Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors.
+    Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors. A missing
+    enable_script_security fails only with --strict if the only scripts are those of MISC_CHECK and global_defs.
     """
     positions = PositionIndex()  # source positions for diagnostics; the model itself stores none
     compiled = compile_or_exit(file, config_id, positions)
@@ -77,7 +78,7 @@ def check(
         model_diagnostic.add_to(compiled.diagnostics, positions, file)
     compiled.diagnostics.release_likely_mistakes()
     diagnostics = compiled.diagnostics.in_order()
-    status = exit_status(diagnostics) or (STATUS_DIAGNOSTICS if strict and diagnostics else 0)  # only --strict fails on notes
+    status = _exit_status(diagnostics, strict=strict)
     notices += [*lost_connections(compiled.configuration, plane), *keepalived_differences(compiled.configuration)]
     notices += sorry_servers_without_proxy_header(compiled.configuration)
     for model_diagnostic in notices:  # added after the status is computed, so they never fail --strict
@@ -110,6 +111,13 @@ def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> Non
         echo(render(diagnostic, compiled.sources) + "\n", err=True)
     text = json_of(with_legacy_keys(without_secrets(compiled.configuration)))
     echo(text if as_json else msgspec.json.format(text))
+
+
+def _exit_status(diagnostics: list[Diagnostic], *, strict: bool) -> int:
+    if strict:
+        return exit_status(diagnostics) or (STATUS_DIAGNOSTICS if diagnostics else 0)
+    # The examples in the guides of release 0.1.0 have such scripts, and pipelines that validate them must keep passing.
+    return exit_status(each for each in diagnostics if not (each.severity is Severity.SECURITY and each.advisory))
 
 
 def _summary(compiled: Compiled, diagnostics: list[Diagnostic]) -> str:

@@ -33,7 +33,11 @@ EXIT_NO_CONFIGURATION: Final = 6
     help="Directory for persistent state [default: $RELEVO_STATE_DIR, else /var/lib/relevo or a per-user directory].",
 )
 @click.option("-l", "--log-console", is_flag=True, help="Log to standard error instead of syslog.")
-@click.option("--strict", is_flag=True, help="Refuse to start if the configuration has errors or warnings.")
+@click.option(
+    "--strict",
+    is_flag=True,
+    help="Refuse a configuration with errors or warnings, except those that an earlier release accepted.",
+)
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""

@@ -56,6 +56,8 @@ class Diagnostic(msgspec.Struct, frozen=True):
     message: str
     hint: str = ""
     keyword: str = ""
+    advisory: bool = False
+    """Whether an earlier release accepted the file without this diagnostic; see ``Diagnostics.advisory``."""
 
 
 MAX_DIAGNOSTICS: Final = 1000
@@ -125,7 +127,7 @@ class Diagnostics:
             return
         line = "" if public else line_of(self.sources, position)
         message, hint, keyword = (masked_message(str(text), line) for text in (message, hint, keyword))  # never ``Quoted``
-        self.items.append(Diagnostic(severity, position, message, hint, keyword))
+        self.items.append(Diagnostic(severity, position, message, hint, keyword, self._advisory))
 
     def add_likely_mistake(self, position: Position, message: str, hint: str, keyword: str) -> None:
         """Record a lint warning that needs the text, not only the model. It is withheld, because ``keepalived -t`` has none."""
@@ -170,7 +172,7 @@ class Diagnostics:
 def _mask_secrets(secrets: KnownSecrets, diagnostic: Diagnostic) -> Diagnostic:
     message, hint, keyword = (secrets.masked(text, MASK) for text in (diagnostic.message, diagnostic.hint, diagnostic.keyword))
     chain = tuple(replace(step, text=secrets.masked(step.text, MASK)) for step in diagnostic.position.chain)
-    return Diagnostic(diagnostic.severity, replace(diagnostic.position, chain=chain), message, hint, keyword)
+    return replace(diagnostic, position=replace(diagnostic.position, chain=chain), message=message, hint=hint, keyword=keyword)
 
 
 STATUS_UNREADABLE: Final = 4
