@@ -435,7 +435,7 @@ def test_server_variables_and_traps_match_keepalived(tmp_path: Path) -> None:
         with socket.create_server(("127.0.0.1", 8001), backlog=4096):
             observed["recovery"] = new_traps(host, seen, 2)
             host.stop("daemon")
-        observed["stop"] = new_traps(host, seen, 13)
+        observed["stop"] = new_traps(host, seen, 12)  # seven live servers and five services
         return observed
 
     compare(tmp_path, observe, minimum=600)
